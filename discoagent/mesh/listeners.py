@@ -12,7 +12,7 @@ numbers of TCP (`man 7 socket`, SO_ATTACH_FILTER), counted from the one that beg
 import contextlib
 import errno
 import os
-import secrets
+import random
 import socket as tcp_socket
 import struct
 from array import array
@@ -59,7 +59,7 @@ class Listeners:
         """
         host = _bind_address(bind)
         for attempt in range(PAIR_ATTEMPTS if bind.port == 0 else 1):
-            wanted = bind.port if attempt < KERNEL_ATTEMPTS else secrets.choice(OTHER_PORTS)
+            wanted = bind.port if attempt < KERNEL_ATTEMPTS else random.choice(OTHER_PORTS)  # noqa: S311
             try:
                 self._router = _listen(host, wanted, "ROUTER")
             except BindError:
