@@ -112,17 +112,18 @@ def test_fuzzed_messages(count: int, key: ClusterKey | None) -> None:
         assert refused.keys() >= REASONS - ({"identity"} if key else set())
         assert sum(refused.values()) > count // 2
         assert counted(agent, "received").keys() == KINDS
-        assert {f"{each}-unasked" for each in UNASKED} <= counted(agent, "replica").keys()
 
-        def refused_an_answer() -> bool:
-            """Only some incarnations are asked a question: restart until one was."""
+        def refused_all_answers() -> bool:
+            """Restart until each kind was refused: the agent's questions depend on its timing."""
             peer.next_incarnation()
-            peer.ask()
+            for _ in range(A_LIFE):
+                peer.ask()
             peer.reply()
             peer.settle()
-            return bool(counted(agent, "mesh.dealer").keys() & REASONS)
+            unasked = {f"{each}-unasked" for each in UNASKED} <= counted(agent, "replica").keys()
+            return unasked and bool(counted(agent, "mesh.dealer").keys() & REASONS)
 
-        wait_until(refused_an_answer)
+        wait_until(refused_all_answers)
     demand_flat(sizes)
 
 
