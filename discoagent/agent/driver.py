@@ -157,6 +157,10 @@ class Driver:
         """Send a Hello to each endpoint at which no present peer is known."""
         self._perform(self.replica.seeds(endpoints, self.now()))
 
+    def seed_unreachable(self, endpoint: str) -> None:
+        """Record that a dial of a seed has failed."""
+        self.replica.seed_unreachable(endpoint)
+
     def join(self, endpoint: str) -> bool:
         """Send a Hello for an operator; return False if the endpoint is this agent's own."""
         effects = self.replica.join(endpoint, self.now())

@@ -163,6 +163,14 @@ class Handshake:
                 effects.append(Disconnect(endpoint))
         return effects
 
+    def unreachable(self, endpoint: str) -> None:
+        """Wait for no late answer from an endpoint to which no connection can be made.
+
+        While its socket is open, the transport tries to connect again and again.
+        """
+        if endpoint in self._said or endpoint in self._unanswered:
+            self._unanswered[endpoint] = NEVER
+
     def _notify_hidden(self, now: float) -> list[Effect]:
         """Notify each peer that was greeted back in vain of the endpoint that was tried.
 

@@ -205,6 +205,10 @@ class Replica:
         self._witness(now)
         return self._handshake.greet(endpoints, self._clock.now)
 
+    def seed_unreachable(self, endpoint: str) -> None:
+        """Record that a dial of a seed has failed: its Hello will get no late answer."""
+        self._handshake.unreachable(endpoint)
+
     def reached(self) -> dict[str, str]:
         """Return the endpoints of all present nodes, this one included, with the node names."""
         return dict.fromkeys(self._handshake.own, self.id.node) | self._members.reached()

@@ -81,6 +81,13 @@ class TestSaying:
         assert handshake.tick(0.9 + ANSWER_SECONDS) == []
         assert handshake.tick(1.0 + ANSWER_SECONDS) == [Disconnect("b:1")]
 
+    def test_no_connection_waits_for_a_host_that_is_gone(self, handshake: Handshake) -> None:
+        """Its socket would go on connecting, in addition to the dials of the agent."""
+        handshake.greet(["b:1"], 1.0)
+        handshake.unreachable("b:1")
+
+        assert handshake.tick(1.0 + GREETING_TIMEOUT) == [Disconnect("b:1")]
+
     def test_few_connections_wait_for_long(self, handshake: Handshake) -> None:
         """Hundreds of former peers may be gone for good."""
         endpoints = [f"n{number}:1" for number in range(GREETINGS_IN_FLIGHT + 2)]

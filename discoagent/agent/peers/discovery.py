@@ -56,7 +56,7 @@ class Discovery:
         self._now = driver.now
         self._ready_line = ready_line
         self._alone: asyncio.TimerHandle | None = None
-        self._seeds = Seeds(driver.greet, driver.replica.reached)
+        self._seeds = Seeds(driver.greet, driver.replica.reached, driver.seed_unreachable)
         self._joins = Joins(driver.join)
         self.readiness = Readiness(loop)
 

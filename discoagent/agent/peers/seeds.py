@@ -32,10 +32,17 @@ class Seeds:
     """
 
     def __init__(
-        self, greet: Callable[[Iterable[str]], None], reached: Callable[[], Mapping[str, str]]
+        self,
+        greet: Callable[[Iterable[str]], None],
+        reached: Callable[[], Mapping[str, str]],
+        unreachable: Callable[[str], None],
     ) -> None:
-        """`greet` sends a Hello to endpoints; `reached` returns the endpoints of present nodes."""
+        """`greet` sends a Hello to endpoints; `reached` returns the endpoints of present nodes.
+
+        `unreachable` is called with each endpoint at which a dial found no process.
+        """
         self._greet = greet
+        self._unreachable = unreachable
         self._reached = reached
         self._answered: dict[str, str] = {}
         self._found: dict[str, tuple[str, ...]] = {}
@@ -132,6 +139,8 @@ class Seeds:
         if outcome is DialOutcome.OPEN:
             self._open.add(endpoint)
             self._greet([endpoint])
+        elif outcome is not DialOutcome.MUTE:
+            self._unreachable(endpoint)
 
 
 class Result(NamedTuple):

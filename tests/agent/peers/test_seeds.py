@@ -21,7 +21,7 @@ class Agent:
         self.greeted: list[str] = []
         self.reached: dict[str, str] = {}
         self._changed = asyncio.Event()
-        self.seeds = Seeds(self._greet, lambda: self.reached)
+        self.seeds = Seeds(self._greet, lambda: self.reached, lambda _: None)
 
     def _greet(self, endpoints: Iterable[str]) -> None:
         self.greeted += endpoints
