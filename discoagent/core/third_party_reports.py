@@ -53,7 +53,9 @@ class ThirdPartyReports:
         if report.standing is Standing.LEFT:
             return None, self._left(report, peer, now)
         if peer is not None and peer.replica == report.replica:
-            effects = self._detector.reported(peer, report, asked, reported_by, now)
+            effects: list[Effect] = []
+            if not self._sends_heartbeats(peer, now):  # else a liar could outdate them
+                effects = self._detector.reported(peer, report, asked, reported_by, now)
         elif peer is None and self._full:
             self._wait(WaitingReport(report, asked), reported_by)
             return None, []

@@ -170,6 +170,21 @@ def test_reports_of_one_node(victims: Victims) -> None:
     assert victims.a.process.poll() is None
 
 
+@pytest.mark.parametrize("beat", [1, NUMBER_MAX], ids=["its port refuses", "and its last beat"])
+def test_false_evidence_of_one_node(victims: Victims, beat: int) -> None:
+    """A reported refusal is no restart, and a reported beat does not outdate the true ones."""
+    changes = len(victims.at_a.ask("why", node="b")["changes"])
+    with Insider(victims.a, KEY, f"witness-{beat}") as x:
+        x.told = (MemberReport(victims.id, victims.b.bind, 0, Standing.ALIVE, 60_000, beat, 0),)
+        x.join()
+        welcomes = victims.a.status()["counters"].get("received.Welcome", 0)
+        victims.at_a.send("join", addresses=[x.endpoint], wait_ms=5_000)
+        x.until(lambda: victims.a.status()["counters"].get("received.Welcome", 0) > welcomes)
+
+        assert len(victims.at_a.ask("why", node="b")["changes"]) == changes
+        victims.still_there()
+
+
 @pytest.mark.parametrize("kind", [RefusalKind.COPY, RefusalKind.NAME])
 def test_a_refusal_by_one_node(victims: Victims, kind: RefusalKind) -> None:
     """Neither that `a` runs elsewhere nor that its name is taken ends it."""
