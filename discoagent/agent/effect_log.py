@@ -50,7 +50,7 @@ BUDGETS: Mapping[object, str] = {
     "reported-in-vain": "other nodes report more than {0.reported_nodes} nodes of which no message "
     "arrives (limits.reported_nodes): dropped %d, and the reports on further ones wait",
     "quarantined": "a node has more than {0.node_entries} entries or {0.node_bytes} bytes, or too "
-    "many of {0.total_bytes} for all nodes (limits.node_entries, node_bytes, total_bytes): its "
+    "many of {0.memory} for all nodes (limits.node_entries, node_bytes, memory): its "
     "changes are ignored, see `members -o wide` (%d)",
     ("router", "rate"): "a node sends more than {0.node_messages} messages a second "
     "(limits.node_messages): dropped %d",

@@ -28,6 +28,8 @@ HISTORY_DAYS_MAX = 3_650
 LOG_FORMATS = ("text", "json", "journal")
 
 _DOMAIN_LABEL = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)", re.ASCII)
+_UNITS = {"KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
+_SIZE = re.compile(rf"([0-9]{{1,9}}) ?({'|'.join(_UNITS)})")
 _MODE = re.compile(r"(?:0o|0)?[0-7]{3}", re.ASCII)
 
 
@@ -176,6 +178,17 @@ def _whole(low: int, high: int) -> Callable[[object], int]:
     return read
 
 
+def _size(value: object) -> int:
+    """Read a number of bytes, or a text such as 512MiB."""
+    found = _SIZE.fullmatch(value) if isinstance(value, str) else None
+    size = int(found[1]) * _UNITS[found[2]] if found else value
+    if type(size) is not int or size < _UNITS["MiB"]:
+        raise SettingError(
+            f"must be a size of at least 1MiB, such as 512MiB or 2GiB, not {value!r}"
+        )
+    return size
+
+
 def _table(value: object) -> None:
     """Reject a value in place of a table, whose keys are read one by one."""
     raise SettingError(f"must be a table, not {value!r}")
@@ -244,8 +257,8 @@ KEYS: Mapping[str, Key] = {
     "history.days": Key(_whole(1, HISTORY_DAYS_MAX), _number),
     "limits.reported_nodes": Key(_whole(1, limits.NODES_MAX), _number),
     "limits.node_entries": Key(_whole(1_000, limits.ENTRIES_PER_NODE_MAX), _number),
-    "limits.node_bytes": Key(_whole(1_000_000, limits.NUMBER_MAX), _number),
-    "limits.total_bytes": Key(_whole(1_000_000, limits.NUMBER_MAX), _number),
+    "limits.node_bytes": Key(_size, _number),
+    "limits.memory": Key(_size, _number),
     "limits.node_messages": Key(_whole(100, 1_000_000), _number),
     "http.listen": Key(_listen),
     "http.token_file": Key(_optional_file),

@@ -65,7 +65,7 @@ class Chain:
         self._born: list[Entry | None] = []
         self._dead = 0
         self._ring = Ring()
-        self.size = 0  # bytes of the live entries' data
+        self.size = 0  # approximate bytes of the live entries
         self._tail: list[tuple[int, int, Delta]] = []
 
     # ---- reading
@@ -172,6 +172,19 @@ class Chain:
             self._keep(delta)
             return None
         return [self._join(delta), *self._join_tail()]
+
+    def extent_with(self, delta: Delta) -> tuple[int, int]:
+        """Return the most entries and bytes that the chain has after joining this delta."""
+        entries, size = len(self._dots) - self._dead, self.size
+        for dot, (entry, _) in delta.added.items():
+            if dot > self.clock:
+                entries += 1
+                size += weight_of(entry)
+        for dot in delta.removed:
+            if (gone := self.at(dot)) is not None:
+                entries -= 1
+                size -= weight_of(gone)
+        return entries, size
 
     def _join_tail(self) -> list[Segment]:
         done = []
@@ -301,9 +314,8 @@ class Chain:
         self._born.append(entry)
         self.index.setdefault((entry.kind, entry.name), {})[entry.id] = dot
         self.hash ^= _hash(dot, entry)
-        if type(entry.body) is bytes:
-            self.size += len(entry.body)
-        elif entry.kind is Kind.MEMBER:
+        self.size += weight_of(entry)
+        if entry.kind is Kind.MEMBER:
             assert isinstance(entry.body, MemberRecord)
             self.record = entry.body
 
@@ -318,9 +330,8 @@ class Chain:
         if not group:
             del self.index[entry.kind, entry.name]
         self.hash ^= _hash(dot, entry)
-        if type(entry.body) is bytes:
-            self.size -= len(entry.body)
-        elif entry.kind is Kind.MEMBER:
+        self.size -= weight_of(entry)
+        if entry.kind is Kind.MEMBER:
             self.record = None
         if self._dead > 64 and self._dead * 2 > len(self._dots):
             self._pack()

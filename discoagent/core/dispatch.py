@@ -36,6 +36,7 @@ from discoagent.core.messages import (
     Welcome,
 )
 from discoagent.core.peer import PRESENT, Peer, PendingQuestion
+from discoagent.core.ring import Segment
 from discoagent.core.sync import HEARTBEAT_PATIENCE, Sync
 from discoagent.core.third_party_reports import ThirdPartyReports
 
@@ -205,10 +206,11 @@ class Dispatcher:
         if peer is None or any(delta.replica != peer.replica for delta in deltas):
             return self._unknown("delta")
         chain = peer.node.chain
-        if peer.quarantined:
-            return []
-        segments = [segment for delta in deltas for segment in chain.join(delta) or ()]
-        self._members.quarantine(peer, len(chain), chain.size, now)
+        segments: list[Segment] = []
+        for delta in deltas:
+            if peer.quarantined or not self._members.fits(peer, *chain.extent_with(delta), now):
+                break
+            segments += chain.join(delta) or ()
         effects = self._members.joined(peer, segments, now)
         if chain.gap > chain.clock:
             self._sync.behind(peer, chain.gap, sender.node, now)

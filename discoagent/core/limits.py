@@ -78,19 +78,20 @@ class Budgets:
 
     - `reported_nodes`: nodes that are known only by the reports of other nodes. Further ones wait
       until one of these has made contact, or is silent for `down_after` and dropped.
-    - `node_entries`, `node_bytes`: the entries of one node, and the size of their data. A node that
-      has more is quarantined: its entries stay as they are, and its changes are ignored. After
-      `QUARANTINE` seconds they are fetched again.
-    - `total_bytes`: the size of the data of all other nodes together. A node that has more than is
-      free is quarantined. So one node gets at most half, and some is left for the next one.
+    - `node_entries`, `node_bytes`: the entries of one node, and their size. A node that would have
+      more is quarantined: its entries stay as they are, and its changes are ignored. After
+      `QUARANTINE` seconds they are fetched again, by a scan: its changes would still be too many.
+    - `memory`: the size of the entries of all other nodes together. A node may grow to half of what
+      the rest leaves free, else it is quarantined. But each may have one part in `NODES_MAX`, so
+      that large nodes cannot get small ones quarantined.
     - `node_messages`: messages of one node in a second, on average. Further ones are dropped before
       they are decoded; the sync fetches what is missing.
     """
 
     reported_nodes: int = 64
     node_entries: int = ENTRIES_PER_NODE_MAX
-    node_bytes: int = 512 * 1024 * 1024
-    total_bytes: int = 1024 * 1024 * 1024
+    node_bytes: int = 256 * 1024 * 1024
+    memory: int = 512 * 1024 * 1024
     node_messages: int = 2_000
 
 

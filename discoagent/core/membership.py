@@ -345,19 +345,20 @@ class Membership:
             peer.met = True
             self.unmet.pop(peer.node.name, None)
 
-    def quarantine(self, peer: Peer, entries: int, size: int, now: float) -> bool:
-        """Ignore the changes of a peer from now on if it has so many entries or bytes."""
+    def fits(self, peer: Peer, entries: int, size: int, now: float) -> bool:
+        """Return whether a peer's chain may have so many entries and bytes; else quarantine it."""
         budgets = self.budgets
-        self.stored += size - peer.stored
-        peer.stored = size
-        most = min(budgets.node_bytes, budgets.total_bytes - self.stored)
-        if entries <= budgets.node_entries and size <= most:
-            return False
-        if not peer.quarantined:
+        free = budgets.memory - self.stored + peer.stored
+        most = min(budgets.node_bytes, max(free // 2, budgets.memory // NODES_MAX, peer.stored))
+        fits = entries - 1 <= budgets.node_entries and size <= most  # one is the member record
+        stored = size if fits else peer.node.chain.size
+        self.stored += stored - peer.stored
+        peer.stored = stored
+        if not fits and not peer.quarantined:
             self.counters["quarantined"] += 1
-            peer.quarantined = f"{entries} entries, {size} bytes"
+            peer.quarantined, peer.needs_scan = f"{entries - 1} entries, {size} bytes", True
             self.quarantined[peer.node.name] = now
-        return True
+        return fits
 
     def end_quarantines(self, now: float) -> None:
         """Accept the changes of peers again whose quarantine is over."""

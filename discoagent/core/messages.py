@@ -191,7 +191,7 @@ class Want:
 
     If the server's ring does not reach back that far, it answers with a scan in order of birth. To
     continue a scan, `after` is the last dot received, and `floor` the highest clock at which a page
-    was read; both are 0 at the start.
+    was read; both are 0 at the start. A `floor` of 1 asks for a scan in any case.
     """
 
     replica: ReplicaId

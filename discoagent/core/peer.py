@@ -33,7 +33,8 @@ class Peer:
     key: str = ""  # its node's public key, if there is one
     key_outdated: bool = False  # it returned after it was down, and has not shown its key since
     quarantined: str = ""  # why its changes are ignored, if they are
-    stored: int = 0  # bytes of its entries' data
+    needs_scan: bool = False  # the changes that we lack of it exceeded a budget
+    stored: int = 0  # approximate bytes of its entries
     floor: int = 0  # a forgotten node that returned is visible from this clock on
 
     # a failed host, or only a stopped agent? `seen` is on the shell's clock, which never pauses
@@ -84,7 +85,7 @@ class Peer:
         self.reported_by = self.refuser = ""
         self.port = None
         self.hash_differs = 0
-        self.quarantined = ""
+        self.quarantined, self.needs_scan = "", False
 
     @property
     def sign(self) -> float:

@@ -190,11 +190,9 @@ class Sync:
             missing = self._missing[name]
             missing.request = self._number
             del self._idle[name]
-            clock = self._members.peers[name].node.chain.clock
-            scan = missing.assembly
-            wants.append(
-                Want(missing.replica, clock, scan.after if scan else 0, scan.floor if scan else 0)
-            )
+            peer, scan = self._members.peers[name], missing.assembly
+            after, floor = (scan.after, scan.floor) if scan else (0, int(peer.needs_scan))
+            wants.append(Want(missing.replica, peer.node.chain.clock, after, floor))
         endpoint = self._members.peers[server].endpoint
         return Send((endpoint,), SyncRequest(self._number, tuple(wants)))
 
@@ -256,10 +254,11 @@ class Sync:
                 missing.failed_servers.add(request.server)
                 return []
             case Delta():
-                if self._is_false(closes=peer.node.chain.closes(part), request=request, name=name):
+                chain = peer.node.chain
+                false = self._is_false(closes=chain.closes(part), request=request, name=name)
+                if false or self._bound(peer, *chain.extent_with(part), now):
                     return []
-                segments = peer.node.chain.join(part)
-                self._bound(peer, len(peer.node.chain), peer.node.chain.size, now)
+                segments = chain.join(part)
                 if segments:
                     request.came.add(name)
                 return self._members.joined(peer, segments or [], now)
@@ -288,11 +287,12 @@ class Sync:
         closes = all(entry.kind is not Kind.MEMBER for entry in state.values())
         if self._is_false(closes=closes, request=request, name=peer.replica.node):
             return []
+        peer.needs_scan = False
         return self._members.joined(peer, peer.node.chain.install(page.clock, state), now)
 
     def _bound(self, peer: Peer, entries: int, size: int, now: float) -> bool:
         """Stop fetching the chain of a peer that exceeds its budget; return whether it does."""
-        if not self._members.quarantine(peer, entries, size, now):
+        if self._members.fits(peer, entries, size, now):
             return False
         self._missing.pop(peer.node.name, None)
         self._idle.pop(peer.node.name, None)
@@ -356,7 +356,7 @@ def _serve(chain: Chain, want: Want) -> Iterator[Part]:
         return
     clock, after = want.since, want.after
     while clock < chain.clock:
-        delta = chain.delta_since(clock) if after == 0 else None
+        delta = chain.delta_since(clock) if after == want.floor == 0 else None
         if delta is not None:
             yield delta
             clock = delta.until

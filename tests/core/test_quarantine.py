@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from discoagent.core.limits import QUARANTINE
+from discoagent.core.entry import Entry
+from discoagent.core.limits import CHUNK_ENTRIES_MAX, QUARANTINE
 from discoagent.core.ring import Ring
 from tests.core.cluster import Cluster
 from tests.core.vocabulary import DEREGISTERED, entry
@@ -20,35 +21,35 @@ def shown(cluster: Cluster) -> list[str]:
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Return a and b, which accepts a member record and four entries of a node."""
+    """Return a and b, which accepts four entries of a node."""
     cluster = Cluster()
     cluster.start("a")
     cluster.put("a", *FEW)
     b = cluster.start("b", "a")
-    b._members.budgets = replace(b._members.budgets, node_entries=5)
+    b._members.budgets = replace(b._members.budgets, node_entries=4)
     cluster.wait(1)
     return cluster
 
 
-def deregister(cluster: Cluster) -> None:
+def deregister(cluster: Cluster, entries: list[Entry]) -> None:
     """Remove the entries that are too many."""
     a = cluster.running["a"]
-    for each in MORE:
+    for each in entries:
         cluster.run("a", a.withdraw(each.key, DEREGISTERED, cluster.now))
 
 
 def test_a_node_with_too_many_entries(cluster: Cluster) -> None:
     """Its entries stay as they are until it has fewer again, and the quarantine is over."""
     cluster.put("a", *MORE)
-    before = shown(cluster)
-    deregister(cluster)
+    deregister(cluster, MORE)
+    cluster.put("a", entry("3"))
     cluster.wait(QUARANTINE / 2)
 
-    assert shown(cluster) == before
+    assert shown(cluster) == ["0", "1", "2"]
     assert cluster.running["b"].counters["quarantined"] == 1
 
     cluster.wait(QUARANTINE / 2 + 5)
-    assert shown(cluster) == ["0", "1", "2"]
+    assert shown(cluster) == ["0", "1", "2", "3"]
     cluster.check()
 
 
@@ -62,3 +63,41 @@ def test_pages_of_too_many_entries(cluster: Cluster, monkeypatch: pytest.MonkeyP
 
     assert shown(cluster) == ["0", "1", "2"]
     assert cluster.running["b"].counters["quarantined"] == 1
+
+
+def test_a_node_that_stays_over_its_budget(cluster: Cluster) -> None:
+    """It gets no further entries in at the end of each quarantine."""
+    for turn in range(3):
+        cluster.put("a", *(entry(f"{turn}-{number}") for number in range(3)))
+        cluster.wait(QUARANTINE + 5)
+
+    assert shown(cluster) == ["0", "1", "2"]
+
+
+def test_a_node_that_was_far_over_its_budget(cluster: Cluster) -> None:
+    """Its present entries count, although the first chunk of its changes has too many."""
+    many = [entry(f"many-{number}") for number in range(CHUNK_ENTRIES_MAX - 100)]
+    cluster.put("a", *many)
+    deregister(cluster, [*many, FEW[0]])
+    cluster.wait(QUARANTINE + 5)
+
+    assert shown(cluster) == ["1", "2"]
+    cluster.check()
+
+
+def test_owners_count_as_bytes(cluster: Cluster) -> None:
+    """Each entry of a hostile node may have an owner of its own, with kilobytes."""
+    b = cluster.running["b"]
+    b._members.budgets = replace(b._members.budgets, node_bytes=4_000)
+    cluster.put("a", replace(entry("3"), owner=bytes(4_000)))
+
+    assert shown(cluster) == ["0", "1", "2"]
+
+
+def test_a_small_node_beside_full_memory(cluster: Cluster) -> None:
+    """Nodes that use up the memory do not get a small one quarantined."""
+    b = cluster.running["b"]
+    b._members.stored += b._members.budgets.memory
+    cluster.put("a", entry("3"))
+
+    assert shown(cluster) == ["0", "1", "2", "3"]
