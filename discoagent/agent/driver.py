@@ -6,8 +6,8 @@ registered for its type, and ends each turn of the event loop. The order is part
 in the `Ready` of etcd's raft:
 
 1. Events are published (recorded for the store, queued for watches) before any other effect runs.
-2. At the end of a turn the changes of this node's entries become durable first. Then the callers
-that wait for that get their answers, then one delta is sent to the peers.
+2. At the end of a turn the changes of this node's entries become durable first. Then one delta is
+sent to the peers, and the callers that wait get their answers.
 
 So an agent that is killed at any moment has acknowledged and pushed nothing that its next
 incarnation does not know.
@@ -31,8 +31,9 @@ from discoagent.core.member_reports import MemberView
 from discoagent.core.messages import Envelope, Heartbeat, Parting
 from discoagent.core.replica import Replica
 
-PUSH_SHARE = 0.03  # of the time, at most, while changes follow one another: each peer needs as much
+PUSH_SHARE = 0.1  # of the time, at most, while changes follow one another: each peer needs as much
 PUSH_BURST = 0.02  # seconds of pushes that need not wait
+PUSH_PAUSE, PUSH_PAUSE_MAX = 0.0005, 0.01  # seconds after a push, for each change but the first
 ANSWERS_TOGETHER = 256  # so many answers do not wait for the end of a long turn
 
 
@@ -52,9 +53,9 @@ class Clock:
 
 
 class PushPace:
-    """Limits the share of the time that some work takes; the first `burst` seconds are free. Pure.
+    """Limits the share of the time that pushes take; the first `burst` seconds are free. Pure.
 
-    `next` is the time from which the work may be done again.
+    `next` is the time of the next push, at the earliest.
     """
 
     def __init__(self, share: float, burst: float) -> None:
@@ -64,11 +65,15 @@ class PushPace:
         self._debt = 0.0  # seconds of work that no time has passed for
         self._at = 0.0
 
-    def took(self, seconds: float, now: float) -> None:
-        """Count work that has ended now."""
+    def took(self, seconds: float, now: float, changes: int = 1) -> None:
+        """Count a push of so many changes, which has ended now.
+
+        Changes that come in bulk go on in bulk: a message costs each peer as much as ten changes.
+        """
         self._debt = max(0.0, self._debt - (now - self._at) * self._share) + seconds
         self._at = now
-        self.next = now + max(0.0, self._debt - self._burst) / self._share
+        pause = min(PUSH_PAUSE * (changes - 1), PUSH_PAUSE_MAX)
+        self.next = now + max(pause, (self._debt - self._burst) / self._share)
 
 
 class Driver:
@@ -236,7 +241,7 @@ class Driver:
     def _perform(self, effects: Iterable[Effect]) -> None:
         self.run(effects)
         if self._turn is None and self._persistence is not None:
-            self._turn = self._loop.call_soon(self._end_turn)
+            self._turn = self._loop.call_soon(self.end_turn)
 
     def run(self, effects: Iterable[Effect]) -> None:
         """Run the effects of one verb: publish its events, then run the other effects in order."""
@@ -265,7 +270,11 @@ class Driver:
         """Persist and push the changes that waited while the store could not be written."""
         self._perform(())
 
-    def _end_turn(self) -> None:
+    def end_turn(self) -> None:
+        """Persist and push the changes so far, without waiting for the event loop."""
+        if self._turn is None or self._persistence is None:
+            return
+        self._turn.cancel()
         self._turn = None
         if self._at_end is not None and self._at_end():
             self._at_end = None
@@ -283,7 +292,7 @@ class Driver:
         if persistence is None or self._pushing or self._next_push is not None:
             self._more = self._pushing
             return
-        if not self.replica.unpushed:
+        if not (changes := self.replica.unpushed):
             persistence.secure()
             return
         if self._loop.time() < self._pace.next:
@@ -294,17 +303,17 @@ class Driver:
             persistence.secure()
             return
         self._pushing = True
-        persistence.when_durable(partial(self._pushed, effects))
+        persistence.when_durable(partial(self._pushed, effects, changes))
 
     def _push_now(self) -> None:
         self._next_push = None
         self._push()
 
-    def _pushed(self, effects: list[Effect]) -> None:
+    def _pushed(self, effects: list[Effect], changes: int) -> None:
         self._pushing = False
         began = time.thread_time()  # on a busy host the agent may be interrupted in a push
         self.run(effects)
-        self._pace.took(time.thread_time() - began, self._loop.time())
+        self._pace.took(time.thread_time() - began, self._loop.time(), changes)
         if self._more:
             self._more = False
             self._perform(())

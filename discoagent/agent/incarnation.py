@@ -57,7 +57,7 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.entry import Cause, CauseWord, Key, MemberRecord, ReplicaId
-from discoagent.core.messages import Envelope, Parting
+from discoagent.core.messages import DeltaMessage, Envelope, Parting
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
@@ -208,10 +208,14 @@ class Incarnation:
             group=self._config.socket_group,
             take=self._take_request,
             on_gone=self._drop_watches,
+            before_answers=self._end_turn,
         )
 
     def _take_request(self, name: bytes, asker: credentials.Asker, frame: bytes) -> None:
         self._server.take(name, asker, frame)
+
+    def _end_turn(self) -> None:
+        self._driver.end_turn()
 
     def _drop_watches(self, name: bytes) -> None:
         self._watches.drop(name)
@@ -473,6 +477,8 @@ class Incarnation:
 
     def _on_envelope(self, envelope: Envelope) -> None:
         self._driver.receive(envelope)
+        if type(envelope.message) is DeltaMessage:
+            self._socket.serve_now()
 
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)

@@ -171,9 +171,9 @@ class Replica:
         return self.update_record(settled, cause, now)
 
     @property
-    def unpushed(self) -> bool:
-        """True if there are changes for `flush` to push."""
-        return self._pushed != self.own.clock
+    def unpushed(self) -> int:
+        """The number of steps for `flush` to push."""
+        return self.own.clock - self._pushed
 
     def flush(self, now: float) -> list[Effect]:
         """Push all steps since the last flush to every peer. Call it at the end of each turn."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from discoagent.agent.driver import PushPace
+from discoagent.agent.driver import PUSH_PAUSE_MAX, PushPace
 
 
 def test_single_pushes_do_not_wait() -> None:
@@ -26,3 +26,12 @@ def test_pushes_take_a_share_of_the_time(cost: float) -> None:
         spent += cost
         pace.took(cost, now)
     assert spent / now == pytest.approx(0.25, abs=0.02)
+
+
+def test_changes_in_bulk_are_pushed_in_bulk() -> None:
+    """However cheap a push of many changes was here, the next one waits; but not for long."""
+    pace = PushPace(share=0.25, burst=0.02)
+    pace.took(0.0, 1.0, changes=100_000)
+    assert pace.next == 1.0 + PUSH_PAUSE_MAX
+    pace.took(0.0, 2.0, changes=1)
+    assert pace.next == 2.0

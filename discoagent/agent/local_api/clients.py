@@ -46,7 +46,8 @@ class LocalConnection:
     - `due`: it has its turn, or waits for it.
     - `hung_up`: it sends no more requests; `deaf`: it accepts no more answers.
     - `streams`, `queued`: its long answers in progress, and those that have not begun.
-    - `out`: data to be sent at the end of the turn, with its `size`.
+    - `out`: data to be sent at the end of the turn, with its `size`; while further requests wait,
+      after the time `answer_by`.
     - `unsent`: data that the kernel had no room for, of which `sent` bytes were sent since.
     - `held`: the bytes counted in the quota of its user.
     """
@@ -67,6 +68,7 @@ class LocalConnection:
     queued: deque[LongAnswer] = field(default_factory=deque)
     out: list[bytes] = field(default_factory=list)
     size: int = 0
+    answer_by: float = 0.0
     unsent: bytes | None = None
     sent: int = 0
     held: int = 0

@@ -36,6 +36,7 @@ from discoagent.quota import Quota
 READ_BYTES = 64 * 1024
 TURN = 0.000_25  # seconds for one connection's turn
 SLICE = 0.000_25  # seconds until the event loop polls again; a request may wait for two
+ANSWER_WITHIN = 0.005  # seconds while further requests wait: a write costs as much as a request
 ACCEPT_AGAIN = 0.1  # seconds until the next attempt if no file descriptor is left
 HANDSHAKE = 5.0  # seconds for the handshake of a client
 LAST_WORDS = 0.2  # seconds for the last answers when the agent stops
@@ -71,11 +72,13 @@ class LocalSocket:
         group: str = "",
         take: Take,
         on_gone: Callable[[bytes], None] = lambda _: None,
+        before_answers: Callable[[], None] = lambda: None,
     ) -> None:
         """Bind; requests are processed from `start` on. Raises as `Listener`.
 
         `take` gets the connection's name, its process and the frame of a request, which is empty
         for a message of several frames. `on_gone` gets the name of a closed connection.
+        `before_answers` is called after the requests of a connection, before it gets the answers.
         """
         self._listener = Listener(path, mode=mode, group=group)
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)  # most are for peers
@@ -83,6 +86,7 @@ class LocalSocket:
         self.counters: Counter[str] = Counter()
         self._take = take
         self._on_gone = on_gone
+        self._before_answers = before_answers
         self._loop: asyncio.AbstractEventLoop | None = None
         self._now = time.monotonic
         self._names = itertools.count(1)
@@ -298,7 +302,20 @@ class LocalSocket:
             self._serving = True
             self._loop.call_soon(self._serve)
 
+    def serve_now(self) -> None:
+        """Send waiting events before the event loop polls again; at most half of the time."""
+        if self._due and (began := self._now()) >= self._at_once_after:
+            self._take_turns()
+            ended = self._now()
+            self._at_once_after = ended + (ended - began)
+
     def _serve(self) -> None:
+        self._take_turns()
+        self._serving = bool(self._due)
+        if self._serving and self._loop is not None:
+            self._loop.call_soon(self._serve)
+
+    def _take_turns(self) -> None:
         """Give each user's next connection a turn, until the event loop should poll again."""
         until = self._now() + SLICE
         while self._due:
@@ -310,23 +327,25 @@ class LocalSocket:
                 self._take_turn(connection)
             if self._now() >= until:
                 break
-        self._serving = bool(self._due)
-        if self._serving and self._loop is not None:
-            self._loop.call_soon(self._serve)
 
     def _take_turn(self, connection: LocalConnection) -> None:
         """Process a connection's requests and continue its long answers, for a moment."""
         if connection.unsent is not None:
             connection.due = False
             return
-        until = self._now() + TURN
+        asks, until = connection.reader.more, self._now() + TURN
         while (more := self._go_on(connection)) and self._now() < until:
             pass
-        if connection.open:
+        if not (more and connection.reader.more) or self._now() >= connection.answer_by:
+            connection.answer_by = until + ANSWER_WITHIN
+            if asks:
+                self._before_answers()
             self._flush(connection)
         connection.due = False
-        if connection in connection.user.blocked or not connection.open:
-            return
+        if connection.open and connection not in connection.user.blocked:
+            self._after_turn(connection, more=more)
+
+    def _after_turn(self, connection: LocalConnection, *, more: bool) -> None:
         if more or connection.size:
             self._await_turn(connection)
         elif connection.hung_up and not connection.queued:
@@ -347,8 +366,9 @@ class LocalSocket:
                 self._receive(connection, request)
         if connection.streams:
             self._pull(connection)
-            return connection.open
-        return connection.open and request is not None
+        elif request is None:
+            return False
+        return connection.open and (connection.reader.more or bool(connection.streams))
 
     def _receive(self, connection: LocalConnection, request: bytes) -> None:
         self.counters["requests"] += 1
@@ -388,6 +408,8 @@ class LocalSocket:
 
     def _flush(self, connection: LocalConnection) -> None:
         """Send the waiting data, as far as the kernel has room for it."""
+        if not connection.open:
+            return
         if connection.unsent is None and connection.out:
             connection.unsent, connection.sent = b"".join(connection.out), 0
             connection.out.clear()
