@@ -413,3 +413,14 @@ def test_any_text_is_read_or_refused(key: str, text: str) -> None:
     """Nothing that is typed breaks the reader itself."""
     with contextlib.suppress(ConfigError):
         load(set=(f"{key}={text}",), insecure=True)
+
+
+def test_sizes(tmp_path: Path) -> None:
+    """A size has a unit, or is a number of bytes."""
+    file = written(tmp_path, '[limits]\nmemory = "2GiB"\nnode_bytes = 2000000\n')
+
+    assert (load(file).limits.memory, load(file).limits.node_bytes) == (2**31, 2_000_000)
+    assert load(set=("limits.memory=64MiB",)).limits.memory == 64 * 2**20
+    for wrong in ("512", "512MB", "true"):
+        (problem,) = problems(set=(f"limits.memory={wrong}",))
+        assert "limits.memory must be a size of at least 1MiB, such as 512MiB" in problem
