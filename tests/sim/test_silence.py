@@ -1,6 +1,7 @@
 """Stories of silence: nodes that are down or only seem so, and a cluster at rest."""
 
 from functools import partial
+from itertools import product
 
 import pytest
 
@@ -95,8 +96,8 @@ def test_a_farewell_behind_a_wall() -> None:
 
 def test_an_old_report_revives_no_node() -> None:
     """z was paused while x died and was forgotten, and then reports a recent sign of it."""
-    for seconds in (8.0, 20.0, 60.0):
-        world = three(3, Profile(timing=FORGETFUL), names="abxz")
+    for seconds, keys in product((8.0, 20.0, 60.0), (True, False)):
+        world = three(3, Profile(timing=FORGETFUL, keys=keys), names="abxz")
         world.run(1)
         world.pause("z", seconds)
         world.power_off("x")
@@ -375,15 +376,16 @@ def test_links_come_back_late_after_a_pause() -> None:
 
 def test_an_old_report_after_a_pause() -> None:
     """Agent z was cut off when x died. It pauses, returns, and a reports a beat that z missed."""
-    world = three(names="abxz")
-    world.partition({"z"}, {"a", "b", "x"})
-    world.run(20)
-    before = len(told(world, "z"))
-    world.power_off("x")
-    world.run(0.6)
-    world.heal()
-    world.pause("z", 2.1)
-    world.run(10)
+    for keys in (True, False):
+        world = three(1, Profile(keys=keys), names="abxz")
+        world.partition({"z"}, {"a", "b", "x"})
+        world.run(20)
+        before = len(told(world, "z"))
+        world.power_off("x")
+        world.run(0.6)
+        world.heal()
+        world.pause("z", 2.1)
+        world.run(10)
 
-    assert sorted(row[1] for row in told(world, "z")[before:]) == ["a@a", "b@b"]
-    world.settle()
+        assert sorted(row[1] for row in told(world, "z")[before:]) == ["a@a", "b@b"]
+        world.settle()
