@@ -118,6 +118,8 @@ class EffectLog:
     def log(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
         """Log one effect. Changes of instances are not logged; watches show them."""
         match effect:
+            case Send(endpoints=to) | Answer(to=to):
+                _log.debug("> %s to %s", type(effect.message).__name__, to)
             case StateChanged():
                 self._state(effect)
             case HelloRefused():
@@ -130,8 +132,6 @@ class EffectLog:
                 _log.warning(text, node, after, before, extra=_about(node))
             case Greeted():
                 _log.debug("< welcome of %s at %s", effect.peer, effect.endpoint)
-            case Send(endpoints=to) | Answer(to=to):
-                _log.debug("> %s to %s", type(effect.message).__name__, to)
             case Connect() | Dial() | Redial() | Disconnect():
                 _log.debug("= %s %s", type(effect).__name__.lower(), effect.endpoint)
             case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived():

@@ -184,9 +184,9 @@ def utf8_length(value: str, field: str) -> int:
 
 def address(value: object, field: str) -> str:
     """Validate a host name or an IP address without brackets."""
-    rule = f"a host name or an IP address without brackets and port, at most {HOST_BYTES_MAX} bytes"
     if type(value) is not str or len(value) > HOST_BYTES_MAX or not _is_address(value):
-        refuse(field, rule, value)
+        rule = "a host name or an IP address without brackets and port"
+        refuse(field, f"{rule}, at most {HOST_BYTES_MAX} bytes", value)
     return value
 
 
@@ -252,7 +252,7 @@ def count_meta(value: Mapping[str, str], field: str) -> None:
 
 def meta(value: object, field: str) -> dict[str, str]:
     """Validate a map of strings: the keys are names, the values any UTF-8."""
-    if not isinstance(value, Mapping):
+    if not isinstance(value, (dict, Mapping)):  # the test for a Mapping takes ten times as long
         refuse(field, "a map of strings", value)
     count_meta(value, field)
     for key, held in value.items():

@@ -31,6 +31,7 @@ Group = tuple[Kind, str]  # all instances of one service, all keys of one topic
 UNKNOWN_REMOVAL = Removal(UNKNOWN, 0)
 MEMBER_KEY: Key = (Kind.MEMBER, "", "")
 FORGOTTEN_GROUP: Group = (Kind.FORGOTTEN, "")  # forget requests of operators, by node name
+_NO_IDS: Mapping[str, int] = {}
 
 
 class Chain:
@@ -130,7 +131,7 @@ class Chain:
     def put(self, entry: Entry, cause: Cause) -> Entry | None:
         """Add an entry as the next step; return the entry with the same key that it replaced."""
         before = None
-        old = self.dot_of(entry.key)
+        old = self.index.get((entry.kind, entry.name), _NO_IDS).get(entry.id)
         segment = self._ring.open(self.clock, old)
         self.clock += 1
         if old is not None:
@@ -214,7 +215,7 @@ class Chain:
         for dot in segment.gone:
             self._remove(dot)
         for dot, entry, cause in new:
-            twin = self.dot_of(entry.key)
+            twin = self.index.get((entry.kind, entry.name), _NO_IDS).get(entry.id)
             if twin is not None:  # a delta with two live versions of one key: the newer one counts
                 segment.gone[twin] = (self._remove(twin), Removal(cause or UNKNOWN, dot))
                 segment.added.pop(twin, None)
@@ -222,7 +223,8 @@ class Chain:
             segment.added[dot] = (entry, cause)
             segment.weight += weight_of(entry, cause)
         self.clock = segment.until
-        segment.weight += sum(weight_of_end(removal.cause) for _, removal in segment.gone.values())
+        for _, removal in segment.gone.values():
+            segment.weight += weight_of_end(removal.cause)
         self._ring.push(segment)
 
     def _keep(self, delta: Delta) -> None:
@@ -239,7 +241,7 @@ class Chain:
     @property
     def gap(self) -> int:
         """The highest clock of the deltas beyond a gap; our own clock if there are none."""
-        return max((until for _, until, _ in self._tail), default=self.clock)
+        return max(until for _, until, _ in self._tail) if self._tail else self.clock
 
     # ---- serving peers
 
@@ -315,8 +317,7 @@ class Chain:
         self.index.setdefault((entry.kind, entry.name), {})[entry.id] = dot
         self.hash ^= _hash(dot, entry)
         self.size += weight_of(entry)
-        if entry.kind is Kind.MEMBER:
-            assert isinstance(entry.body, MemberRecord)
+        if type(entry.body) is MemberRecord:
             self.record = entry.body
 
     def _remove(self, dot: int) -> Entry:

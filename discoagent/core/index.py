@@ -38,7 +38,7 @@ def steps_of(node: Node, segment: Segment) -> list[EntryEvent]:
         return [
             EntryEvent(kind, name, entry, None, cause or UNKNOWN, dot if complete else 0)
             for dot, (entry, cause) in segment.added.items()
-            if entry.shown
+            if entry.kind in SHOWN_KINDS
         ]
     exact = node.held is None and segment.complete
     gone = {entry.key: (entry, taken) for entry, taken in segment.gone.values() if entry.shown}
@@ -254,7 +254,7 @@ class VisibleIndex:
     ) -> list[EntryEvent]:
         """Update the index after a step of this node itself; return its event."""
         clock = node.chain.clock
-        if entry is not None and entry.shown:
+        if entry is not None and entry.kind in SHOWN_KINDS:
             self._names.setdefault((entry.kind, entry.name), {})[node.name] = None
             kind = EventKind.UPDATED if before is not None else EventKind.ADDED
             return [EntryEvent(kind, node.name, entry, before, cause, clock)]

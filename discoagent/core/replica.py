@@ -178,7 +178,7 @@ class Replica:
     def flush(self, now: float) -> list[Effect]:
         """Push all steps since the last flush to every peer. Call it at the end of each turn."""
         self._witness(now)
-        if not self.unpushed:
+        if self._pushed == self.own.clock:
             return []
         targets = self._members.targets()
         deltas = self.own.deltas_after(self._pushed)

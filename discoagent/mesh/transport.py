@@ -395,43 +395,37 @@ class Transport:
     ) -> None:
         """Decode a message and pass it on, or count why it was rejected."""
         self._bound(role, peer or role, frame)
-        if role == "router" and not self._may_send(frame, name):
+        routed = role == "router"
+        key = _user_of(frame) if routed and self._keys.cluster[0] is not None else ""
+        cost = 1 + len(frame) // RATE_UNIT_BYTES
+        if routed and not self._rates.allows(key or name, cost, monotonic()):
             self._count(role, "rate")
             _skip_more(frame, socket)
             return
         try:
-            _refuse_more(frame, socket)
-            envelope = decode(_without_topic(frame, topic))
-            _check_place(envelope, role)
-            key = self._key_of(frame, envelope.sender, name) if role == "router" else ""
-            self._check(envelope)
+            message, sender, extensions, *_ = _decoded(role, frame, socket, topic)
+            if routed and not key:
+                self._check_route(sender, name)
+            envelope = Envelope(message, sender, extensions, key, via)
+            if sender is not None:  # a heartbeat has no entries
+                self._check(envelope)
         except WireError as error:
             self._refuse(role, peer or _address(frame), error)
         else:
-            envelope = envelope._replace(key=key, via=via)
-            if envelope.sender is None or role != "router":
-                self.on_envelope(envelope)
+            if routed and sender is not None:
+                self._take_routed(envelope, sender, name)
             else:
-                self._take_routed(envelope, envelope.sender, name)
+                self.on_envelope(envelope)
 
-    def _may_send(self, frame: zmq.Frame, name: bytes) -> bool:
-        """Return whether the sender of a frame is within its rate. This is before decoding it."""
-        cost = 1 + len(frame) // RATE_UNIT_BYTES
-        return self._rates.allows(_user_of(frame) or name, cost, monotonic())
+    def _check_route(self, sender: ReplicaId | None, name: bytes) -> None:
+        """Reject a message without a node key, unless its routing id begins with the sender's.
 
-    def _key_of(self, frame: zmq.Frame, sender: ReplicaId | None, name: bytes) -> str:
-        """Return the public key of the node that made the connection; empty without a key.
-
-        Then the routing id has to begin with the sender's, or answers would go elsewhere.
+        Otherwise answers would go elsewhere.
         """
-        key = _user_of(frame)
-        if key:
-            return key
         if self._keys.secure:  # messages that arrived before the first key was used
             raise WireError("identity", "the connection was made without a key")
         if sender is None or not name.startswith(routing_id(sender)):
             raise WireError("identity", f"the connection is not that of {sender}")
-        return ""
 
     def _take_routed(self, envelope: Envelope, sender: ReplicaId, name: bytes) -> None:
         """Hand over a question, and have its answers sent over the connection on which it came.
@@ -508,28 +502,21 @@ def _user_of(frame: zmq.Frame) -> str:
         return ""
 
 
-def _refuse_more(first: zmq.Frame, socket: "zmq.Socket[bytes]") -> None:
-    """Reject a message with more than one frame, after reading all of them."""
-    _skip_more(first, socket)
-    if first.more:
-        raise WireError("frames", "a message has one frame")
-
-
 def _skip_more(frame: zmq.Frame, socket: "zmq.Socket[bytes]") -> None:
     """Read the remaining frames of a message."""
     while frame.more:
         frame = socket.recv(zmq.NOBLOCK, copy=False)
 
 
-def _without_topic(frame: zmq.Frame, topic: bytes) -> memoryview:
-    """Return the heartbeat without its topic, which must be that of our cluster."""
-    if frame.buffer[: len(topic)] != topic:
+def _decoded(role: str, frame: zmq.Frame, socket: "zmq.Socket[bytes]", topic: bytes) -> Envelope:
+    """Decode the only frame of a message, which begins with `topic`. Raises WireError."""
+    if frame.more:
+        _skip_more(frame, socket)
+        raise WireError("frames", "a message has one frame")
+    raw = frame.bytes
+    if not raw.startswith(topic):
         raise WireError("misplaced", "a heartbeat of another cluster")
-    return frame.buffer[len(topic) :]
-
-
-def _check_place(envelope: Envelope, role: str) -> None:
-    """Reject a message on the wrong socket."""
-    is_heartbeat = isinstance(envelope.message, Heartbeat)
-    if is_heartbeat != (role == "sub"):
+    envelope = decode(raw[len(topic) :])
+    if (type(envelope.message) is Heartbeat) != (role == "sub"):
         raise WireError("misplaced", f"a {type(envelope.message).__name__} on the {role} socket")
+    return envelope

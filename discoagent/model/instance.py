@@ -304,7 +304,9 @@ class Instance:
             raise TypeError("owner and body are packed")
         it = object.__new__(cls)
         packed = (overlay, owner, body, row[6] if len(row) > 6 else None)
-        vars(it).update(service=service, id=instance, node=node, _packed=packed)
+        known = it.__dict__
+        known["service"], known["id"], known["node"] = service, instance, node
+        known["_packed"] = packed
         return it
 
     if not TYPE_CHECKING:  # so that mypy still reports misspelt names

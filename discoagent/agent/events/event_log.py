@@ -38,6 +38,7 @@ class EventLog:
         self.number = 0
         self.continues = continues
         self.baseline: dict[str, Position] | None = None
+        self.begun = False
         self.begun_after = 0  # the number of the last event before the log began
         self.begun_ms = 0
         self.unwritten: list[LoggedEvent] = []  # the writer takes them
@@ -55,12 +56,7 @@ class EventLog:
         self._vector = Vector(self.baseline)
         self.baseline[self._me] = self.continues or (self._replica.id.incarnation, 0)
         self._also.clear()
-        self.begun_after, self.begun_ms = self.number, self._wall_ms()
-
-    @property
-    def begun(self) -> bool:
-        """True if the log has begun."""
-        return self.baseline is not None
+        self.begun, self.begun_after, self.begun_ms = True, self.number, self._wall_ms()
 
     def follow(self, events: Sequence[EntryEvent]) -> Iterator[LoggedEvent]:
         """Number the events of one call of the replica; yield each once the vector includes it.
@@ -161,5 +157,8 @@ class EventLog:
 
 def bytes_of(event: EntryEvent) -> int:
     """Return the size of the entries in an event."""
-    bodies = [entry.body for entry in (event.entry, event.before) if entry is not None]
-    return sum(len(body) for body in bodies if isinstance(body, bytes))
+    size = 0
+    for entry in (event.entry, event.before):
+        if entry is not None and type(entry.body) is bytes:
+            size += len(entry.body)
+    return size

@@ -248,8 +248,10 @@ class Watches:
         """Add credit for more batches. A watch that has ended is ignored."""
         watch = self._watches.get((name, number))
         if watch is not None:
+            waited = not watch.credit
             watch.credit = min(watch.credit + batches, protocol.WATCH_CREDIT_MAX)
-            self._schedule(watch)
+            if waited:
+                self._schedule(watch)
 
     def cancel(self, name: Name, number: int) -> None:
         """End a watch and send its last answer, if there is such a watch."""

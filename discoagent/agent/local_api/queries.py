@@ -101,7 +101,7 @@ def body_of(entry: Entry) -> bytes:
 
 def row_of(node: str, entry: Entry) -> Row:
     """Return the row of an entry for the local API, without an overlay."""
-    row = (entry.name, entry.id, node, "", entry.owner, body_of(entry))
+    row = (entry.name, entry.id, node, "", entry.owner, entry.body)
     return row if entry.kind is Kind.SERVICE else (*row, PRESENCE)
 
 
@@ -294,6 +294,8 @@ class Queries:
         """Return the instance that a user's ID means; see `meant`. Raises NoInstance if none."""
         service, node = target.service, target.node
         ids = self._replica.find(Kind.SERVICE, target.id, service, node)
+        if service and len(ids) == 1:
+            return ids[0]
         members = [] if service else self._some(target.id, node)
         by_id = {(shown.node, shown.entry.key): shown for shown in ids}
         of_service = {(shown.node, shown.entry.key): shown for shown in members}
@@ -323,7 +325,7 @@ class Queries:
         """
         counts: Counter[tuple[str, str, str]] = Counter()
         for part in self._parts(Kind.SERVICE):
-            counts.update((node, it.name, packed_state(body_of(it))) for node, it in part)
+            counts.update([(node, it.name, packed_state(body_of(it))) for node, it in part])
             yield []
         services: dict[str, dict[str, int]] = {}
         for number, ((node, name, state), count) in enumerate(counts.items()):

@@ -251,6 +251,9 @@ class ApiServer:
     # -- changes
 
     def _register(self, caller: Caller, call: operations.RegisterCall) -> None:
+        if (row := self._instances.register_plain(call, caller.asker)) is not None:
+            self.answer(caller, {"row": row, "adopted": False})
+            return
         if call.dry_run:
             self._instances.rehearse(call, caller.asker)
             self.answer(caller, {})

@@ -60,9 +60,9 @@ def _parts(envelope: Envelope) -> Iterable[Part]:
 
 
 def _check_entry(entry: Entry) -> None:
-    if not entry.shown:
+    is_body = _BODIES.get(entry.kind)
+    if is_body is None:
         return
-    is_body = _is_service if entry.kind is Kind.SERVICE else _is_meta
     assert type(entry.body) is bytes
     if not _holds(entry.body, is_body):
         raise WireError("entry", f"the body of {entry.name}/{entry.id} cannot be read")
@@ -133,6 +133,9 @@ def _is_meta(fields: list[Any]) -> bool:
         and _is_time(updated)
         and _is_ref(ref)
     )
+
+
+_BODIES = {Kind.SERVICE: _is_service, Kind.PRESENCE: _is_meta}
 
 
 def _is_time(value: object) -> bool:

@@ -39,6 +39,12 @@ class Admission:
             )
 
     @property
+    def restricts(self) -> bool:
+        """True if the policy has conditions even for a registration without options."""
+        policy = self._privileges.policy
+        return policy.verify_ports or bool(policy.register)
+
+    @property
     def verifies_all(self) -> bool:
         """True if every process must listen on the port of its instance."""
         return self._privileges.policy.verify_ports

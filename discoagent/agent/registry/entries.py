@@ -88,16 +88,9 @@ class Entries:
         self._uid = uid
         self._gone = gone
         self._shares = UserShares(self._replica.own)
-
-    @property
-    def node(self) -> str:
-        """The name of this node."""
-        return self._replica.id.node
-
-    @property
-    def incarnation(self) -> int:
-        """The current incarnation of this node's agent."""
-        return self._replica.id.incarnation
+        self.node, self.incarnation = self._replica.id
+        self.get = self._replica.own.get
+        """Return the entry with this key, or None."""
 
     @property
     def settled(self) -> bool:
@@ -109,10 +102,6 @@ class Entries:
     def next_ref(self) -> tuple[int, int]:
         """The ref for an entry that the next step creates."""
         return self.incarnation, self._replica.own.clock + 1
-
-    def get(self, key: Key) -> Entry | None:
-        """Return the entry with this key."""
-        return self._replica.own.get(key)
 
     def group(self, group: tuple[Kind, str]) -> list[Entry]:
         """Return the entries of one service or topic, unsorted."""
@@ -248,7 +237,7 @@ class Entries:
     def alter(self, before: Entry, body: bytes, cause: Cause) -> Row:
         """Replace the body of an entry, with any cause and any size."""
         after = replace(before, body=body)
-        self._step(after, cause)
+        self._step(before, after, cause)
         return self.row(after)
 
     def hold(self, before: Entry, wish: Ownership) -> Row:
@@ -295,12 +284,12 @@ class Entries:
         self.check_size(before, entry)
         if before is not None:
             self._lifetimes.release(before)
-        self._step(entry, cause)
+        self._step(before, entry, cause)
         self._bind(key, wish)
         return self.row(entry)
 
-    def _step(self, entry: Entry, cause: Cause) -> None:
-        self._shares.count(self.get(entry.key), entry)
+    def _step(self, before: Entry | None, entry: Entry, cause: Cause) -> None:
+        self._shares.count(before, entry)
         self._driver.put(entry, cause)
 
     def _withdraw(self, entry: Entry, cause: Cause) -> None:

@@ -32,6 +32,9 @@ from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import PASSING, PORT, Json, carried, of, worst
 from discoagent.model.instance import DRAINING, Body, unpack_owner
 
+_OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on
+_NO_OPTIONS = RegisterCall("")[_OPTIONS]
+
 _log = logging.getLogger("discoagent")
 
 
@@ -55,6 +58,25 @@ class Instances:
         self._looking: dict[Key, list[Callable[[], object]]] = {}
 
     # -- register
+
+    def register_plain(self, call: RegisterCall, asker: Asker) -> Row | None:
+        """Register a new instance of the client's own process, without checks or other options.
+
+        This is the straight way for the most frequent request, with the result and the errors of
+        `register`. It returns None, without any effect, for all other registrations.
+        """
+        if call[_OPTIONS] != _NO_OPTIONS or self._admission.restricts:
+            return None
+        entries = self._entries
+        service, port, address, instance, tags, meta = call[:6]
+        wish = entries.wish(call.lifetime, None, asker)
+        key = (Kind.SERVICE, intern(service), instance or _default_id(call, wish))
+        if key in self._looking or entries.get(key) is not None:
+            return None
+        entries.check_room("service", wish.owner)
+        address, at_ms, ref = address or self._address, entries.wall_ms(), entries.next_ref
+        body = Body(address, port, tags, meta, PASSING, wish.lifetime, at_ms, at_ms, ref)
+        return entries.add(key, body.pack(), wish, at_ms)
 
     def look(self, call: RegisterCall | UpdateCall, asker: Asker) -> Look | None:
         """Start checking whether a process listens on the port that is to be registered.
