@@ -1,4 +1,4 @@
-"""The memory of an entry, on its owner and on a replica, and that of an idle agent.
+"""The memory of an entry, on its owner, a replica and a newcomer, and that of an idle agent.
 
 All by resident memory. An entry is beside the plain tuple: the same records as Python tuples of
 their fields in a dictionary. An idle agent is beside bare Python with the libraries it needs.
@@ -14,7 +14,8 @@ from tests.benchmarks.kit.report import at_most, row, title
 
 ENTRIES = 100_000
 IDLE_SECONDS = 30.0
-SETTLE_SECONDS = 1.0
+SETTLE_SECONDS = 3.0
+HOLDERS = {"a": ("its owner", 650), "b": ("a replica", 480), "c": ("a newcomer", 480)}
 TUPLES = """
 import os
 from tests.benchmarks.kit.load import record
@@ -38,7 +39,9 @@ os._exit(0)
 """
 
 
-def main(*, entries: int = ENTRIES, idle_seconds: float = IDLE_SECONDS) -> None:
+def main(
+    *, entries: int = ENTRIES, idle_seconds: float = IDLE_SECONDS, settle: float = SETTLE_SECONDS
+) -> None:
     """Measure, and print each figure beside its floor."""
     title(f"memory: {entries:,} entries, registered by one process on one agent of two")
     tuples, libraries = _bytes(TUPLES % entries), _bytes(LIBRARIES)
@@ -48,8 +51,10 @@ def main(*, entries: int = ENTRIES, idle_seconds: float = IDLE_SECONDS) -> None:
         before = {name: resident(pid) for name, pid in pids.items()}
         with load.fill(cluster["a"], entries):
             load.until_held(list(cluster.agents.values()), entries)
-            load.pause(SETTLE_SECONDS)
-            for name, what, bound in (("a", "its owner", 700), ("b", "a replica", 500)):
+            pids["c"], before["c"] = cluster.start("c").pid, before["b"]
+            load.until_held([cluster["c"]], entries)
+            load.pause(settle)
+            for name, (what, bound) in HOLDERS.items():
                 each = (resident(pids[name]) - before[name]) / entries
                 row(
                     f"an entry on {what}",

@@ -1,9 +1,9 @@
 """The rate of registrations at one agent of three, and the time until its peers hold them.
 
-One at a time and in a pipeline, each beside a bare ZeroMQ echo of the same frames over ipc; then
-the time from the last answer until every peer holds all of them, and the time that a newcomer
-takes, from the start of its process, until it holds them and is ready: beside the same in an empty
-cluster.
+One at a time through the client library, beside a bare ZeroMQ echo over ipc. In a pipeline, beside
+the essential work of an owner and one replica in straight loops. Then the time from the last answer
+until every peer holds all of them. Then the time of a newcomer, from the start of its process until
+it is ready: beside a start in an empty cluster, plus the time to unpack and store as many records.
 """
 
 import statistics
@@ -11,11 +11,14 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import msgpack
+
+from discoagent import Disco
 from tests.agent.harness import Cluster
 from tests.benchmarks.kit import bare, load
 from tests.benchmarks.kit.report import Goal, at_least, at_most, row, title
 
-ROUNDS = 3
+ROUNDS = 5
 TURNS = 10
 ONE_BY_ONE = 300  # registrations a turn
 BULK = 100_000
@@ -42,14 +45,15 @@ def main(*, rounds: int = ROUNDS, one_by_one: int = ONE_BY_ONE, bulk: int = BULK
     title(f"pipelined: registrations through one agent of three, medians of {rounds} rounds")
     done = [_round(one_by_one, bulk) for _ in range(rounds)]
     single, many = _median([it.single for it in done]), _median([it.many for it in done])
-    share = at_least("of the echo", single.figure / single.floor, 0.5)
-    _print("one at a time", single, "/s", share)
-    _print(f"pipelined, {bulk:,} of them", many, "/s", at_least("rate", many.figure, 25_000, "/s"))
+    share = at_least("of the echo", single.figure / single.floor, 0.4)
+    _print("one at a time, through the client", single, "/s", share)
+    share = at_least("of the essential loop", many.figure / many.floor, 0.7)
+    _print(f"pipelined, {bulk:,} of them", many, "/s", share)
     late = statistics.median(it.late for it in done)
     within = at_most("after the last answer", late, 1, " s")
     row(f"{bulk:,} of {bulk:,} on every peer", f"{late:.3f} s", "-", within)
     newcomer = _median([it.newcomer for it in done])
-    ready = at_most("ready", newcomer.figure, 1, " s")
+    ready = at_most("ready", newcomer.figure, 0.8, " s")
     _print(f"newcomer, start to ready beside {bulk:,}", newcomer, " s", ready)
 
 
@@ -70,14 +74,15 @@ def _round(one_by_one: int, bulk: int) -> Round:
             bare.running("echo", address),
             load.Bare(address) as echo,
             load.Bare(cluster["a"].socket) as asker,
+            Disco(cluster["a"].socket) as disco,
         ):
             empty = _newcomer(cluster, "empty", 0)
-            single = _one_by_one(asker, echo, one_by_one)
+            single = _one_by_one(disco, echo, one_by_one)
             before = int(asker.question("status")["instances"]["total"])
-            many = _pipelined(asker, echo, bulk)
+            many = _pipelined(cluster, asker, bulk)
             late = load.until_held([cluster["b"], cluster["c"]], before + bulk)
             newcomer = _newcomer(cluster, "late", before + bulk)
-            return Round(single, many, late, Beside(newcomer, empty))
+            return Round(single, many, late, Beside(newcomer, empty + _unpacking(bulk)))
 
 
 def _newcomer(cluster: Cluster, node: str, entries: int) -> float:
@@ -92,23 +97,44 @@ def _newcomer(cluster: Cluster, node: str, entries: int) -> float:
     return seconds
 
 
-def _one_by_one(asker: load.Bare, echo: load.Bare, count: int) -> Beside:
+def _unpacking(count: int) -> float:
+    """Return the seconds to unpack so many records and store them by their keys."""
+    records = map(load.record, range(count))
+    packed = msgpack.packb([(it["service"], it["id"], msgpack.packb(it)) for it in records])
+    began = time.perf_counter()
+    stored = {row[:2]: row for row in msgpack.unpackb(packed, use_list=False)}
+    seconds = time.perf_counter() - began
+    assert len(stored) == count
+    return seconds
+
+
+def _one_by_one(disco: Disco, echo: load.Bare, count: int) -> Beside:
     """Return the rates of both, by turns."""
-    taken = [0.0, 0.0]
-    for turn in range(TURNS):
-        frames = load.registrations(count, 50_000_000 + turn * count, "single")
-        for place, end in enumerate((asker, echo)):
-            began = time.perf_counter()
-            for frame in frames:
-                end.ask(frame)
-            taken[place] += time.perf_counter() - began
-    return Beside(*(TURNS * count / seconds for seconds in taken))
+    registering = echoing = 0.0
+    for first in range(0, TURNS * count, count):
+        records = [load.record(number, "single") for number in range(first, first + count)]
+        frames = load.registrations(count, first, "single")
+        began = time.perf_counter()
+        for record in records:
+            disco.register(record.pop("service"), **record)
+        between = time.perf_counter()
+        for frame in frames:
+            echo.ask(frame)
+        registering += between - began
+        echoing += time.perf_counter() - between
+    return Beside(TURNS * count / registering, TURNS * count / echoing)
 
 
-def _pipelined(asker: load.Bare, echo: load.Bare, count: int) -> Beside:
+def _pipelined(cluster: Cluster, asker: load.Bare, count: int) -> Beside:
     """Return the rates of both; what the agent answered is looked at when the time is taken."""
     frames = load.registrations(count)
-    floor = _seconds(echo, frames)[0]
+    with (
+        bare.chain(cluster.directory, "registrar", "replica") as (near, far),
+        load.Bare(near) as essential,
+        load.Bare(far) as watcher,
+    ):
+        watcher.send(b"watch")
+        floor = _seconds(essential, frames)[0]
     figure, answers = _seconds(asker, frames)
     for answer in answers:
         load.done(answer)

@@ -43,17 +43,17 @@ def main(*, rounds: int = ROUNDS, samples: int = SAMPLES, resident: int = RESIDE
     ):
         times("the essential work alone", measured(essential, floor, rounds, samples))
         _print("nothing else resident", measured(way, floor, rounds, samples))
-        _print("the same, 0.5 ms apart", measured(way, floor, rounds, samples, BUSY))
+        _print("the same, 0.5 ms apart", measured(way, floor, rounds, samples, BUSY), 2)
         with load.fill(cluster["a"], resident):
             load.until_held(list(cluster.agents.values()), resident)
         _print(f"{resident} entries resident", measured(way, floor, rounds, samples))
 
 
-def _print(figure: str, pair: Pair) -> None:
+def _print(figure: str, pair: Pair, goal: float = 2.5) -> None:
     times(
         figure,
         pair,
-        at_most("p50", pair.ratio, 2.5, "x floor"),
+        at_most("p50", pair.ratio, goal, "x floor"),
         at_most("p99", pair.figure.p99, 3, " ms"),
     )
 

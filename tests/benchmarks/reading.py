@@ -2,8 +2,8 @@
 
 `list` of 10,000 instances in the agent (looked up, sorted and packed, without the socket), beside
 the same rows sorted as plain tuples and packed; then through the client, as instances, beside an
-echo of the same bytes; `get` of one, beside an echo of its question. The command line is a whole
-process, beside `python -c "import zmq, msgpack, click"`.
+echo of the same bytes; `services`, and `get` of one, beside an echo of a question. The command line
+is a whole process, beside `python -c "import zmq, msgpack, click"`.
 """
 
 import os
@@ -103,10 +103,13 @@ def _through_the_client(
         figure, floor = timed(partial(disco.list, SERVICE)), timed(partial(echo.ask, page))
         pair = in_turns(rounds, often.lists, figure, floor)
         what = f"list {len(rows):,} through the client"
-        times(what, pair, at_most("p50", pair.figure.p50, 40, " ms"))
+        times(what, pair, at_most("p50", pair.figure.p50, 35, " ms"))
+        pair = in_turns(rounds, often.lists, timed(disco.services), timed(partial(echo.ask, b"?")))
+        what = f"services of {len(rows):,} through the client"
+        times(what, pair, at_most("p50", pair.figure.p50, 5, " ms"))
         figure, floor = timed(partial(disco.get, name)), timed(partial(echo.ask, question))
         pair = in_turns(rounds, often.gets, figure, floor)
-        times("get one through the client", pair, at_most("p50", pair.figure.p50, 0.2, " ms"))
+        times("get one through the client", pair, at_most("p50", pair.ratio, 1.8, "x floor"))
 
 
 def _command_line(cluster: Cluster, rounds: int, samples: int) -> None:
@@ -129,5 +132,4 @@ def _process(compiled: Path, *arguments: str) -> Callable[[], object]:
         stdout=subprocess.DEVNULL,
         check=True,
         env=kept | {"PYTHONPATH": str(ROOT), "PYTHONPYCACHEPREFIX": str(compiled)},
-        timeout=30,
-    )
+    )  # no timeout: with one, `run` looks for the end of the process only every 50 ms

@@ -99,6 +99,7 @@ def _measure(peers: int, goals: Goals | None, seconds: float, settle: float) -> 
         "file descriptors",
         f"{cost.descriptors:,}",
         f"{floor.descriptors:,}",
+        at_most("a peer", cost.descriptors / peers, 4.1),
         ratio=cost.descriptors / floor.descriptors,
     )
 

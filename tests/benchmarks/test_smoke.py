@@ -33,7 +33,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["one at a time", "pipelined, 200", "200 of 200 on every peer", "newcomer"],
     ),
     "memory": (
-        partial(memory.main, entries=200, idle_seconds=0.1),
+        partial(memory.main, entries=200, idle_seconds=0.1, settle=0.1),
         ["idle agent, memory", "idle agent, share of a core", "its owner", "a replica"],
     ),
     "lifetimes": (
