@@ -4,8 +4,8 @@ The index is updated step by step, so the cost of a delta depends on the delta, 
 The events of a segment are its steps, in the order in which the owner made them.
 """
 
-from bisect import bisect_right
 from collections.abc import Collection, Iterator
+from heapq import merge
 from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple
@@ -138,15 +138,8 @@ def _in_order(
         runs.append(run)
         if len(some) == PART_ENTRIES:
             yield []
-    while runs := [run for run in runs if run]:
-        share = max(1, PART_ENTRIES // len(runs))
-        bound = min(run[:share][-1] for run in runs)  # no run has more than `share` up to there
-        part: list[Place] = []
-        for run in runs:
-            end = bisect_right(run, bound)
-            part += run[:end]
-            del run[:end]
-        part.sort()
+    merged = merge(*runs)
+    while part := list(islice(merged, PART_ENTRIES)):
         yield part
 
 

@@ -5,6 +5,7 @@ from discoagent.core.effects import (
     NodeState,
 )
 from discoagent.core.entry import Entry, Kind
+from discoagent.core.index import PART_ENTRIES
 from discoagent.core.replica import Replica
 from tests.core.cluster import Cluster
 from tests.core.vocabulary import (
@@ -139,3 +140,15 @@ class TestReading:
         cluster.wait(16)
         assert a.position("b") == (2, 1)
         assert a.moved() == {"b"}
+
+
+def test_a_long_list_has_full_parts() -> None:
+    """Each part costs a turn, also if the entries were registered in the order of their names."""
+    cluster = Cluster()
+    a = cluster.start("a")
+    cluster.put("a", *(entry(f"{number:05}") for number in range(10 * PART_ENTRIES)))
+
+    parts = list(filter(None, a.spread(Kind.SERVICE)))
+
+    assert list(map(len, parts)) == [PART_ENTRIES] * 10
+    assert [place for part in parts for place in part] == a.places(Kind.SERVICE)
