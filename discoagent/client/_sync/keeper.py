@@ -50,7 +50,8 @@ class Keeper:
             if self._closed or self._pool.closed:  # by another thread, while this one registered
                 self._closed = True
                 self._held.close_all()
-            self._start()
+            if self._closed or self._waker is None or self._held.pause(0.0) is not None:
+                self._start()  # else the thread waits for the end of the agent, and goes on so
 
     def _start(self) -> None:
         """Wake the thread, or start it if there is something to do."""
