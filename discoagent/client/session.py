@@ -53,7 +53,7 @@ class Call(NamedTuple, Generic[T_co]):
         if not self.waits:
             return self
         wait_ms = min(int((timeout - min(ANSWER_SECONDS, timeout / 2)) * 1000), FOREVER_MS)
-        return self._replace(arguments={**self.arguments, "wait_ms": wait_ms})
+        return Call(self.operation, {**self.arguments, "wait_ms": wait_ms}, *self[2:])
 
 
 class RecordGap(NamedTuple):

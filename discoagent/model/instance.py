@@ -304,9 +304,8 @@ class Instance:
             raise TypeError("owner and body are packed")
         it = object.__new__(cls)
         packed = (overlay, owner, body, row[6] if len(row) > 6 else None)
-        known = it.__dict__
-        known["service"], known["id"], known["node"] = service, instance, node
-        known["_packed"] = packed
+        known = {"service": service, "id": instance, "node": node, "_packed": packed}
+        object.__setattr__(it, "__dict__", known)
         return it
 
     if not TYPE_CHECKING:  # so that mypy still reports misspelt names

@@ -31,7 +31,7 @@ T = TypeVar("T")
 Row = tuple[Any, ...]
 """An instance or a meta in the format of the local API."""
 SIFTING_SECONDS = 0.001  # time for applying a filter before other requests get a turn
-COUNTED_TOGETHER = 250  # entries that are counted before other requests get a turn
+COUNTED_TOGETHER = 500  # entries that are counted before other requests get a turn
 NAMED_MAX = 12  # instances that an error names
 FOUND_MAX = 1_000  # instances of a service among which the one is searched that a user means
 HERE = frozenset({NodeState.ALIVE, NodeState.SUSPECT, NodeState.RESTARTING})
@@ -324,8 +324,15 @@ class Queries:
         An empty list before it means that other requests get a turn.
         """
         counts: Counter[tuple[str, str, str]] = Counter()
-        for part in self._parts(Kind.SERVICE):
-            counts.update([(node, it.name, packed_state(body_of(it))) for node, it in part])
+        everything, service = self._replica.everything(), Kind.SERVICE
+        while part := list(islice(everything, COUNTED_TOGETHER)):
+            counts.update(
+                [
+                    (node, it.name, packed_state(it.body))
+                    for node, it in part
+                    if it.kind is service and type(it.body) is bytes
+                ]
+            )
             yield []
         services: dict[str, dict[str, int]] = {}
         for number, ((node, name, state), count) in enumerate(counts.items()):
