@@ -107,20 +107,25 @@ class PeerConnections:
         return found
 
     def _find_room(self, holder: bytes) -> bool:
-        """Remove connections that have ended without an event, and close idle ones."""
+        """Remove ended connections, close idle ones, and count those of peers by their address."""
         now = time.monotonic()
         if now - self._looked_at < SEARCH_INTERVAL:
             return False
         self._looked_at = now
         used = self._used
-        peers = {it.holder for (_, each), it in self._open.items() if each in used}
+        peers = {it.peer[0] for (_, each), it in self._open.items() if each in used}
         for (role, descriptor), it in list(self._open.items()):
             if _peer(descriptor) != it.peer:
                 self.ended(role, descriptor)
                 continue
             # A subscriber sends no messages, but its host does on another connection.
-            idle = it.holder not in peers or (role == "router" and descriptor not in used)
-            if idle and now - it.at > IDLE_SECONDS:
+            if it.peer[0] in peers and (role == "pub" or descriptor in used):
+                # The hosts of a whole cluster may share one IPv6 network.
+                own = _address(it.peer[0])
+                if own != it.holder and self._quota.take(own):
+                    self._quota.give_back(it.holder)
+                    self._open[role, descriptor] = it._replace(holder=own)
+            elif now - it.at > IDLE_SECONDS:
                 with contextlib.suppress(OSError), _borrowed(descriptor) as end:
                     end.shutdown(socket.SHUT_RDWR)
                 self.ended(role, descriptor)
@@ -215,10 +220,14 @@ class UnreadAnswers:
 
 def network(host: str) -> bytes:
     """Return the key of a host: its IPv4 address, or the network part of its IPv6 address."""
+    return _address(host)[:_NETWORK_BYTES]
+
+
+def _address(host: str) -> bytes:
     if ":" not in host:
         return socket.inet_aton(host)
     packed = socket.inet_pton(socket.AF_INET6, host.partition("%")[0])
-    return packed[12:] if packed.startswith(_MAPPED) else packed[:_NETWORK_BYTES]
+    return packed[12:] if packed.startswith(_MAPPED) else packed
 
 
 def _peer(descriptor: int) -> object:

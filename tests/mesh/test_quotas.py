@@ -82,6 +82,31 @@ async def test_idle_connections_make_room() -> None:
         assert b.links == [(a.endpoint, True)]
 
 
+def test_a_cluster_in_one_ipv6_network(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its hosts may have more connections than one host may; silent addresses share one quota."""
+    monkeypatch.setattr(quotas, "network", lambda _: b"one /64")  # loopback has one IPv6 address
+    monkeypatch.setattr(quotas, "PEER_CONNECTIONS_PER_ADDRESS_MAX", 4)
+    monkeypatch.setattr(quotas, "SEARCH_INTERVAL", 0.0)
+    refused: list[str] = []
+    used: set[int] = set()
+    with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
+        connections = quotas.PeerConnections(server.getsockname()[1], refused.append, used)
+
+        def connect(host: int) -> int:
+            source = (f"127.0.0.{host}", 0)
+            stack.enter_context(socket.create_connection(server.getsockname(), DEADLINE, source))
+            descriptor = stack.enter_context(server.accept()[0]).fileno()
+            connections.accepted("router", descriptor)
+            return descriptor
+
+        for host in range(10, 30):
+            used.add(connect(host))
+        assert refused == []
+        for host in range(30, 40):
+            connect(host)
+        assert len(refused) == 6
+
+
 def test_a_descriptor_that_a_local_client_has_by_now() -> None:
     """The connection ended before the agent looked, and its number was given to a Unix socket."""
     refused: list[str] = []
