@@ -71,6 +71,12 @@ class ClusterKeys:
     def _install(self, text: str, *, force: bool) -> tuple[str, list[str]]:
         """Give all nodes the keys of a key file."""
         del force
+        if not self._keyring.keys.secure:
+            raise Refused(
+                "keys: this agent also accepts peers without a key, and sends no keys meanwhile: "
+                "remove `insecure` on all hosts first",
+                kind="key",
+            )
         keys = parse_keys(text, "the file")
         ring = self._keyring.ring
         for key in keys:
@@ -152,9 +158,9 @@ class ClusterKeys:
             self._driver.update_record(shown(record, self._keyring), cause)
 
     def send(self) -> None:
-        """Send the ring to each present node that has another one."""
+        """Send the ring to each present node that has another one, if each must have a key."""
         ring = self._keyring.ring
-        if ring == EMPTY:
+        if ring == EMPTY or not self._keyring.keys.secure:
             return
         behind = tuple(
             view.endpoint

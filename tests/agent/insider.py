@@ -39,7 +39,7 @@ class Insider:
         self.id = ReplicaId(node, 1)
         self.told: tuple[MemberReport, ...] = ()  # reports in each answer to the agent
         self.questions = 0  # that were answered with these reports
-        self.asked = 0  # messages of the agent
+        self.received: list[type] = []  # the kinds of the agent's messages
         self.refusing: RefusalKind | None = None  # the answer to each Hello
         self._context = zmq.Context()
         self._router = self._socket(zmq.ROUTER)
@@ -127,8 +127,9 @@ class Insider:
         """Answer each question of the agent with the reports in `told`."""
         while self._router.poll(LOOK_MS):
             name, frame = self._router.recv_multipart()
-            self.asked += 1
-            match decode(frame).message:
+            message = decode(frame).message
+            self.received.append(type(message))
+            match message:
                 case Hello(number=number) if self.refusing is not None:
                     self.questions += 1
                     reply: Message = Refusal(number, self.refusing, "test", "a lie")

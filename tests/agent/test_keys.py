@@ -8,8 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from discoagent.agent.cluster_keys import SEND_AGAIN
+from discoagent.core.chain import Chain
+from discoagent.core.entry import UNKNOWN, MemberRecord
+from discoagent.core.key_ring import KeyRing
+from discoagent.core.membership import member_entry
+from discoagent.core.messages import DeltaMessage
+from discoagent.errors import Refused
+from discoagent.mesh.sockets import routing_id
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.insider import Insider
 
 
 @pytest.fixture(scope="module")
@@ -104,6 +113,44 @@ def test_a_running_cluster_gets_its_first_key(directory: Path) -> None:
     finally:
         for agent in agents.values():
             agent.kill()
+
+
+def test_no_key_is_installed_beside_peers_without_one(directory: Path, tmp_path: Path) -> None:
+    """It would be sent unencrypted, to any host that joins."""
+    file = tmp_path / "agent.toml"
+    file.write_text(f'insecure = true\nkey_file = "{directory / "first"}"\n')
+    with (
+        start_agent(directory, "open", arguments=["--config", str(file)]) as agent,
+        agent.raw() as asker,
+        pytest.raises(Refused, match="remove `insecure`"),
+    ):
+        asker.ask("change-keys", action="install", key=ClusterKey.new().word)
+
+
+def test_no_installed_key_is_sent_to_a_peer_without_one(directory: Path, tmp_path: Path) -> None:
+    """An agent that is `insecure` again sends none to a host that only claims to have a key."""
+    file = tmp_path / "agent.toml"
+    file.write_text(f'key_file = "{directory / "first"}"\n')
+    flags = ["--config", str(file)]
+    with start_agent(directory, "reopened", arguments=flags) as agent, agent.raw() as asker:
+        asker.ask("change-keys", action="install", key=ClusterKey.new().word)
+    file.write_text(f"insecure = true\n{file.read_text()}")
+    with (
+        start_agent(directory, "reopened", arguments=flags) as agent,
+        agent.raw() as asker,
+        Insider(agent, None) as x,
+    ):
+        x.connect(routing_id(x.id))
+        x.join()
+        chain = Chain(x.id)
+        chain.put(member_entry(MemberRecord(x.endpoint, "0", keys=("claimed",))), UNKNOWN)
+        x.send(DeltaMessage(chain.deltas_after(0)[0]))
+        x.join()
+        until = asker.ask("status")["uptime_ms"] + 1_500 * SEND_AGAIN
+        x.until(lambda: asker.ask("status")["uptime_ms"] > until)
+
+    assert x.received
+    assert KeyRing not in x.received
 
 
 @pytest.mark.parametrize(

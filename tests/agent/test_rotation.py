@@ -188,7 +188,7 @@ def test_a_node_that_has_only_the_old_key(cluster: KeyedCluster) -> None:
     """
     with cluster["a"].raw() as asker, Insider(cluster["a"], OLD) as x:
         x.join()
-        x.until(lambda: x.asked > 0)
+        x.until(lambda: bool(x.received))
         asker.ask("change-keys", action="install", key=NEW.word)
         asker.ask("change-keys", action="use", key=NEW.fingerprint, force=True)
         x.connect(b"again")
@@ -198,10 +198,10 @@ def test_a_node_that_has_only_the_old_key(cluster: KeyedCluster) -> None:
         asker.ask("change-keys", action="remove", key=OLD.fingerprint, force=True)
         wait_until(lambda: asker.states().get("x") == "down")
         x.answer()  # the last messages from before the removal
-        x.asked = 0
+        x.received.clear()
         for _ in range(3):
             x.until(lambda: x.refuses_agent)
-        assert x.asked == 0
+        assert x.received == []
 
 
 def test_changes_survive_a_restart() -> None:
