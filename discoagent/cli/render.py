@@ -278,7 +278,10 @@ class Rendering:
 
     def _full_until(self, now: float) -> float:
         """Return the time until which the file stays as it is because a service is empty."""
-        empty = [name for name, number in self._template.used.items() if not number]
+        used = self._template.used
+        empty = [name for name, number in used.items() if not number]
+        if not any(used.values()):  # a loop over all services does not name those that are gone
+            empty += self._filled or ()
         lost = [name for name in empty if self._filled is None or name in self._filled]
         self._empty_since = {name: self._empty_since.get(name, now) for name in lost}
         return max(self._empty_since.values(), default=now) + self._allow_empty if lost else now

@@ -187,6 +187,18 @@ def test_a_file_is_not_emptied_at_once(disco: Disco, out: Path) -> None:
         wait_until(lambda: not out.read_text())
 
 
+def test_a_file_of_all_services_is_not_emptied_at_once(disco: Disco, out: Path) -> None:
+    """Its template no longer asks for a service that has no instances."""
+    template(out).write_text(
+        "{% for it in services() %}{{ service(it.service)[0] | hostport }}{% endfor %}"
+    )
+    web = disco.register("web", port=80, address="10.0.0.1", ttl="1h")
+    with rendering(out, "--allow-empty", "1h") as process:
+        web.close()
+        assert remark(process) == f"discoctl: {out} stays as it is for now: no instances of web"
+        assert out.read_text() == "10.0.0.1:80"
+
+
 @pytest.mark.parametrize(
     ("state", "why"),
     [({"ready": False}, "not ready yet"), ({"ready": True, "isolated": True}, "isolated")],
