@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 
+from discoagent.agent.operator.diagnosis import FILES_PER_PEER
 from discoagent.core.chain import Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Cause, Entry, MemberRecord, ReplicaId
@@ -60,11 +61,11 @@ PR_SET_PDEATHSIG = 1
 _GREETING = (b"\xff" + bytes(8) + b"\x7f\3\0" + b"NULL").ljust(64, b"\0")
 
 
-def peers_possible(connections: int = 7) -> int:
+def peers_possible() -> int:
     """Return the number of peers for which this process and its children have descriptors."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return (hard - SPARE) // connections
+    return (hard - SPARE) // FILES_PER_PEER
 
 
 def address(number: int) -> str:
