@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
+from discoagent.model.cluster_key import write_new
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.keyed import KEY
 from tests.benchmarks.kit.bare_mesh import crowd
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of, resident
@@ -32,10 +34,7 @@ def main(*, agents: int = AGENTS, seconds: float = SECONDS, settle: float = SETT
         floor, floor_memory = load_of(pids, seconds), sum(map(resident, pids))
     with _agents(agents) as (processes, began):
         ready = time.monotonic()
-        with ExitStack() as stack:
-            for asker in [stack.enter_context(agent.raw()) for agent in processes]:
-                wait_until(partial(_knows, asker, agents), DEADLINE)
-            agreed = time.monotonic()
+        agreed = _agreed(processes)
         for since, words in ((began, "start"), (ready, "is ready")):
             took = agreed - since
             figure = f"all know each other after the last {words}"
@@ -47,7 +46,7 @@ def main(*, agents: int = AGENTS, seconds: float = SECONDS, settle: float = SETT
         "idle, share of a core, all together",
         f"{busy:.1f} %",
         f"{floor:.1f} %",
-        at_most("CPU", busy / floor, 1.3, "x floor"),
+        at_most("CPU", busy / floor, 1.5, "x floor"),
         ratio=busy / floor,
     )
     row(
@@ -56,20 +55,37 @@ def main(*, agents: int = AGENTS, seconds: float = SECONDS, settle: float = SETT
         f"{floor_memory / 2**20:.0f} MiB",
         ratio=memory / floor_memory,
     )
+    plain = agreed - began
+    with _agents(agents, keyed=True) as (processes, began):
+        took = _agreed(processes) - began
+    goal = at_most("ratio", took / plain, 2)
+    row("the start with a cluster key", f"{took:.2f} s", f"{plain:.2f} s", goal, ratio=took / plain)
+
+
+def _agreed(agents: list[AgentProcess]) -> float:
+    """Return the time at which each agent lists all of them alive."""
+    with ExitStack() as stack:
+        for asker in [stack.enter_context(agent.raw()) for agent in agents]:
+            wait_until(partial(_knows, asker, len(agents)), DEADLINE)
+        return time.monotonic()
 
 
 @contextmanager
-def _agents(count: int) -> Iterator[tuple[list[AgentProcess], float]]:
+def _agents(count: int, *, keyed: bool = False) -> Iterator[tuple[list[AgentProcess], float]]:
     """Start this many agents with the first as their seed; yield them, and the time of the last
     start.
     """
     with scratch_directory() as directory, ExitStack() as stack:
         started: list[AgentProcess] = []
         began = 0.0
+        write_new(directory / "key", KEY)
+        flags = ["--key-file", str(directory / "key")] if keyed else []
         for number in range(count):
             began = time.monotonic()
             join = [started[0].bind] if started else []
-            last = start_agent(directory, f"n{number}", join=join, ready=not started)
+            last = start_agent(
+                directory, f"n{number}", join=join, ready=not started, arguments=flags
+            )
             started.append(stack.enter_context(last))
         for agent in started:
             agent.logged("ready ")

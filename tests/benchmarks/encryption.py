@@ -1,29 +1,33 @@
 """The cost of a cluster key: agents that have one, beside the same without.
 
 The latency from a registration to a watcher on another agent, in turns; then idle agents, and the
-processor time of connections and of messages to many peers, both ends included. The last row is the
-same latency while a hostile node of the cluster sends 10,000 changes a second.
+processor time of connections and of messages to many peers, both ends included. Also the same
+latency while a hostile node of the cluster sends 10,000 changes a second, or opens connections.
 """
 
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from socket import create_connection
 
 import zmq
 
+from discoagent.endpoints import parse
 from discoagent.mesh.curve import NodeKey, dial, serve
 from discoagent.model.cluster_key import ClusterKey
 from tests.agent.harness import Cluster
 from tests.agent.keyed import KEY, KeyedCluster
 from tests.benchmarks.kit.processes import ROOT, load_of, resident
 from tests.benchmarks.kit.report import at_most, row, times, title
+from tests.benchmarks.kit.swarm import address, peers_possible
 from tests.benchmarks.propagation import measured, through_agents
 
 ROUNDS, SAMPLES = 5, 100
 IDLE_SECONDS = 20.0
 PEERS, MESSAGES = 500, 200
+MUTE, IDLE = 8, 12  # connections from each of as many addresses
 FRAME = b"x" * 300
 
 
@@ -44,7 +48,29 @@ def main(
         with through_agents(keyed) as way, through_agents(plain) as floor, spammer(keyed):
             pair = measured(way, floor, rounds, samples)
             times("beside 10,000 changes a second", pair, at_most("p50", pair.ratio, 2, "x"))
+        with through_agents(keyed) as way, through_agents(plain) as floor, _siege(keyed, peers):
+            pair = measured(way, floor, rounds, samples)
+            what = f"beside {MUTE * peers:,} mute, {IDLE * peers:,} idle connections"
+            times(what, pair, at_most("p50", pair.ratio, 2, "x"))
     _sockets(peers)
+
+
+@contextmanager
+def _siege(cluster: Cluster, hosts: int) -> Iterator[None]:
+    """Hold connections of many addresses to agent b: mute ones, and idle ones that have the key."""
+    peers_possible()  # raises the limit of file descriptors
+    host, port = parse(cluster["b"].bind)
+    with zmq.Context() as context, ExitStack() as stack:
+        for source in map(address, range(1, hosts + 1)):
+            for _ in range(MUTE):
+                stack.enter_context(create_connection((host, port), source_address=(source, 0)))
+        for _ in range(IDLE):
+            dealer = stack.enter_context(context.socket(zmq.DEALER))
+            dealer.set(zmq.RECONNECT_IVL, -1)  # the agent closes those beyond its quota
+            dial(dealer, KEY, NodeKey.new())
+            for source in map(address, range(1, hosts + 1)):
+                dealer.connect(f"tcp://{source}:0;{host}:{port}")
+        yield
 
 
 def _idle(keyed: Cluster, plain: Cluster, seconds: float) -> None:
