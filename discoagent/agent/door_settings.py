@@ -6,11 +6,13 @@
     write = true                   # false: PUT and DELETE are refused
     hosts = []                     # names that the `Host` header may have, besides this host's own
     datacenter = "dc1"             # the name that Consul's clients see
+    max_stale = "5m"               # for which it answers while the agent is away
     [dns]
     listen = "127.0.0.1:8600"
     domains = ["disco.internal", "consul"]
     ttl = "0s"
     allow = []                     # networks, besides loopback, that may ask
+    max_stale = "5m"
 
 The agent ignores both tables; `discoagent --check-config` checks them.
 """
@@ -19,6 +21,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from discoagent import endpoints
+
+MAX_STALE = 300.0  # seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +34,7 @@ class HttpSettings:
     write: bool = True
     hosts: tuple[str, ...] = ()
     datacenter: str = "dc1"
+    max_stale: float = MAX_STALE
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each combination of values that cannot be used."""
@@ -48,6 +53,7 @@ class DnsSettings:
     domains: tuple[str, ...] = ("disco.internal", "consul")
     ttl: float = 0.0
     allow: tuple[str, ...] = ()
+    max_stale: float = MAX_STALE
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each combination of values that cannot be used."""

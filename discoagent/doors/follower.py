@@ -30,7 +30,6 @@ from discoagent.model.results import ServiceSummary
 
 MEMBERS_SECONDS = 1.0  # between two requests for the members
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that has never answered
-STALE_MS_MAX = 5 * 60 * 1000  # since the agent's last answer; then a door refuses to answer
 GONE_MAX = 10_000  # services without instances whose own index is remembered
 
 Subscriber = Callable[[Event], None]
@@ -39,7 +38,9 @@ Subscriber = Callable[[Event], None]
 class Follower:
     """The instances and members of the agent. `run` updates them."""
 
-    def __init__(self, disco: AsyncDisco) -> None:
+    def __init__(self, disco: AsyncDisco, *, max_stale: float) -> None:
+        """`max_stale`: the seconds after the agent's last answer for which a door still answers."""
+        self._stale_ms_max = max_stale * 1000
         self.disco = disco
         self.hindrance = ""
         """The reason why the agent has not sent them yet, for the log, or an empty text."""
@@ -75,7 +76,7 @@ class Follower:
     @property
     def current(self) -> bool:
         """True if a door may answer: the follower is synced, and not stale for too long."""
-        return self.synced and self.stale_ms <= STALE_MS_MAX
+        return self.synced and self.stale_ms <= self._stale_ms_max
 
     @property
     def node(self) -> str:

@@ -145,7 +145,7 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopped.set)
     async with AsyncDisco(loaded.socket) as disco:
-        follower = Follower(disco)
+        follower = Follower(disco, max_stale=loaded.door.max_stale)
         async with serve(follower, loaded.door) as address:
             tasks = [
                 asyncio.create_task(follower.run()),

@@ -10,7 +10,15 @@ from discoagent.aio import AsyncDisco
 from discoagent.doors import follower as module
 from discoagent.doors.follower import Follower
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, AgentProcess, Cluster, scratch_directory, start_agent
+from tests.agent.harness import (
+    DEADLINE,
+    AgentProcess,
+    Cluster,
+    scratch_directory,
+    start_agent,
+    wait_until,
+)
+from tests.doors.door import HttpDoor
 
 Scenario = Callable[[Follower, AsyncDisco], Awaitable[None]]
 
@@ -27,7 +35,7 @@ def follow(socket: str, scenario: Scenario) -> None:
 
     async def run() -> None:
         async with AsyncDisco(socket) as disco, asyncio.timeout(DEADLINE):
-            follower = Follower(disco)
+            follower = Follower(disco, max_stale=300)
             running = asyncio.create_task(follower.run())
             await until(lambda: follower.current and bool(follower.members), follower)
             await scenario(follower, disco)
@@ -133,8 +141,8 @@ def test_the_state_of_a_node(tmp_path: object) -> None:
         follow(cluster["a"].socket, scenario)
 
 
-def test_an_agent_that_stays_away(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The data of the follower get older, and are too old after a time."""
+def test_an_agent_that_stays_away() -> None:
+    """The data of the follower get older, and are still used."""
     with scratch_directory() as directory, start_agent(directory) as agent:
 
         async def scenario(follower: Follower, _: AsyncDisco) -> None:
@@ -142,7 +150,17 @@ def test_an_agent_that_stays_away(monkeypatch: pytest.MonkeyPatch) -> None:
             assert agent.stop() == 0
             await until(lambda: follower.stale_ms > 0, follower)
             assert follower.current
-            monkeypatch.setattr(module, "STALE_MS_MAX", 100)
-            await until(lambda: not follower.current, follower)
 
         follow(agent.socket, scenario)
+
+
+def test_answers_that_are_older_than_max_stale() -> None:
+    """A door refuses them."""
+    with (
+        scratch_directory() as directory,
+        start_agent(directory) as agent,
+        HttpDoor(agent.socket, variables={"DISCOAGENT_HTTP__MAX_STALE": "100ms"}) as door,
+    ):
+        assert door.ask("/v1/services").status == 200
+        assert agent.stop() == 0
+        wait_until(lambda: door.ask("/v1/services").status == 503)
