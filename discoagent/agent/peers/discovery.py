@@ -99,12 +99,12 @@ class Discovery:
         self._joins.failed(endpoint, text, NOT_OF_US)
 
     def look(self) -> bool:
-        """Become ready if the first sync is complete; return True once the agent has caught up."""
+        """Become ready if the first sync is complete; return True once ready and caught up."""
         if not self.readiness.ready and self._replica.ready:
             self._be_ready()
         if self._catching_up is not None and self._knows_all():
             self._be_caught_up()
-        return self._is_caught_up
+        return self._is_caught_up and self.readiness.ready
 
     def _knows_all(self) -> bool:
         if not (self.readiness.ready and self._replica.settled):

@@ -105,3 +105,26 @@ def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.Monke
         assert looks == 5
 
     asyncio.run(story())
+
+
+def test_a_first_sync_that_outlasts_all_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The agent still becomes ready. The driver calls `look` only until it returns True."""
+    timing = Timing()
+    monkeypatch.setattr(module, "LATE", -timing.down_after)
+
+    async def story() -> None:
+        cluster, told = Cluster(timing), asyncio.Event()
+        cluster.start("a")
+        finding = finding_of(cluster, told.set)
+        finding.use(())
+        searching = asyncio.ensure_future(finding.run())
+        await asyncio.wait_for(told.wait(), 10)
+        assert not finding.look()
+
+        cluster.start("b", "a")
+        assert finding.look()
+        assert finding.readiness.ready
+        searching.cancel()
+        finding.close()
+
+    asyncio.run(story())
