@@ -150,6 +150,22 @@ def test_a_door_that_may_do_everything(shared: AgentProcess) -> None:
         door.code()
 
 
+@root_only
+def test_the_output_of_a_check(shared: AgentProcess) -> None:
+    """The door shows it to the owner and to root, as the agent does, although it may read all."""
+    path = "/v1/instances/checked/one"
+    with HttpDoor(shared.socket) as door, Disco(shared.socket) as disco:
+        assert door.ask(path, "PUT", {**LEASE, "checks": ["ttl:1h"]}).status == 200
+        disco.ttl("checked/one", "pass", "a secret")
+
+        assert door.ask(path).json["checks"][0]["output"] == "a secret"
+        assert as_user(STRANGER, lambda: ask(door.port, path)).json["checks"][0]["output"] is None
+        assert door.ask(path, User_Agent="discoagent").json["checks"][0]["output"] is None
+        assert door.ask(path, "DELETE").status == 200
+        door.signal(signal.SIGTERM)
+        door.code()
+
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 def test_the_user_of_a_connection(host: str) -> None:
     """The kernel names the owner of the other end, as long as it is open."""

@@ -23,6 +23,7 @@ import asyncio
 import random
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from aiohttp import web
 
@@ -32,7 +33,7 @@ from discoagent.client import choice
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import InstanceTexts, Query, answer, body_of, dump, raw_answer
 from discoagent.doors.http.connections import reset
-from discoagent.doors.http.registrations import Registrar
+from discoagent.doors.http.registrations import Registrar, sees_output
 from discoagent.errors import (
     AgentUnavailable,
     DiscoError,
@@ -111,6 +112,8 @@ class Api:
         if found.checks and node == self._follower.node:  # the agent has their last results
             with suppress(DiscoError):
                 found = await self._follower.disco.get(found.name)
+            if not sees_output(request, found):
+                found = replace(found, checks=tuple({**it, "output": None} for it in found.checks))
         return answer(found.to_json())
 
     async def services(self, request: web.Request) -> web.Response:

@@ -50,22 +50,16 @@ class Registrar:
         """
         if not self._write:
             raise Refused("this door only reads: `write` is false in [http]", kind="read-only")
-        transport = request.transport
-        peer = None if transport is None else transport.get_extra_info("peername")
-        if transport is None or peer is None:
-            raise Refused("the connection is closed", kind="owner")
-        if not parse_ip(peer[0]).is_loopback:
-            return TOKEN
-        uid = uid_of_peer(transport.get_extra_info("sockname"), peer)
-        if uid is None:
+        user = _user_of(request)
+        if user is None:
             raise Refused("the kernel does not report which user sends this request", kind="owner")
-        if uid not in {0, os.geteuid()} and self._is_privileged():
+        if user not in {TOKEN, ROOT, f"http/{os.geteuid()}"} and self._is_privileged():
             raise Refused(
                 "discoagent-http runs as a user that may do everything, so it writes only for that "
                 "user and root; run it as a user of its own, as its systemd unit does",
                 kind="owner",
             )
-        return f"http/{uid}"
+        return user
 
     def _is_privileged(self) -> bool:
         """Return whether this process is root or the agent's user."""
@@ -193,6 +187,25 @@ class Registrar:
                 return
             index = self._follower.service_index(about.service)
             await self._follower.wait_change(about.service, index, left)
+
+
+def sees_output(request: web.BaseRequest, instance: Instance) -> bool:
+    """Return whether the user of a request may read the output of an instance's checks."""
+    if request.headers.get("User-Agent") == "discoagent":  # the agent runs any user's `http` check
+        return False
+    return _user_of(request) in {owner_of(instance), ROOT, f"http/{os.geteuid()}"}
+
+
+def _user_of(request: web.BaseRequest) -> str | None:
+    """Return the user of a request, as `meta.via` has it; None if the kernel does not report it."""
+    transport = request.transport
+    peer = None if transport is None else transport.get_extra_info("peername")
+    if transport is None or peer is None:
+        return None
+    if not parse_ip(peer[0]).is_loopback:
+        return TOKEN
+    uid = uid_of_peer(transport.get_extra_info("sockname"), peer)
+    return None if uid is None else f"http/{uid}"
 
 
 def owner_of(instance: Instance) -> str:
