@@ -72,6 +72,7 @@ class Link:
         """
         self.endpoint = endpoint
         self.up = False
+        self.lost = False  # the connection has ended, and was not replaced since
         self._is_name = not is_literal(endpoint.host)
         # libzmq has no queue for messages until the right address and key are found.
         self._waiting: list[bytes | zmq.Frame] = []
@@ -147,6 +148,7 @@ class Link:
                 timer.cancel()
         self._retry = self._again = None
         self._set_up(up=False)
+        self.lost = False
         self._hang_up()
         if self._lookup is None:
             self._begin()
@@ -273,7 +275,7 @@ class Link:
     def _set_up(self, *, up: bool) -> None:
         if up == self.up:
             return
-        self.up = up
+        self.up, self.lost = up, not up
         waiting, self._waiting = self._waiting, []
         for frame in waiting if up else ():
             self.send(frame)

@@ -20,7 +20,7 @@ import zmq
 from discoagent.core.digest import hashed
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import DEFAULT_BUDGETS, NODES_MAX
-from discoagent.core.messages import Envelope, Heartbeat, Message, ProbeReply
+from discoagent.core.messages import Envelope, Heartbeat, Hello, Message, ProbeReply
 from discoagent.endpoints import Endpoint, parse
 from discoagent.mesh.curve import (
     Authenticator,
@@ -433,6 +433,11 @@ class Transport:
         If another key was the first to use the sender's name, later answers go to that one.
         """
         former = self._routes.get(sender)
+        if former is None and type(envelope.message) is Hello:
+            # A peer has restarted. Until libzmq's next attempt, its changes could not be fetched.
+            link = self._links.get(envelope.message.endpoint)
+            if link is not None and link.lost:
+                link.redial()
         self._routes[sender] = name, envelope.key
         self._routes.move_to_end(sender)
         self.on_envelope(envelope)

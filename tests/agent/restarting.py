@@ -117,8 +117,10 @@ def _in_a_loop(socket: str, instances: list[str]) -> Iterator[None]:
 
     try:
         disco = asyncio.run_coroutine_threadsafe(begin(), loop).result(DEADLINE)
-        yield
-        asyncio.run_coroutine_threadsafe(disco.close(), loop).result(DEADLINE)
+        try:
+            yield
+        finally:
+            asyncio.run_coroutine_threadsafe(disco.close(), loop).result(DEADLINE)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()

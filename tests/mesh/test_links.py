@@ -8,12 +8,14 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import Envelope
 from discoagent.endpoints import Endpoint
+from discoagent.mesh import sockets
 from tests.mesh.peers import Peer, hello, needs_ipv6, peers, run
 
 # A peer in its own process: prints its endpoint, then answers each message.
@@ -75,6 +77,22 @@ async def test_a_killed_peer_returns_on_its_port() -> None:
 
         assert a.heard == [Envelope(hello(1), first.id), Envelope(hello(2), second.id)]
         assert a.links[:3] == [(first.endpoint, up) for up in (True, False, True)]
+
+
+@run
+async def test_a_restarted_peer_is_connected_at_its_hello() -> None:
+    """The link does not wait for libzmq's next attempt."""
+    with pytest.MonkeyPatch.context() as patched, peers(Peer("a")) as (a,):
+        patched.setattr(sockets, "RECONNECT_INTERVAL_MS", 3_600_000)
+        with peers(Peer("b")) as (b,):
+            await a.until_linked(b)
+        await a.until(lambda: not a.transport.linked(b.endpoint))
+        with peers(Peer("b", bind=b.endpoint, incarnation=2)) as (b,):
+            await b.until_linked(a)
+            b.transport.send([a.endpoint], replace(hello(), endpoint=b.endpoint))
+            await a.until(lambda: a.transport.linked(b.endpoint))
+
+        assert a.links == [(b.endpoint, up) for up in (True, False, True)]
 
 
 @run
