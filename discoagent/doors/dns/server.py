@@ -11,7 +11,7 @@ import socket
 import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import lru_cache
 from typing import Any
 
@@ -29,6 +29,7 @@ IDLE_SECONDS = 10.0
 CONNECTIONS_MAX = 64  # of one client
 
 _ANCILLARY_BYTES = socket.CMSG_SPACE(struct.calcsize("16sI"))
+_TRUNCATED = int(socket.MSG_TRUNC)  # `&` on an enum takes as long as a cached answer
 _IP_PKTINFO = 8  # linux/in.h; the socket module lacks it
 _log = logging.getLogger("discoagent")
 
@@ -95,12 +96,11 @@ class DnsServer:
                 query, ancillary, flags, client = datagrams.recvmsg(
                     DATAGRAM_BYTES, _ANCILLARY_BYTES
                 )
-            except OSError:  # no query is left, or an earlier answer has failed
+                answer = self._responder.answer(query, allowed=self._allowed(client[0]))
+                if answer is not None and not flags & _TRUNCATED:
+                    datagrams.sendmsg([answer], ancillary and _sender(ancillary), 0, client)
+            except OSError:  # no query is left, or its client cannot be reached and will repeat it
                 return
-            answer = self._responder.answer(query, allowed=self._allowed(client[0]))
-            if answer is not None and not flags & socket.MSG_TRUNC:
-                with suppress(OSError):  # the client cannot be reached, and will repeat the query
-                    datagrams.sendmsg([answer], _sender(ancillary), 0, client)
 
     async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer the queries of one connection, in their order."""
@@ -178,7 +178,7 @@ def _open(family: int, kind: int, address: tuple[Any, ...]) -> socket.socket:
             opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
             if family == socket.AF_INET6:
                 opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-            else:
+            elif endpoints.is_wildcard(address[0]):
                 opened.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
         opened.bind(address)
     except BaseException:
