@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from socket import create_connection
+from statistics import median
 
 import zmq
 
@@ -52,7 +53,7 @@ def main(
             pair = measured(way, floor, rounds, samples)
             what = f"beside {MUTE * peers:,} mute, {IDLE * peers:,} idle connections"
             times(what, pair, at_most("p50", pair.ratio, 2, "x"))
-    _sockets(peers)
+    _sockets(peers, rounds)
 
 
 @contextmanager
@@ -99,9 +100,10 @@ def spammer(cluster: Cluster) -> Iterator[None]:
             process.kill()
 
 
-def _sockets(peers: int) -> None:
+def _sockets(peers: int, rounds: int) -> None:
     """Compare bare sockets of one process, so that its time is that of both ends."""
-    (connect, message), (plain_connect, plain_message) = _bare(KEY, peers), _bare(None, peers)
+    taken = [(*_bare(KEY, peers), *_bare(None, peers)) for _ in range(rounds)]
+    connect, message, plain_connect, plain_message = map(median, zip(*taken, strict=True))
     row(
         f"a connection, of {peers}, both ends",
         f"{connect:.2f} ms",
