@@ -32,6 +32,7 @@ from discoagent.core.messages import Envelope, Heartbeat, Parting
 from discoagent.core.replica import Replica
 
 PUSH_SHARE = 0.1  # of the time, at most, while changes follow one another: each peer needs as much
+PUSH_SECONDS_MIN = 0.000_1  # so that a fast host stays within its peers' `node_messages`
 PUSH_BURST = 0.02  # seconds of pushes that need not wait
 PUSH_PAUSE, PUSH_PAUSE_MAX = 0.0005, 0.01  # seconds after a push, for each change but the first
 ANSWERS_TOGETHER = 256  # so many answers do not wait for the end of a long turn
@@ -70,6 +71,7 @@ class PushPace:
 
         Changes that come in bulk go on in bulk: a message costs each peer as much as ten changes.
         """
+        seconds = max(seconds, PUSH_SECONDS_MIN)
         self._debt = max(0.0, self._debt - (now - self._at) * self._share) + seconds
         self._at = now
         pause = min(PUSH_PAUSE * (changes - 1), PUSH_PAUSE_MAX)

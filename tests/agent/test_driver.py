@@ -2,7 +2,8 @@
 
 import pytest
 
-from discoagent.agent.driver import PUSH_PAUSE_MAX, PushPace
+from discoagent.agent.driver import PUSH_BURST, PUSH_PAUSE_MAX, PUSH_SHARE, PushPace
+from discoagent.core.limits import DEFAULT_BUDGETS
 
 
 def test_single_pushes_do_not_wait() -> None:
@@ -35,3 +36,11 @@ def test_changes_in_bulk_are_pushed_in_bulk() -> None:
     assert pace.next == 1.0 + PUSH_PAUSE_MAX
     pace.took(0.0, 2.0, changes=1)
     assert pace.next == 2.0
+
+
+def test_a_fast_host_stays_within_the_rate_of_its_peers() -> None:
+    """They would drop its pushes as those of a hostile node."""
+    pace = PushPace(PUSH_SHARE, PUSH_BURST)
+    for _ in range(DEFAULT_BUDGETS.node_messages):
+        pace.took(0.000_001, pace.next)
+    assert pace.next > 1.0
