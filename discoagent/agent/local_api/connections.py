@@ -346,7 +346,7 @@ class LocalSocket:
             self._after_turn(connection, more=more)
 
     def _after_turn(self, connection: LocalConnection, *, more: bool) -> None:
-        if more or connection.size:
+        if more or connection.size or connection.streams:
             self._await_turn(connection)
         elif connection.hung_up and not connection.queued:
             self._end(connection)

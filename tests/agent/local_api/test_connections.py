@@ -31,7 +31,10 @@ class Door:
         self.gone: list[bytes] = []
         self.stirred = asyncio.Event()
         self.answer: Callable[[bytes, bytes], object] = lambda name, frame: None
-        self.socket = LocalSocket(str(directory / "s"), take=self._take, on_gone=self._lose)
+        self.at_end: list[Callable[[], object]] = []
+        self.socket = LocalSocket(
+            str(directory / "s"), take=self._take, on_gone=self._lose, before_answers=self._end_turn
+        )
         self.socket.start()
         self._context = zmq.Context()
         self._clients: list[zmq.Socket[bytes]] = []
@@ -53,6 +56,10 @@ class Door:
         self.asked.append((name, frame))
         self.answer(name, frame)
         self.stirred.set()
+
+    def _end_turn(self) -> None:
+        while self.at_end:
+            self.at_end.pop()()
 
     def _lose(self, name: bytes) -> None:
         self.gone.append(name)
@@ -120,6 +127,21 @@ def test_a_slow_reader_gets_all_in_order() -> None:
         for answer in answers:
             assert door.socket.send(name, answer)
         assert await received(door.client, len(answers)) == answers
+
+    at_a_door(story)
+
+
+def test_a_long_answer_that_begins_at_the_end_of_a_turn() -> None:
+    """A watch does that if the agent becomes ready in the turn of its request."""
+
+    def frames() -> protocol.Frames:
+        yield b"first"
+        return [b"last"]
+
+    async def story(door: Door) -> None:
+        door.answer = lambda name, _: door.at_end.append(lambda: door.socket.stream(name, frames()))
+        door.client.send(b"watch")
+        assert await received(door.client, 2) == [b"first", b"last"]
 
     at_a_door(story)
 
