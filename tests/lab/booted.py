@@ -122,7 +122,7 @@ class Booted:
             return
         self.run("journalctl", "--sync")
         told = self.run("journalctl", "--no-pager", "-o", "cat").stdout.splitlines()
-        assert [line for line in told if ABORTED.search(line)] == []
+        assert not any(map(ABORTED.search, told)), "\n".join(told[-200:])
 
     def _boot(self, group: Path, root: Path, tree: Path) -> "subprocess.Popen[bytes]":
         join = 'echo $$ > "$0/cgroup.procs" && exec "$@"'
