@@ -178,7 +178,7 @@ class Dispatcher:
 
         The peer itself decides whether the heartbeat was just late.
         """
-        held, peer.held = peer.held, peer.node.chain.clock
+        held, peer.held = peer.held, max(peer.node.chain.clock, peer.floor)
         together = now - peer.arrival < self._members.timing.heartbeat_interval / 2
         # After a pause of ours several arrive together; and a peer that is down gets a Hello first.
         if together or peer.state not in PRESENT:

@@ -85,7 +85,8 @@ class FailureDetector:
         self._void_before = now
         for peer in self._members.peers.values():
             peer.dialling = NEVER
-            if peer.state in PRESENT and peer.seen >= woke and peer.refused <= peer.sign:
+            signed = max(peer.seen, peer.spoke) >= woke
+            if peer.state in PRESENT and signed and peer.refused <= peer.sign:
                 peer.heard = max(peer.heard, now)
 
     def beat(self, peer: Peer, heartbeat: Heartbeat, now: float) -> list[Effect] | None:
@@ -99,7 +100,9 @@ class FailureDetector:
             return None  # it announced that it stops: this heartbeat is late
         peer.heard = now
         self._members.met(peer)
-        peer.seen = peer.spoke = self._members.real
+        peer.spoke = self._members.real
+        waited = now - self._void_before < TICK / 2  # it may have arrived early in our pause
+        peer.seen = max(peer.seen, self._members.paused_at) if waited else peer.spoke
         return self._signed(peer, "its heartbeat arrived", now)
 
     def reported(

@@ -1,6 +1,6 @@
 """Reports on the known nodes, for peers that ask and for users."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import Kind, MemberRecord, ReplicaId
@@ -83,8 +83,9 @@ def member_report(members: Membership, node: str, now: float) -> MemberReport | 
 
 
 def notice(members: Membership, peer: Peer, now: float) -> Notice:
-    """Return a notice to a peer about its state as seen here."""
-    return Notice(_member_report(members, peer, now))
+    """Return a notice to a peer about its state as seen here, also before it was forgotten."""
+    report = _member_report(members, peer, now)
+    return Notice(replace(report, clock=max(report.clock, peer.floor)))
 
 
 def hidden_notice(members: Membership, replica: ReplicaId, now: float) -> Notice | None:

@@ -73,6 +73,7 @@ class Membership:
         self.moved: set[str] = set()  # peers whose position may have changed
         self.advanced: set[str] = set()  # peers whose clock or state may have changed
         self.real = 0.0  # the shell's clock, for ages in reports
+        self.paused_at = 0.0  # the beginning of our last pause on that clock
         self.epoch_us = 0  # the wall clock at its zero
         self.beat = 0  # the number of our last heartbeat
         self.slowdown = 1.0  # the factor by which a busy host delays us: timeouts are longer by it

@@ -320,6 +320,7 @@ class Replica:
         gap = self._clock.witness(now)
         self._members.real = self._clock.real
         if gap > self.timing.heartbeat_interval:
+            self._members.paused_at = now - gap
             self._detector.paused(self._clock.now)
 
     def _forget_ended(self, now: float) -> None:

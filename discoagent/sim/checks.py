@@ -379,6 +379,8 @@ def agreement(world: Cluster) -> str | None:
 def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:  # noqa: C901 - one line a rule
     if host.seeds and not replica.ready and len(running) > 1:
         return "not ready"
+    if host.misplaced and len(running) > 1:
+        return "it advertises an address that its host no longer has"
     members = members_of(replica)
     for other in running:
         if other is host:

@@ -197,7 +197,7 @@ def additions_have_reasons(step: Step) -> None:
         if not isinstance(effect, Emit) or effect.event.kind is not EventKind.ADDED:
             continue
         node, returned = effect.event.node, effect.event.cause.word == CauseWord.NODE_RETURNED
-        if node == step.host.name:
+        if node not in step.members.peers:  # this node, or one that the same step has forgotten
             continue
         profile, bound = step.world.profile, _shown_at_most(step)
         if returned and not profile.late and not profile.clogs:  # otherwise heartbeats may be old

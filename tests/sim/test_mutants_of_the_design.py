@@ -124,7 +124,7 @@ def tokens_ignore_a_handover(patch: pytest.MonkeyPatch) -> None:
 # ---- silence
 
 
-@mutants.caught_by(test_silence.test_an_old_report_revives_no_node)
+@mutants.caught_by(test_silence.test_an_answer_that_waited_during_a_pause)
 def any_beat_is_news(patch: pytest.MonkeyPatch) -> None:
     """A report is a sign that a node is alive, even if its heartbeat number is not new."""
 
