@@ -341,7 +341,7 @@ class Incarnation:
         return replace(
             self._former,
             entries=self.persistence.rows(own),
-            peers=self.persistence.present(others) or self._former.peers,
+            peers=self.persistence.present(others, self._discovery.awaited()) or self._former.peers,
             good=good,
             lives=self._events.lives(),
         )
@@ -425,7 +425,7 @@ class Incarnation:
         """Store the peers for the next start, if any has come, moved or gone."""
         if self._peers_changed:
             self._peers_changed = False
-            self.persistence.know(self._driver.members(), self._id.node)
+            self.persistence.know(self._driver.members(), self._id.node, self._discovery.awaited())
 
     def _end_for_namesake(self, effect: NameConflict) -> None:
         if not self.ended.done():

@@ -84,20 +84,24 @@ class Persistence:
         if self._waiting:
             self.written(self._waiting[-1][0])
 
-    def know(self, members: Iterable[MemberView], own: str) -> None:
-        """Store the endpoints of the peers, so that the next start finds them without a seed."""
+    def know(self, members: Iterable[MemberView], own: str, awaited: Iterable[KnownPeer]) -> None:
+        """Store the endpoints of the peers, so that the next start finds them without a seed.
+
+        It waits for those that were stored last, so the ones that are `awaited` now are among them.
+        """
         views = [view for view in members if view.replica.node != own]
         gone = [view.endpoint for view in views if view.state is NodeState.LEFT]
-        self._store.know_peers(self.present(views), gone)
+        self._store.know_peers(self.present(views, awaited), gone)
 
-    def present(self, peers: Iterable[MemberView]) -> list[KnownPeer]:
-        """Return where those of these peers are that are present."""
+    def present(self, peers: Iterable[MemberView], awaited: Iterable[KnownPeer]) -> list[KnownPeer]:
+        """Return the endpoints of the peers that are present or awaited, as of now."""
         at = self._wall_ms()
         there = [
             KnownPeer(view.endpoint, view.replica.node, at)
             for view in peers
             if view.state in (NodeState.ALIVE, NodeState.SUSPECT, NodeState.RESTARTING)
         ]
+        there += (peer._replace(seen_ms=at) for peer in awaited)
         return there[:PEERS_KEPT]
 
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:

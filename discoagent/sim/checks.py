@@ -376,7 +376,7 @@ def agreement(world: Cluster) -> str | None:
     return None
 
 
-def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:  # noqa: C901 - one line a rule
+def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:  # noqa: C901, PLR0911 - one line a rule
     if host.seeds and not replica.ready and len(running) > 1:
         return "not ready"
     if host.misplaced and len(running) > 1:

@@ -52,6 +52,31 @@ def test_late_agents_are_no_event() -> None:
         assert told(seen.until("added", "over")) == []
 
 
+def test_a_late_agent_is_awaited_over_a_second_restart() -> None:
+    """The first agent stores it among its last peers, although it has met only the other one."""
+    with (
+        three(LONG_GRACE) as cluster,
+        Disco(cluster["c"].socket, timeout=DEADLINE) as disco,
+        Witness(cluster["a"].socket) as seen,
+    ):
+        disco.register("web", id="web", static=True)
+        seen.until("added", "web")
+        seen.events.clear()
+        end_all(cluster)
+        cluster.start("a")
+        cluster.start("b")
+        mark(cluster, "b", "first")
+        seen.until("added", "first")
+
+        cluster["a"].stop()
+        cluster.start("a")
+        for name in ("second", "third"):  # the watch has been resumed before the last one
+            mark(cluster, "b", name)
+            seen.until("added", name)
+
+        assert {event.kind for event in seen.events} == {"added"}
+
+
 def test_agents_that_never_start_are_awaited_no_longer_than_the_grace() -> None:
     """Their entries are removed with an unknown cause."""
     with (

@@ -106,6 +106,13 @@ class Discovery:
             self._be_caught_up()
         return self._is_caught_up and self.readiness.ready
 
+    def awaited(self) -> list[KnownPeer]:
+        """Return the former peers for which the agent still waits."""
+        unknown = set() if self._is_caught_up else self._unknown()
+        return [
+            it for it in self._former if it.node in unknown and it.endpoint == self._missed[it.node]
+        ]
+
     def _knows_all(self) -> bool:
         if not (self.readiness.ready and self._replica.settled):
             return False
