@@ -122,7 +122,13 @@ class Booted:
             return
         self.run("journalctl", "--sync")
         told = self.run("journalctl", "--no-pager", "-o", "cat").stdout.splitlines()
-        assert not any(map(ABORTED.search, told)), "\n".join(told[-200:])
+        # Python prints the stacks of running threads at the watchdog's signal, which may crash.
+        own = [
+            line
+            for line, then in itertools.pairwise([*told, ""])
+            if "result 'watchdog'" not in then
+        ]
+        assert not any(map(ABORTED.search, own)), "\n".join(told[-200:])
 
     def _boot(self, group: Path, root: Path, tree: Path) -> "subprocess.Popen[bytes]":
         join = 'echo $$ > "$0/cgroup.procs" && exec "$@"'
