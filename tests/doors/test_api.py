@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.agent.harness import scratch_directory
+from tests.agent.harness import scratch_directory, wait_until
 from tests.doors.door import Host
 from tests.processes import DEADLINE
 
@@ -50,6 +50,7 @@ def test_order_of_addresses(host: Host) -> None:
     disco = host.disco
     for port in range(1, 9):
         disco.register("many", port=port, meta={"zone": "b" if port == 5 else "a"})
+    wait_until(lambda: len(host.door.ask("/v1/instances?service=many").json) == 8)
     found = [host.door.ask("/v1/resolve/many?prefer=zone=b").json for _ in range(9)]
     assert {each[0]["port"] for each in found} == {5}
     assert len({each[1]["port"] for each in found}) > 1
