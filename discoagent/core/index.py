@@ -86,8 +86,8 @@ def _ends(cause: Cause) -> bool:
 
 def _changed(dot: int, entry: Entry, before: Entry, cause: Cause, taken: Removal) -> list[_Step]:
     if _ends(taken.cause):  # the entry ended and its key was registered again, in one delta
-        return [
-            (taken.clock or dot, EventKind.REMOVED, None, before, taken.cause),
+        return [  # in this order also if a restored snapshot has used the clocks twice
+            (min(taken.clock or dot, dot), EventKind.REMOVED, None, before, taken.cause),
             (dot, EventKind.ADDED, entry, None, cause),
         ]
     if entry == before:

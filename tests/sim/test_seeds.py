@@ -12,7 +12,7 @@ from tests.sim.worlds import IN_CI
 
 SEEDS = 25 if IN_CI else 10  # thousands more are in test_soak.py
 AT_ONCE = 5
-FAILED = (378, 774, 5_448, 10_093, 20_105, 30_224, 40_318)
+FAILED = (378, 774, 1_237, 5_448, 10_093, 20_105, 30_224, 40_318)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
 print(*[run_seed(seed).digest for seed in (9, 12)])
