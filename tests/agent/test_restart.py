@@ -270,3 +270,17 @@ def test_an_agent_that_is_not_started_again() -> None:
         cluster.start("a")
         b.until("added", "static")
         assert told(b.events) == [("added", "static", "node-returned")]
+
+
+def test_a_change_that_the_client_does_not_know(cluster: Cluster) -> None:
+    """Its answer was lost, or an operator made it: the client does not undo it after a restart."""
+    with Disco(cluster["a"].socket, timeout=DEADLINE) as disco:
+        web = disco.register("changed", id="one", meta={"n": "1"})
+        registered = time.time()
+        wait_until(lambda: time.time() > registered + 0.001)
+        with cluster["a"].raw() as asker:
+            asker.ask("update", id="changed/one", meta={"n": "2"})
+        restarted(cluster, "a", SIGNALS[1])
+        web.update(port=80)
+
+        assert disco.get("changed/one").meta == {"n": "2"}

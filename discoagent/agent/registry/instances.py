@@ -255,6 +255,8 @@ class Instances:
         """Repeat a registration of the same owner: nothing happens if nothing differs."""
         held = Body.unpack(body_of(before))
         body = self._said(call, wish, held)
+        if call.ref == held.ref and call.updated_ms and call.updated_ms < held.updated_ms:
+            body = held._replace(lifetime=wish.lifetime)  # the client has missed a later change
         if body.pack() == before.body and (wish.process is None or wish.owner == before.owner):
             return self._entries.hold(before, wish)
         return self._overwrite(body, before, wish, CauseWord.UPDATED)
