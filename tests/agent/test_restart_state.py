@@ -248,6 +248,10 @@ def test_a_full_disk_is_one_warning_and_no_event(cluster: Cluster) -> None:
             agent = cluster.start("a", program="tests.agent.programs.full_disk")
             assert sum("cannot be written" in line for line in agent.lines) == 1
             disco.register("s", id=f"after-{number}")
+            b.until("added", f"after-{number}")
+        # A real disk retains what the agent wrote, such as the marker; this one ends with it.
+        (marker,) = Path(f"/proc/{cluster['a'].pid}/root{cluster['a'].state}").glob("*behind*")
+        shutil.copy(marker, cluster["a"].state)
         restarted(cluster, "a", signal.SIGKILL)
         wait_until(lambda: _settled(cluster))
         mark(cluster, "a", "end")
