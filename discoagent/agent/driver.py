@@ -174,6 +174,10 @@ class Driver:
         self._perform(effects)
         return bool(effects)
 
+    def verify_endpoint(self) -> None:
+        """Find out whether another agent of this name listens at the advertised endpoint."""
+        self._perform(self.replica.verify_endpoint(self.now()))
+
     def forget(self, node: str, cause: Cause) -> None:
         """Forget a node that is not alive, on all agents."""
         self._perform(self.replica.forget(node, cause, self.now()))

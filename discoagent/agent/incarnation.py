@@ -249,6 +249,7 @@ class Incarnation:
             budgets=self._config.limits,
             now=self.now(),
             wall_us=self._clock.wall_us(),
+            key=self._keyring.node_key,
         )
 
     def _new_registry(self, reload: Reloads) -> LocalRegistry:
@@ -413,7 +414,8 @@ class Incarnation:
         self._later("tick", min(max(next_tick, TICK_MIN), TICK), self._tick)
 
     def _look_after_peers(self) -> None:
-        """Send missed changes of the keys, and log exceeded budgets."""
+        """Send missed changes of the keys, log exceeded budgets, notice a lost address."""
+        self._reachability.check_address()
         self._cluster_keys.send()
         self._budget_log.look(self.now())
         self._later("peers", SEND_AGAIN, self._look_after_peers)

@@ -27,6 +27,7 @@ from discoagent.agent.peers.reachability import AddressChanged
 from discoagent.agent.systemd import Manager, host_stops
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
+from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
 from discoagent.errors import Conflict, DiscoError, InvalidRequest
 from discoagent.model.cluster_key import ClusterKey
@@ -146,11 +147,7 @@ class Supervisor:
                 continue
             rivals += why.rival
             if rivals > RIVALS_MAX:
-                raise Conflict(
-                    f"node: another agent with the name {self.config.node} advertises the same "
-                    "address; set another `node` for one of them, or its own `advertise` address",
-                    field="node",
-                )
+                raise Conflict(same_address(self.config.node), field="node")
 
     def _may_rise(self) -> bool:
         """Return whether a peer's report may make this agent begin another incarnation.

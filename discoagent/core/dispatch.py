@@ -99,11 +99,13 @@ class Dispatcher:
             return []
         if isinstance(message, KeyRing) and not envelope.key:  # the sender may not have the key
             return self._unknown("keys")
-        if isinstance(message, ProbeReply):
-            probed = self._detector.endpoint_probed(message, envelope.extensions)
-            if probed is not None:
-                return [probed]
+        if isinstance(message, ProbeReply) and (
+            probed := self._detector.endpoint_probed(message, envelope.extensions)
+        ):
+            return [probed]
         effects = self._dispatch(message, sender, now) + self._handshake.greet_back(sender, now)
+        if isinstance(message, Hello) and self._identities.is_clone(sender, envelope.key):
+            effects += self._handshake.greet_clone(message, sender, now)
         if self._third_party.waiting:
             effects += self._third_party.go_on(now)
         return effects + self._identities.bind(envelope)
@@ -144,7 +146,7 @@ class Dispatcher:
             case ProbeReply():
                 return self._probe_reply(message, sender, now)
             case Notice():
-                return self._notice(message, sender)
+                return self._notice(message, sender, now)
             case KeyRing():
                 return [KeysReceived(message, sender)]
             case Heartbeat():
@@ -249,7 +251,7 @@ class Dispatcher:
             return []
         peer, effects = self._handshake.welcome(welcome, sender, asked, now)
         if peer is None:
-            return effects + self._reports_on_ourselves(welcome)
+            return effects + self._reports_on_ourselves(welcome, now)
         self._sync.behind(peer, welcome.clock, sender.node, now)
         goals = {sender.node: (sender, welcome.clock)}
         for report in welcome.members:
@@ -262,7 +264,7 @@ class Dispatcher:
             self._goals = goals
         return effects + self._sync.pump(now)
 
-    def _reports_on_ourselves(self, welcome: Welcome) -> list[Effect]:
+    def _reports_on_ourselves(self, welcome: Welcome, now: float) -> list[Effect]:
         """Process reports on a later incarnation of this node, even if the sender is not accepted.
 
         If the clocks of two hosts were set back, each agent remembers a later incarnation of the
@@ -271,7 +273,7 @@ class Dispatcher:
         if welcome.cluster != self._members.cluster:
             return []
         own = [it for it in welcome.members if it.replica.node == self._members.id.node]
-        return [effect for report in own for effect in self._third_party.about_us(report)]
+        return [effect for report in own for effect in self._third_party.about_us(report, now)]
 
     def _farewell(self, farewell: Farewell, sender: ReplicaId, now: float) -> list[Effect]:
         peer = self._members.peers.get(sender.node)
@@ -310,13 +312,13 @@ class Dispatcher:
             self._anti_entropy.changed(reported_by)
         return effects
 
-    def _notice(self, notice: Notice, sender: ReplicaId) -> list[Effect]:
+    def _notice(self, notice: Notice, sender: ReplicaId, now: float) -> list[Effect]:
         if sender.node not in self._members.peers:
             return self._unknown("notice")
         you = notice.you
         if you.standing is Standing.DOWN and you.replica == self._members.id:
-            return [*self._third_party.about_us(you), ReportedDown(sender, you.endpoint)]
-        return self._third_party.about_us(you)
+            return [*self._third_party.about_us(you, now), ReportedDown(sender, you.endpoint)]
+        return self._third_party.about_us(you, now)
 
     def _probe(self, probe: Probe, sender: ReplicaId, now: float) -> list[Effect]:
         if sender.node not in self._members.peers:

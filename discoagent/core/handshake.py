@@ -28,6 +28,7 @@ from discoagent.core.member_reports import (
     later_incarnation,
     member_reports,
     name_in_use,
+    same_address,
 )
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
@@ -74,6 +75,7 @@ class Handshake:
         self._turn = 0
         self.welcomed = False  # a peer has sent us the members of the cluster
         self._name_refused: tuple[str, float] | None = None  # the reason, and since when
+        self._clone: ReplicaId | None = None  # a member with our name and key, which outranks us
 
     # ---- sending
 
@@ -104,6 +106,22 @@ class Handshake:
     def back(self, endpoint: str, now: float) -> list[Effect]:
         """Send a Hello to a node that seems to have returned, unless one is pending."""
         return [] if self.greets(endpoint) else self.again(endpoint, now)
+
+    def greet_own_endpoint(self, now: float) -> list[Effect]:
+        """Send a Hello to the endpoint that we advertise: a clone advertises its original's."""
+        return self._say(self._members.endpoint, now)
+
+    def greet_clone(self, hello: Hello, sender: ReplicaId, now: float) -> list[Effect]:
+        """Process a Hello with our own node name and node key, which only a clone has.
+
+        If peers have accepted both agents, as on two sides of a split, no refusal ends either. So
+        they greet each other, and the lower incarnation ends when the higher one answers.
+        """
+        if not (hello.set_digest and self.welcomed) or hello.cluster != self._members.cluster:
+            return []
+        if sender.incarnation > self._members.id.incarnation:
+            self._clone = sender
+        return self.back(hello.endpoint, now)
 
     def greet_back(self, sender: ReplicaId, now: float) -> list[Effect]:
         """Greet a peer that is down or forgotten here and sends messages, at most every 2 s."""
@@ -241,6 +259,8 @@ class Handshake:
             peer, effects = members.learn(sender, hello.endpoint, 0.0, now, direct=True)
         if peer is None:
             return None, effects
+        if peer.endpoint != members.endpoint:  # a clone's Hello may have passed for ours to there
+            self.own.discard(peer.endpoint)
         peer.welcomed = True
         return peer, [*effects, Answer(sender, self._welcome(hello, sender, now))]
 
@@ -250,16 +270,17 @@ class Handshake:
         If this agent did not send it, the sender runs on a copy of this host.
         """
         members = self._members
-        if hello.endpoint != members.endpoint or hello.number > self._number:
-            text = _copied(members.id, members.endpoint, 0.0)
-            refusal = Refusal(hello.number, RefusalKind.COPY, members.cluster, text)
-            note = self._note(hello, members.id, refusal, now)
-            return [Answer(members.id, refusal), *note]
-        asked = self.answered(hello.number)
-        if asked is None:
-            return []
-        self.own.add(asked.target)
-        return members.disconnect(asked.target)
+        asked = self.answered(hello.number) if hello.endpoint == members.endpoint else None
+        if asked is not None:
+            if asked.target not in members.targets():  # a clone uses the same numbers as we do
+                self.own.add(asked.target)
+            return members.disconnect(asked.target)
+        # It may be a late one of ours. Then the refusal returns to us, and answers no question.
+        text = _copied(members.id, members.endpoint, 0.0)
+        refusal = Refusal(hello.number, RefusalKind.COPY, members.cluster, text)
+        certain = hello.endpoint != members.endpoint or hello.number > self._number
+        note = self._note(hello, members.id, refusal, now) if certain else []
+        return [Answer(members.id, refusal), *note]
 
     def _note(self, hello: Hello, sender: ReplicaId, refusal: Refusal, now: float) -> list[Effect]:
         """Report a refused peer, at most once a minute."""
@@ -347,6 +368,8 @@ class Handshake:
             self._said[asked.target] = asked._replace(number=0)
         if peer is None:
             return None, effects
+        if peer.since == now:  # however late its answer is, its first heartbeat needs time
+            peer.reported = max(peer.reported, now - members.timing.suspect_after)
         if asked.at > peer.since:
             peer.farewell = False  # it answered later, so it did not stop
         if peer.state is NodeState.DOWN and not elsewhere:
@@ -375,6 +398,12 @@ class Handshake:
             effects.append(Disconnect(endpoint))
         else:
             self._said[endpoint] = asked._replace(number=0)  # the next Hello waits for the timeout
+        if sender.node == self._members.id.node and kind in (RefusalKind.NAME, RefusalKind.COPY):
+            if endpoint == self._members.endpoint:
+                return [*effects, NameConflict(same_address(sender.node))]
+            if sender == self._clone:
+                return [*effects, NameConflict(text)]
+            self._said[endpoint] = asked._replace(number=0)  # or both would greet without a pause
         if kind is RefusalKind.COPY:  # another incarnation is refused for its name, if that is true
             effects.append(IncarnationTooLow(self._members.id.incarnation))
         elif kind is RefusalKind.NAME and not invited and self._name_refused is None:
@@ -388,10 +417,12 @@ class Handshake:
         """
         if self._name_refused is None:
             return []
-        if any(peer.state in PRESENT for peer in self._members.peers.values()):
-            self._name_refused = None
-            return []
         text, since = self._name_refused
+        if any(peer.state in PRESENT for peer in self._members.peers.values()):
+            if self.welcomed:
+                self._name_refused = None
+            # Else they have only greeted us, as one of their seeds, and are greeted back.
+            return [] if self.welcomed or now - since < ANSWER_SECONDS else [NameConflict(text)]
         pending = bool(self._queue) or any(asked.number for asked in self._said.values())
         return [] if pending and now - since < GREETING_TIMEOUT else [NameConflict(text)]
 

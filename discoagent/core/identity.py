@@ -62,6 +62,11 @@ class Identities:
         same = sender in (peer.replica, self._proved.get(peer.replica.node))
         return same and welcome.endpoint == peer.endpoint
 
+    def is_clone(self, sender: ReplicaId, key: str) -> bool:
+        """Return whether the sender is another agent with this node's name and key."""
+        own = self._members.id
+        return sender.node == own.node and sender != own and key == self._members.key
+
     def refuse(self, envelope: Envelope) -> list[Effect]:
         """Count a message that is not admitted; answer a Hello with the reason."""
         members, message, sender = self._members, envelope.message, envelope.sender

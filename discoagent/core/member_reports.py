@@ -38,18 +38,24 @@ def name_in_use(node: str, endpoint: str, age: float) -> str:
     return f"node name {node} is in use at {endpoint}, last seen {age:.1f} s ago"
 
 
+def same_address(node: str) -> str:
+    """Return the reason for ending an agent whose name and endpoint another agent has."""
+    return (
+        f"node: another agent with the name {node} advertises the same address; set another "
+        "`node` for one of them, or its own `advertise` address"
+    )
+
+
 def member_reports(members: Membership, asker: ReplicaId, now: float) -> tuple[MemberReport, ...]:
     """Return reports on all present nodes that made contact with this one, with ages.
 
-    The asker itself is left out, unless we know a later incarnation of it: then its clock was set
+    The asker itself is left out, unless we know another incarnation of it: then its clock was set
     back, or another node has its name.
     """
     return tuple(
         _member_report(members, peer, now)
         for peer in members.peers.values()
-        if peer.state in PRESENT
-        and peer.met
-        and (peer.replica.node != asker.node or peer.replica.incarnation > asker.incarnation)
+        if peer.state in PRESENT and peer.met and peer.replica != asker
     )
 
 

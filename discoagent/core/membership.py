@@ -68,6 +68,7 @@ class Membership:
         self.forgotten: OrderedDict[str, ForgottenMember] = OrderedDict()
         self.counters: Counter[str] = Counter()
         self.history = StateHistory()
+        self.key = ""  # this node's public key
         self.keyed = False  # a peer has shown a node key
         self.silent = (0, 0)  # (silent, present) peers if most are silent
         self.moved: set[str] = set()  # peers whose position may have changed

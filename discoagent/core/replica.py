@@ -74,8 +74,12 @@ class Replica:
         now: float,
         wall_us: int = 0,
         budgets: Budgets = DEFAULT_BUDGETS,
+        key: str = "",
     ) -> None:
-        """`wall_us`, the wall clock, bounds the incarnations that are accepted from peers."""
+        """`wall_us`, the wall clock, bounds the incarnations that are accepted from peers.
+
+        `key` is this node's public key, by which it recognises a clone of its host.
+        """
         problems = timing.problems()
         if problems:
             raise ValueError("; ".join(problems))
@@ -83,7 +87,7 @@ class Replica:
         self.timing = timing
         self._clock = WitnessedClock(now)
         self._members = Membership(self.id, cluster, record.endpoint, timing, budgets)
-        self._members.real = now
+        self._members.real, self._members.key = now, key
         self.own: Chain = self._members.own  # this node's chain
         self._members.epoch_us = wall_us - round(now * 1_000_000)
         self._detector = FailureDetector(self._members)
@@ -178,7 +182,7 @@ class Replica:
     def flush(self, now: float) -> list[Effect]:
         """Push all steps since the last flush to every peer. Call it at the end of each turn."""
         self._witness(now)
-        if self._pushed == self.own.clock:
+        if not self.unpushed:
             return []
         targets = self._members.targets()
         deltas = self.own.deltas_after(self._pushed)
@@ -217,6 +221,11 @@ class Replica:
         """Send a Hello to an endpoint, even a known one. Leads to `Greeted` or `HelloRefused`."""
         self._witness(now)
         return self._handshake.invite(endpoint, self._clock.now)
+
+    def verify_endpoint(self, now: float) -> list[Effect]:
+        """Send a Hello to our own endpoint. Leads to `NameConflict` if a namesake answers there."""
+        self._witness(now)
+        return self._handshake.greet_own_endpoint(self._clock.now)
 
     def receive(self, envelope: Envelope, now: float) -> list[Effect]:
         """Process a message from a peer."""

@@ -6,14 +6,13 @@ whatever way.
 
 from typing import NamedTuple
 
-from discoagent.core.effects import Effect, IncarnationTooLow, NameConflict, NodeState
+from discoagent.core.effects import Effect, IncarnationTooLow, NodeState, Send
 from discoagent.core.entry import CauseWord
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.handshake import Handshake
 from discoagent.core.limits import NODES_MAX
-from discoagent.core.member_reports import name_in_use
 from discoagent.core.membership import Membership
-from discoagent.core.messages import MemberReport, Standing
+from discoagent.core.messages import MemberReport, Notice, Standing
 from discoagent.core.peer import Peer, PendingQuestion
 from discoagent.core.sync import Sync
 
@@ -48,7 +47,7 @@ class ThirdPartyReports:
         """
         members = self._members
         if report.replica.node == members.id.node:
-            return None, self.about_us(report)
+            return None, self.about_us(report, now)
         peer = members.peers.get(report.replica.node)
         if report.standing is Standing.LEFT:
             return None, self._left(report, peer, now)
@@ -56,6 +55,9 @@ class ThirdPartyReports:
             effects: list[Effect] = []
             if not self._sends_heartbeats(peer, now):  # else a liar could outdate them
                 effects = self._detector.reported(peer, report, asked, reported_by, now)
+        elif peer is not None and self._is_namesake(report, peer, now):
+            members.counters["namesake"] += 1  # the two may have no peer in common
+            return None, [Send((peer.endpoint,), Notice(report))]
         elif peer is None and self._full:
             self._wait(WaitingReport(report, asked), reported_by)
             return None, []
@@ -64,6 +66,14 @@ class ThirdPartyReports:
         if peer is not None:
             self._sync.behind(peer, report.clock, reported_by, now)
         return peer, effects
+
+    def _is_namesake(self, report: MemberReport, peer: Peer, now: float) -> bool:
+        """Return whether a higher incarnation of an active peer is active at another endpoint."""
+        return (
+            report.replica.incarnation > peer.replica.incarnation
+            and report.age_ms / 1000 <= self._members.timing.suspect_after
+            and self._members.is_name_taken(report.replica, report.endpoint, now)
+        )
 
     @property
     def _full(self) -> bool:
@@ -120,7 +130,8 @@ class ThirdPartyReports:
         members = self._members
         restarting = report.standing is Standing.RESTARTING
         age = report.age_ms / 1000
-        if age >= members.timing.down_after and not restarting:
+        # A node that was paused takes a peer for restarting that has been gone for long.
+        if age >= members.timing.down_after + restarting * members.timing.restart_grace:
             return None, []
         known = members.peers.get(report.replica.node)
         if known is not None and self._sends_heartbeats(known, now):
@@ -152,28 +163,25 @@ class ThirdPartyReports:
         """Return whether a peer with a key sends heartbeats here, so that no report is needed."""
         return bool(peer.key) and now - peer.heard <= 1.5 * self._members.timing.heartbeat_interval
 
-    def about_us(self, report: MemberReport) -> list[Effect]:
+    def about_us(self, report: MemberReport, now: float) -> list[Effect]:
         """Process a report on this node itself.
 
-        A later incarnation is our own from before the clock was set back, or another node with our
-        name. If the peer knows more of the current incarnation than we do, such as that it has
-        left, a snapshot was restored.
+        An incarnation that is active elsewhere may be a clone. A report proves nothing, so it gets
+        a Hello. Any other later incarnation is our own, from before the clock was set back. If the
+        peer knows more of the current incarnation than we do, a snapshot was restored.
         """
         members = self._members
         if report.replica == members.id:
             more = report.clock > members.own.clock or report.beat > members.beat
             more |= report.standing is Standing.LEFT
             return [IncarnationTooLow(members.id.incarnation)] if more else []
-        if report.replica.incarnation < members.id.incarnation or not members.believes(
-            report.replica
-        ):
+        if not members.believes(report.replica):
             return []
-        age = report.age_ms / 1000
-        heard = age <= members.timing.suspect_after
-        if report.endpoint == members.endpoint or not heard:
-            rival = heard and report.beat > 0 and not members.keyed
-            return [IncarnationTooLow(report.replica.incarnation, rival=rival)]
-        if members.keyed:  # a namesake has another key, so peers refuse it; a report proves nothing
+        heard = report.age_ms / 1000 <= members.timing.suspect_after
+        if heard and report.endpoint != members.endpoint:
             members.counters["namesake"] += 1
+            return self._handshake.greet([report.endpoint], now)
+        if report.replica.incarnation < members.id.incarnation:
             return []
-        return [NameConflict(name_in_use(members.id.node, report.endpoint, age))]
+        rival = heard and report.beat > 0 and not members.keyed
+        return [IncarnationTooLow(report.replica.incarnation, rival=rival)]

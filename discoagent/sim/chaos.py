@@ -13,8 +13,8 @@ from functools import partial
 from discoagent.core.effects import Effect, NodeState
 from discoagent.core.entry import CauseWord, Key, Kind
 from discoagent.core.messages import Delta
-from discoagent.sim.host import Cluster, Host, Snapshot
-from discoagent.sim.model import CheckFailed, members_of
+from discoagent.sim.host import Cluster, Host
+from discoagent.sim.model import CheckFailed, Snapshot, members_of
 from discoagent.sim.profile import LARGE, Profile
 from discoagent.sim.timeline import Progress
 from discoagent.sim.world import Restore, World
@@ -69,6 +69,7 @@ class Chaos:
             (world.profile.rollbacks, self._roll_back),
             (world.profile.backups, self._back_up),
             (world.profile.moves, self._move),
+            (world.profile.clones, self._clone),
         )
 
     def run(self) -> None:
@@ -85,8 +86,14 @@ class Chaos:
         self._trouble(world.now + world.profile.seconds)
         self._nobody_comes = world.profile.away_lasts is None  # then none returns
         for host in world.hosts.values():  # the only seed of a newcomer may be gone
-            if host.seeds or world.profile.moves:  # another host may have the address of the first
-                host.seeds = tuple(map(world.seed_of, world.hosts))
+            if host.seeds or world.profile.moves or world.model.cloned:  # else it is the first
+                host.seeds = tuple(it.seed for it in self._last_seeds(host))
+
+    def _last_seeds(self, host: Host) -> list[Host]:
+        """Return all hosts; but a host must find its clone by their peers, if there are any."""
+        hosts = list(self._world.hosts.values())
+        peers = any(it.running and it.node not in self._world.model.cloned for it in hosts)
+        return [it for it in hosts if it is host or it.node != host.node or not peers]
 
     def _trouble(self, end: float) -> None:
         """Cause changes and faults until that time."""
@@ -256,6 +263,17 @@ class Chaos:
         name, other = self._rng.sample(self._world.names, 2)
         swap = self._rng.random() < 0.3 and len(self._world.names) > 2  # else no host knows both
         self._world.move(name, other if swap else "")
+
+    def _clone(self) -> None:
+        """Copy the disk or the memory of a host, each host at most once."""
+        world, rng = self._world, self._rng
+        host = world.hosts[rng.choice(world.names)]
+        if host.node in world.model.cloned:
+            return
+        if not world.profile.moves and rng.random() < 0.3:
+            host.advertise = host.endpoint
+        memory = host.awake and host.settled and rng.random() < 0.5
+        world.clone(host.name, memory=memory, seeds=(rng.choice(world.names),))
 
     def _starve(self) -> None:
         """Pause an agent again and again, as with a CPU quota or on a swapping host."""

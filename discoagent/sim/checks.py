@@ -18,6 +18,7 @@ from discoagent.sim.reasons import (
     additions_have_reasons,
     handovers_are_dated,
     no_reachable_peer_is_taken_down,
+    one_of_two_clones_remains,
     removals_have_reasons,
     the_dead_are_taken_down,
     verdicts_have_reasons,
@@ -80,11 +81,11 @@ def chains_are_their_owners_history(step: Step) -> None:
     """The chain at clock c equals its owner's state at c."""
     for node in step.nodes():
         name, chain = node.name, node.chain
-        life = step.world.model.lives.get(chain.replica)
+        own = chain is step.replica.own
+        life = step.host.life if own else step.world.model.lives.get(chain.replica)
         check = chains_are_their_owners_history
         if life is None:
             raise step.fail(check, f"{chain.replica} never existed")
-        own = chain is step.replica.own
         if life.forked and not own:
             continue
         if chain.clock > life.clock or (own and chain.clock != life.clock):
@@ -285,6 +286,7 @@ EACH_STEP: tuple[Callable[[Step], None], ...] = (
     verdicts_have_reasons,
     no_reachable_peer_is_taken_down,
     lives_are_real,
+    one_of_two_clones_remains,
     chains_need_no_second_try,
 )
 WHERE_MOVED: tuple[Callable[[Step], None], ...] = (
@@ -317,6 +319,7 @@ def settle(world: Cluster) -> float:
     within = timing.restart_grace + timing.down_after + BACK_OFF_MAX + 10
     began = world.now
     while True:
+        _end_unreachable_clones(world)
         taken, wrong = world.now - began, agreement(world)
         if wrong is not None:
             if taken > within:
@@ -329,6 +332,16 @@ def settle(world: Cluster) -> float:
     demand_silence(world, world.profile.quiet)
     _check_all_there_is(world)
     return taken
+
+
+def _end_unreachable_clones(world: Cluster) -> None:
+    """End each clone that is configured to advertise an original whose agent does not run.
+
+    No rule can make it reachable: it reports that to its operator.
+    """
+    for host in world.hosts.values():
+        if host.advertise and host.misplaced and not world.hosts[host.node].running:
+            host.end()
 
 
 def _check_all_there_is(world: Cluster) -> None:
@@ -363,11 +376,13 @@ def _forget_requests(world: Cluster) -> int:
 def agreement(world: Cluster) -> str | None:
     """Return a difference between a running agent and the model; None if there is none."""
     running = [host for _, host in sorted(world.hosts.items()) if host.running]
+    if len({host.node for host in running}) < len(running):
+        return f"a host and its clone both run, of {[host.name for host in running]}"
     true: dict[str, dict[Key, Entry]] = {}
     for host in running:
         if host.services:
             entries = {key: registration.entry for key, registration in host.services.items()}
-            true[host.name] = entries
+            true[host.node] = entries
     for host in running:
         assert host.replica is not None
         wrong = _disagrees(host, host.replica, running) or _shows_wrong(host, true)
@@ -385,7 +400,7 @@ def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:
     for other in running:
         if other is host:
             continue
-        peer = members.peers.get(other.name)
+        peer = members.peers.get(other.node)
         assert other.replica is not None
         if peer is None or peer.replica != other.replica.id:
             return f"{other.replica.id} is known as {peer.replica if peer else None}"
@@ -393,7 +408,7 @@ def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:
             return f"{other.name} is {peer.state}"
         if peer.node.chain.clock != other.replica.own.clock:
             return f"{other.name} at {peer.node.chain.clock}, not {other.replica.own.clock}"
-    names = {other.name for other in running}
+    names = {other.node for other in running}
     for peer in members.peers.values():
         if peer.replica.node not in names and not peer.node.hidden:
             return f"{peer.replica} is gone, and {peer.state}"

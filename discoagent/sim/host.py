@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from copy import deepcopy
-from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from random import Random
 
@@ -15,8 +14,8 @@ from discoagent.core.effects import (
     Disconnect,
     Effect,
     Emit,
-    EntryEvent,
     IncarnationTooLow,
+    NameConflict,
     Redial,
     ReportedDown,
     Send,
@@ -30,7 +29,6 @@ from discoagent.core.entry import (
     MemberRecord,
     new_incarnation,
 )
-from discoagent.core.membership import member_entry
 from discoagent.core.messages import Heartbeat, Parting
 from discoagent.core.removal import forget_request
 from discoagent.core.replica import Replica
@@ -41,36 +39,21 @@ from discoagent.sim.model import (
     ModelEntry,
     ModelReplica,
     Observer,
+    Snapshot,
     StoreCopy,
-    Version,
     members_of,
+    settled_entry,
     versions,
 )
-from discoagent.sim.network import PORT, Network, Route, Station
+from discoagent.sim.network import NO_ROUTE, PORT, Network, Route, Station
 from discoagent.sim.profile import Profile
-from discoagent.sim.timeline import Progress, Timeline
+from discoagent.sim.timeline import Progress, Timeline, described
 
 SEED_INTERVAL = 10.0  # interval at which the seeds get a Hello
 SEED_RETRY = 1.0  # the same, until one is reached
 FIRST_INCARNATION = 10_000_000_000  # the wall clock at the start, in microseconds
 DISK_AHEAD_US = 3_600_000_000
 DECODED_FRAMES = 4096  # most of them are sent to all other hosts within a few seconds
-
-
-@dataclass(frozen=True, slots=True)
-class Snapshot:
-    """The memory of a virtual machine, with its agent and the processes of its services."""
-
-    clock: float
-    boot: str
-    store: int
-    replica: Replica | None
-    life: ModelReplica | None
-    observer: Observer
-    services: dict[Key, Version]
-    links: list[str]
-    flushed: int
-    forget_requests: dict[Key, None]
 
 
 class Cluster(Timeline):
@@ -101,8 +84,8 @@ class Cluster(Timeline):
 class Host(Station):
     """One machine. Its services survive the end of its agent; its connections do not."""
 
-    def __init__(self, world: Cluster, name: str) -> None:
-        super().__init__(world.network, name)
+    def __init__(self, world: Cluster, name: str, node: str) -> None:
+        super().__init__(world.network, name, node)
         self.world = world
         self.two_addresses = world.profile.two_addresses and len(world.hosts) % 2 == 0
         alias = (f"{name}.internal:{PORT}",) if world.profile.aliases else ()
@@ -112,7 +95,7 @@ class Host(Station):
         self.services: dict[Key, ModelEntry] = {}
         self.seeds: tuple[str, ...] = ()
         self.observer = Observer()
-        self.looks_up_address = True  # when peers do not reach it; else `advertise` is configured
+        self.advertise = ""  # as configured; else the agent looks its address up
         # The incarnation that its state directory holds. A full disk has an old one, from when the
         # clock was ahead: each start uses the next higher one, so the same again.
         self.stored = world.wall_us() + DISK_AHEAD_US if world.profile.full_disks else 0
@@ -120,7 +103,7 @@ class Host(Station):
         self.behind = 0.0  # seconds that its monotonic clock lost, as its memory was restored
         # Runs the newer release? `begin` switches it, so that half of the hosts start with each.
         self.newer = world.profile.mixed and len(world.hosts) % 2 == 0
-        self.left = False
+        self.left = self.name_refused = False
         self.unreachable = 0.0  # when its agent was last not running, or stopped
         self.paused_until = 0.0
         self.paused_since = 0.0
@@ -175,17 +158,18 @@ class Host(Station):
 
     def begin(self, incarnation: int, restored: list[Entry], *, settled: bool) -> None:
         """Start an incarnation. `restored` entries are in its chain before its first message."""
-        record = MemberRecord(self.endpoint, "sim", boot=self.boot)
+        record = MemberRecord(self.advertise or self.endpoint, "sim", boot=self.boot)
         world = self.world
         with world.profile.knobs.applied():
             self.replica = Replica(
-                node=self.name,
+                node=self.node,
                 incarnation=incarnation,
                 cluster="sim",
                 record=record,
                 timing=world.profile.timing,
                 now=self.clock(),
                 wall_us=world.wall_us(),
+                key=self.key,
             )
         if not world.profile.full_disks:
             self.stored = incarnation
@@ -284,7 +268,7 @@ class Host(Station):
         cause = world.model.cause(CauseWord.UNKNOWN)
         for key, registration in services.items():
             if key not in to.services or to.services[key].registration is not registration:
-                world.model.end(self.name, registration, cause)
+                world.model.end(self.node, registration, cause)
         self.services = {key: it.registration for key, it in to.services.items()}
         for registration, entry in to.services.values():
             registration.entry, registration.ended, registration.rewound = entry, None, True
@@ -293,6 +277,7 @@ class Host(Station):
         assert life is not None
         self.life = world.model.relive(life, world.now)
         self.stood_still += self.clock() - to.clock
+        world.model.rolled_back = world.now
         self.behind += self.clock() - to.clock
         self.boot, self.stored, self.flushed = to.boot, to.store, to.flushed
         self.forget_requests = dict(to.forget_requests)
@@ -375,7 +360,7 @@ class Host(Station):
         assert self.life is not None
         if parting is Parting.LEAVE:
             self.life.withdraw(MEMBER_KEY)
-            self.world.model.closings.add((self.name, cause))
+            self.world.model.closings.add((self.node, cause))
             self.left = True
         else:
             self.life.said_restart = True
@@ -385,7 +370,7 @@ class Host(Station):
     # ---- the event loop
 
     def arrived(
-        self, frame: bytes, key: str = "", via: tuple[str, ...] = (), route: Route = frozenset()
+        self, frame: bytes, key: str = "", via: tuple[str, ...] = (), route: Route = NO_ROUTE
     ) -> None:
         """Process a message that wakes the event loop: every kind except heartbeats.
 
@@ -407,9 +392,9 @@ class Host(Station):
                 raise CheckFailed("every message is read", self.name, str(error)) from error
             self.world.unread += 1  # dropped and counted, as the transport does
             return
-        if route:
+        if route.connections:
             assert envelope.sender is not None
-            self.links.routes[envelope.sender.node] = route
+            self.links.routes[envelope.sender] = route
         said = f"<- {envelope.sender}: {type(envelope.message).__name__}"
         self._turn(said, self.replica.receive, envelope._replace(key=key, via=via))
 
@@ -448,6 +433,8 @@ class Host(Station):
         if self.life is not life or self.replica is None:
             return
         self._turn("contacts its seeds", self.replica.seeds, self.seeds)
+        if self.advertise:
+            self._turn("verifies its endpoint", self.replica.verify_endpoint)
         interval = SEED_INTERVAL if self.replica.ready else SEED_RETRY
         self.later(interval, lambda: self._greet_seeds(life))
 
@@ -506,7 +493,7 @@ class Host(Station):
             self.world.say(self.name, effect)
         match effect:
             case Emit(event):  # the most frequent effect
-                self.world.trace.fold(self.world.now, self.name, _described(event))
+                self.world.trace.fold(self.world.now, self.name, described(event))
             case Broadcast() | Send() | Answer():
                 self.links.send(effect)
             case Connect(endpoint):
@@ -521,7 +508,9 @@ class Host(Station):
             case IncarnationTooLow(incarnation):
                 self.later(0.0, lambda: self._rise_above(incarnation))
             case ReportedDown():
-                self.later(0.0, self._look_up_address)
+                self.later(0.0, self.look_up_address)
+            case NameConflict() if self.node in self.world.model.cloned:
+                self.later(0.0, self._give_up_name)
             case _:
                 self.world.trace.fold(self.world.now, self.name, repr(effect).encode())
 
@@ -557,10 +546,15 @@ class Host(Station):
             return
         self._begin_anew(self.next_incarnation(incarnation))
 
-    def _look_up_address(self) -> None:
+    def _give_up_name(self) -> None:
+        """End with exit code 6, after which the service manager does not start the agent again."""
+        self.world.say(self.name, "ends, because its name is in use")
+        self.name_refused = True
+        self.end()
+
+    def look_up_address(self) -> None:
         """Start another incarnation at the present address, if that is not the advertised one."""
-        assert self.replica is not None
-        if self.misplaced and self.looks_up_address:
+        if self.replica is not None and self.misplaced and not self.advertise:
             self._begin_anew(self.next_incarnation(self.replica.id.incarnation))
 
     @property
@@ -581,15 +575,3 @@ class Host(Station):
         for key, registration in list(self.services.items()):
             if kept.get(key) != registration.entry:  # its client registers it again, as it is now
                 self.comes_back(registration, self.world.random.uniform(0.05, 1.0))
-
-
-def _described(event: EntryEvent) -> bytes:
-    """Return a unique description of an event: every version of an entry has a unique body."""
-    entry = event.entry or event.before
-    assert entry is not None
-    return b"%a %a %a %a" % (event.kind.value, event.node, entry.body, event.cause)
-
-
-def settled_entry(record: MemberRecord) -> Entry:
-    """Return the entry that `settle` adds."""
-    return member_entry(replace(record, settled=True))

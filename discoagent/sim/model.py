@@ -4,13 +4,13 @@ It is independent of the core. The checks compare it with the replicas, and with
 everything that an agent showed.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, Kind, MemberRecord, ReplicaId
-from discoagent.core.membership import Membership
+from discoagent.core.membership import Membership, member_entry
 from discoagent.core.replica import Replica
 
 CHECKPOINT = 64  # steps between two stored states of an incarnation
@@ -133,6 +133,8 @@ class Model:
         self.forget_requests: set[ReplicaId] = set()  # incarnations that an operator has forgotten
         self.closings: set[tuple[str, Cause]] = set()  # nodes that left, with the cause
         self.forked: set[str] = set()  # nodes that used an incarnation more than once
+        self.cloned: set[str] = set()  # nodes whose name more than one host has
+        self.rolled_back = float("-inf")  # when the memory of a host was last restored
         self._number = 0
 
     def begin(self, replica: ReplicaId, now: float, boot: str) -> ModelReplica:
@@ -223,6 +225,27 @@ class Observer:
     ghosts: dict[str, float] = field(default_factory=dict)  # by node: visible after its end since
     tokens: dict[str, WatcherPosition] = field(default_factory=dict)
     events: list[EntryEvent] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """The memory of a virtual machine, with its agent and the processes of its services."""
+
+    clock: float
+    boot: str
+    store: int
+    replica: Replica | None
+    life: ModelReplica | None
+    observer: Observer
+    services: dict[Key, Version]
+    links: list[str]
+    flushed: int
+    forget_requests: dict[Key, None]
+
+
+def settled_entry(record: MemberRecord) -> Entry:
+    """Return the entry that `settle` adds."""
+    return member_entry(replace(record, settled=True))
 
 
 def members_of(replica: Replica) -> Membership:

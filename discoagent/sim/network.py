@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from functools import partial
 from operator import itemgetter
+from typing import NamedTuple
 
 import msgpack
 
@@ -38,8 +39,14 @@ NEWER_EXTENSION = 99
 NEWER_FIELD = "of a newer release"
 
 
-Route = frozenset[tuple[str, float]]
-"""The open connections of one host to another: the endpoint of each, and when it was made."""
+class Route(NamedTuple):
+    """The open connections of a host to another: the endpoint of each, and when it was made."""
+
+    host: str
+    connections: frozenset[tuple[str, float]]
+
+
+NO_ROUTE = Route("", frozenset())
 Coming = tuple[float, str, Envelope]
 """(arrival, source, heartbeat)."""
 
@@ -284,8 +291,8 @@ class Network:
             if channel is Channel.ANSWER:
                 host.arrived(frame, via=self._made_to(source))
                 return
-            key = f"key of {source}" if self.profile.keys else ""
-            host.arrived(frame, key, route=self.hosts[source].links.open_to(target))
+            sender = self.hosts[source]
+            host.arrived(frame, sender.key, route=Route(source, sender.links.open_to(target)))
 
     def _made_to(self, name: str) -> tuple[str, ...]:
         """Return the endpoints to which the connections were made that lead to this host."""
@@ -308,9 +315,9 @@ class Links:
         self._timeline = network.timeline
         self._until_made: dict[str, float] = {}
         self._last_made: dict[str, float] = {}
-        self.routes: dict[str, Route] = {}  # by which each node sent its last message
+        self.routes: dict[ReplicaId, Route] = {}  # by which each peer sent its last message
 
-    def open_to(self, name: str) -> Route:
+    def open_to(self, name: str) -> frozenset[tuple[str, float]]:
         """Return the connections to that host."""
         endpoints, made = self._network.hosts[name].endpoints, self._until_made
         return frozenset((endpoint, made[endpoint]) for endpoint in endpoints if endpoint in made)
@@ -365,9 +372,10 @@ class Links:
                 for endpoint in endpoints:
                     self._ask(endpoint, frame, effect)
             case Answer(to):
-                still_open = network.hosts[to.node].links.open_to(host.name)
-                if still_open & self.routes.get(to.node, still_open):
-                    network.send(host.name, to.node, Channel.ANSWER, frame, to)
+                asker, used = self.routes.get(to, (to.node, None))
+                still_open = network.hosts[asker].links.open_to(host.name)
+                if still_open & (used or still_open):
+                    network.send(host.name, asker, Channel.ANSWER, frame, to)
 
     def _ask(self, endpoint: str, frame: bytes, effect: Send) -> None:
         host, network = self._host, self._network
@@ -461,8 +469,10 @@ class Hearing:
 class Station:
     """A host as the network sees it: its addresses, its connections, and whether its agent runs."""
 
-    def __init__(self, network: Network, name: str) -> None:
+    def __init__(self, network: Network, name: str, node: str) -> None:
         self.name = name
+        self.node = node  # the same, unless this host is a clone of that one
+        self.key = f"key of {node}" if network.profile.keys else ""
         self.endpoints: tuple[str, ...] = ()  # the first one is advertised
         self.two_addresses = False  # the second one never answers
         self.replica: Replica | None = None
@@ -484,7 +494,7 @@ class Station:
         return self.replica is not None and self.replica.endpoint not in self.endpoints
 
     def arrived(
-        self, frame: bytes, key: str = "", via: tuple[str, ...] = (), route: Route = frozenset()
+        self, frame: bytes, key: str = "", via: tuple[str, ...] = (), route: Route = NO_ROUTE
     ) -> None:
         """Process a message that wakes the event loop: every kind except heartbeats.
 

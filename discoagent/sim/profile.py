@@ -95,6 +95,9 @@ class Profile:
     - `backups`: stores are copied, and agents start from a copy, or from a part of the store.
     - `full_disks`: no store has the present incarnation, so an agent uses it again after a restart.
     - `moves`: hosts get other addresses, also each other's.
+    - `stale_addresses`: the longest time for which a host still has its former address, at which
+      no peer reaches it; 0: for ever.
+    - `clones`: the disk or the memory of a host is copied, and the copy runs at another address.
     - `aliases`: each host has a second name, which its peers have among their seeds.
     - `two_addresses`: the names of every second host have an address that never answers.
     - `starved`: a host pauses for about a second, again and again.
@@ -129,6 +132,8 @@ class Profile:
     backups: float = 0.0
     full_disks: bool = False
     moves: float = 0.0
+    stale_addresses: float = 0.0
+    clones: float = 0.0
     aliases: bool = False
     two_addresses: bool = False
     for_good: bool = False
@@ -244,6 +249,8 @@ class Profile:
             backups=_rare("backups", seed, 0.1, 0.3),
             full_disks=_rare("full disks", seed, 1) == 1,
             moves=_rare("moves", seed, 0.05, 0.1),
+            stale_addresses=20.0,
+            clones=_rare("clones", seed, 0, 0.05, 0.1),
             aliases=_rare("aliases", seed, 1) == 1,
             two_addresses=_rare("two addresses", seed, 1) == 1,
             keys=_rare("insecure", seed, 1) == 0,
@@ -266,6 +273,8 @@ class Profile:
             starved=rng.choice((0.0, 0.1)),
             rollbacks=_rare("rollbacks", seed, 0.1),
             moves=_rare("moves", seed, 0.1),
+            stale_addresses=20.0,
+            clones=_rare("clones", seed, 0.1),
             aliases=_rare("aliases", seed, 1) == 1,
             for_good=rng.random() < 0.5,
             keys=_rare("insecure", seed, 1) == 0,

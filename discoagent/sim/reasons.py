@@ -2,7 +2,14 @@
 
 from collections.abc import Callable
 
-from discoagent.core.effects import Emit, EntryEvent, EventKind, NodeState, StateChanged
+from discoagent.core.effects import (
+    Emit,
+    EntryEvent,
+    EventKind,
+    NameConflict,
+    NodeState,
+    StateChanged,
+)
 from discoagent.core.entry import Cause, CauseWord, ReplicaId
 from discoagent.core.isolation import PEERS_MIN, REPRIEVE
 from discoagent.core.peer import Peer
@@ -34,7 +41,7 @@ def _reason(step: Step, event: EntryEvent) -> str | None:
     assert event.before is not None
     registration = step.world.model.of(event.before)
     word = event.cause.word
-    if registration.rewound or event.node in step.world.model.forked:
+    if registration.rewound or event.node in step.world.model.forked | step.world.model.cloned:
         return "lived twice"
     if word in NODE_WORDS:
         return word if NODE_WORDS[word](step, event) else None
@@ -108,6 +115,8 @@ def verdicts_have_reasons(step: Step) -> None:
     for effect in step.effects:
         if not isinstance(effect, StateChanged) or effect.before is None:
             continue
+        if effect.replica.node in step.world.model.cloned:  # the hosts displace each other
+            continue
         if effect.after is NodeState.DOWN:
             _judge(step, effect, step.world.profile.timing.down_after)
         elif effect.after is NodeState.SUSPECT and step.world.profile.latency[1] <= PROMPT:
@@ -145,7 +154,8 @@ def _bears_witness(step: Step, witness: Peer, silent: ReplicaId) -> bool:
     there, owner = world.hosts[witness.node.name], world.hosts[silent.node]
     ways = (here, there), (there, here), (owner, there), (there, owner)
     return (
-        all(_was_awake(host, since) for host in (here, there, owner))
+        world.model.cloned.isdisjoint((here.node, there.node))
+        and all(_was_awake(host, since) for host in (here, there, owner))
         and owner.life is not None
         and owner.life.replica == silent
         and there.life is not None
@@ -170,15 +180,32 @@ def the_dead_are_taken_down(step: Step) -> None:
     awake = step.world.now - step.host.stood_still
     for peer in step.members.peers.values():
         name = peer.node.name
-        if peer.node.hidden or _runs(step.world.hosts[name], peer.replica):
+        if peer.node.hidden or _runs(step, peer.replica):
             ghosts.pop(name, None)
         elif awake - ghosts.setdefault(name, awake) > _shown_at_most(step):
             detail = f"{peer.replica} has ended, and is {peer.state} here: {peer.evidence}"
             raise step.fail(the_dead_are_taken_down, detail)
 
 
-def _runs(host: Host, replica: ReplicaId) -> bool:
-    return host.running and host.life is not None and host.life.replica == replica
+def _runs(step: Step, replica: ReplicaId) -> bool:
+    running = (host.replica for host in _hosts_of(step, replica.node))
+    return any(it is not None and it.id == replica for it in running)
+
+
+def _hosts_of(step: Step, node: str) -> list[Host]:
+    """Return the host of a node, and its clone."""
+    hosts = step.world.hosts
+    if node not in step.world.model.cloned:
+        return [hosts[node]]
+    return [host for host in hosts.values() if host.node == node]
+
+
+def one_of_two_clones_remains(step: Step) -> None:
+    """No agent gives up its name for a clone that has given it up as well."""
+    if step.world.model.cloned and any(isinstance(it, NameConflict) for it in step.effects):
+        others = [it for it in _hosts_of(step, step.host.node) if it is not step.host]
+        if all(it.name_refused and not it.running for it in others):
+            raise step.fail(one_of_two_clones_remains, f"{step.effects}")
 
 
 def _shown_at_most(step: Step) -> float:
@@ -200,22 +227,26 @@ def additions_have_reasons(step: Step) -> None:
         if node not in step.members.peers:  # this node, or one that the same step has forgotten
             continue
         profile, bound = step.world.profile, _shown_at_most(step)
-        if returned and not profile.late and not profile.clogs:  # otherwise heartbeats may be old
+        if profile.late or profile.clogs:  # heartbeats may be as old as the longest delay
+            bound += profile.clog_lasts or profile.outage
+        elif returned:
             bound = profile.timing.suspect_after / step.host.rate + SLACK + 4 * profile.latency[1]
-        silence = step.world.now - _last_active(step, step.members.peers[node].replica)
+        replica = step.members.peers[node].replica
+        silence = step.world.now - max(_last_active(it, replica) for it in _hosts_of(step, node))
+        if step.world.now - step.world.model.rolled_back < _shown_at_most(step):
+            continue  # the restored agent reports what was true at the time of its snapshot
         if silence > bound + step.host.stood_still:
             detail = f"its agent stopped {silence:.1f} s ago: {effect.event}"
             raise step.fail(additions_have_reasons, detail)
 
 
-def _last_active(step: Step, replica: ReplicaId) -> float:
+def _last_active(owner: Host, replica: ReplicaId) -> float:
     """Return when that incarnation was last active, or a later time."""
-    owner = step.world.hosts[replica.node]
     assert owner.life is not None
     if owner.life.replica != replica:
         return owner.life.began
     if owner.awake:
-        return step.world.now
+        return owner.world.now
     return owner.paused_since if owner.paused else owner.unreachable
 
 
@@ -250,7 +281,9 @@ def _judge(step: Step, effect: StateChanged, silence: float) -> None:
     if not owner.awake or owner.life is None or owner.life.replica != effect.replica:
         return
     trouble = world.network.troubled(owner.name, step.host.name)
+    if heard is None:  # its only sign is its Welcome, which is dated by our Hello
+        trouble = max(trouble, world.network.troubled(step.host.name, owner.name))
     began = max(owner.life.began, step.host.links.since(owner.name))
-    window = silence / step.host.rate + SLACK + 2 * world.profile.latency[1]
+    window = silence / step.host.rate + SLACK + 2 * world.profile.latency[1] + owner.delay
     if now - max(trouble, began) > window:
         raise step.fail(verdicts_have_reasons, f"nothing is wrong with the network: {effect}")

@@ -213,3 +213,10 @@ class Timeline:
     def say(self, node: str, what: object) -> None:
         """Write a line to the log."""
         self.trace.say(self.now, node, what)
+
+
+def described(event: EntryEvent) -> bytes:
+    """Return a unique description of an event: every version of an entry has a unique body."""
+    entry = event.entry or event.before
+    assert entry is not None
+    return b"%a %a %a %a" % (event.kind.value, event.node, entry.body, event.cause)

@@ -5,15 +5,17 @@ Tests and random worlds drive it by the methods of `World`.
 
 from bisect import insort
 from collections.abc import Callable
+from dataclasses import replace
 from enum import Enum
+from random import Random
 
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.messages import Parting
 from discoagent.core.replica import Replica
 from discoagent.sim.checks import Checks, demand_silence, settle
-from discoagent.sim.host import Cluster, Host, Snapshot
-from discoagent.sim.model import ModelEntry, StoreCopy, versions
+from discoagent.sim.host import Cluster, Host
+from discoagent.sim.model import ModelEntry, Snapshot, StoreCopy, versions
 from discoagent.sim.network import PORT
 from discoagent.sim.profile import Profile
 from discoagent.sim.timeline import Progress
@@ -62,12 +64,8 @@ class World(Cluster):
         entries were not restored return within `back_within` seconds. `clock_back`: the host's wall
         clock was set back by as many seconds, and no higher incarnation is stored on its disk.
         """
-        host = self.hosts.get(name)
-        first = host is None
-        if host is None:
-            host = self.hosts[name] = Host(self, name)
-            host.verify = Checks(self, host).after
-            insort(self.names, name)
+        first = name not in self.hosts
+        host = self._add_host(name, name) if first else self.hosts[name]
         host.dark = False
         known = (
             seeds if seeds is not None else tuple(other for other in self.hosts if other != name)
@@ -91,6 +89,12 @@ class World(Cluster):
                 continue
             host.comes_back(registration, self.random.uniform(0.05, back_within))
 
+    def _add_host(self, name: str, node: str) -> Host:
+        host = self.hosts[name] = Host(self, name, node)
+        host.verify = Checks(self, host).after
+        insort(self.names, name)
+        return host
+
     def _stored(self, host: Host, restore: Restore) -> StoreCopy:
         """Return what an agent finds in its state directory, without what ended meanwhile."""
         present = versions(host.services)
@@ -107,7 +111,7 @@ class World(Cluster):
                 alive = {key: it for key, it in old if host.services.get(key) is it.registration}
                 return StoreCopy(host.backup.incarnation, alive)
 
-    # ---- hosts that are set back or moved
+    # ---- hosts that are set back, cloned or moved
 
     def seed_of(self, name: str) -> str:
         """Return where newcomers look for a host."""
@@ -127,6 +131,37 @@ class World(Cluster):
         """Restore a host's memory."""
         self.say(name, "is restored from a snapshot")
         self.hosts[name].roll_back(to)
+        self._drop_former_address(self.hosts[name])
+
+    def clone(
+        self, name: str, *, memory: bool = False, seeds: tuple[str, ...] | None = None
+    ) -> str:
+        """Start a copy of a host at another address; return the name of the new host.
+
+        It has the same node name, node key, `advertise`, store and services. With `memory` the
+        agent, which must be settled, goes on running in the copy; else it starts from the store.
+        """
+        original = self.hosts[name]
+        clone = self._add_host(f"{name}-clone", original.node)
+        self.say(clone.name, f"is a copy of the {'memory' if memory else 'disk'} of {name}")
+        self.model.cloned.add(original.node)
+        clone.stored, clone.advertise = original.stored, original.advertise
+        for key, registration in original.services.items():
+            registration.rewound = True
+            clone.services[key] = replace(registration, version=registration.version + 1_000_000)
+        if memory:
+            clone.seeds = original.seeds
+            clone.roll_back(replace(original.snapshot(), services=versions(clone.services)))
+            self._drop_former_address(clone)
+        else:
+            self.start(clone.name, seeds=seeds)
+        return clone.name
+
+    def _drop_former_address(self, host: Host) -> None:
+        """Let a host's interface lose its former address after a while, which the agent notices."""
+        if longest := self.profile.stale_addresses:
+            rng = Random(f"{self.seed} {host.name} {self.now}")  # leaves the rest as it was
+            self.at(rng.uniform(0, longest), lambda: host.later(0.0, host.look_up_address))
 
     def move(self, name: str, host: str = "") -> None:
         """Give a host another address, as DHCP does: a new one, or the present one of `host`.
@@ -140,6 +175,7 @@ class World(Cluster):
             self.move(host)
         self.say(name, f"has the address {endpoint}")
         self.hosts[name].move(endpoint)
+        self._drop_former_address(self.hosts[name])
 
     def crash(self, name: str) -> None:
         """End an agent by SIGKILL: it sends nothing more, and its services continue."""
@@ -228,7 +264,7 @@ class World(Cluster):
             self.say(node, f"{service}/{instance} ends while its agent is not running")
 
     def _end(self, host: Host, key: Key, cause: Cause) -> None:
-        self.model.end(host.name, host.services.pop(key), cause)
+        self.model.end(host.node, host.services.pop(key), cause)
 
     # ---- the network
 

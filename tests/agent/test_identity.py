@@ -2,16 +2,9 @@
 
 import shutil
 
-import pytest
-
 from tests.agent.harness import Cluster, scratch_directory, start_agent, wait_until
 
 STATIC = {"lifetime": ["static"]}
-QUICK = {
-    "timing.heartbeat_interval": "200ms",
-    "timing.suspect_after": "1s",
-    "timing.down_after": "2500ms",
-}
 
 
 def test_a_copy_of_a_host_ends_with_an_error() -> None:
@@ -31,13 +24,12 @@ def test_a_copy_of_a_host_ends_with_an_error() -> None:
         cluster.wait_acquainted()
 
 
-@pytest.mark.soak  # 8 s, nearly all of it the heartbeats that show it
 def test_two_agents_that_advertise_one_address() -> None:
-    """Each outranks the other, until the one that is not at that address gives in."""
-    with Cluster("b", settings=QUICK) as cluster, scratch_directory() as elsewhere:
+    """The one that is not at that address finds the other there, and ends."""
+    with Cluster("b") as cluster, scratch_directory() as elsewhere:
         first = cluster.start("a")
         there, join = ["--advertise", first.bind], [cluster["b"].bind]
-        with start_agent(elsewhere, "a", join=join, settings=QUICK, arguments=there) as other:
+        with start_agent(elsewhere, "a", join=join, ready=False, arguments=there) as other:
             assert other.wait() == 6
 
             other.logged("another agent with the name a advertises the same address")

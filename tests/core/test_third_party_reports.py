@@ -8,7 +8,6 @@ from discoagent.core.effects import (
     Connect,
     Effect,
     IncarnationTooLow,
-    NameConflict,
     NodeState,
     Send,
     StateChanged,
@@ -17,7 +16,7 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.handshake import Handshake
 from discoagent.core.membership import Membership
-from discoagent.core.messages import Hello, MemberReport, Standing
+from discoagent.core.messages import Hello, MemberReport, Notice, Standing
 from discoagent.core.peer import Peer, PendingQuestion
 from discoagent.core.sync import Sync
 from discoagent.core.third_party_reports import REPORTERS_MAX, ThirdPartyReports
@@ -124,10 +123,14 @@ class TestStrangers:
         assert peer.replica == B2
 
     def test_a_namesake(self, listener: Listener) -> None:
-        """An incarnation at another endpoint is ignored while the known one is alive."""
+        """An incarnation at another endpoint is only passed on while the known one is alive."""
         peer = meet(listener.members, B)
 
-        assert listener.hears(B2, 0.5, endpoint="x:1") == (None, [])
+        accepted, (sent,) = listener.hears(B2, 0.5, endpoint="x:1")
+
+        assert accepted is None
+        assert isinstance(sent, Send)
+        assert (sent.endpoints, type(sent.message)) == (("b:1",), Notice)
         assert peer.replica == B
 
     def test_one_that_was_forgotten(self, listener: Listener) -> None:
@@ -222,7 +225,8 @@ class TestOurselves:
         assert effects == [IncarnationTooLow(7, rival=age < 1)]
 
     def test_a_running_namesake(self, listener: Listener) -> None:
-        """The higher incarnation wins: our agent ends, and gives the reason."""
+        """A report ends no agent: the namesake gets a Hello, and has to prove itself."""
         _, effects = listener.hears(ReplicaId("a", 7), 0.5, endpoint="x:1")
 
-        assert effects == [NameConflict("node name a is in use at x:1, last seen 0.5 s ago")]
+        assert [type(it) for it in effects] == [Connect, Send]
+        assert effects[0] == Connect("x:1")

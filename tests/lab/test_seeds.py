@@ -70,7 +70,7 @@ def test_every_address_advertises_the_one_towards_the_seed() -> None:
 
 
 def test_a_host_gets_another_address() -> None:
-    """Bound to every address, its agent learns of it from its peers, and advertises the new one."""
+    """Bound to every address, its agent notices it, and advertises the new one."""
     with Cluster(3) as cluster:
         cluster[3].endpoint = f"0.0.0.0:{PORT}"
         cluster.start()
@@ -85,3 +85,15 @@ def test_a_host_gets_another_address() -> None:
         until(lambda: f"10.77.0.33:{PORT}" in addresses(), "the new address")
         cluster.wait_until_known()
         assert cluster[3].disco.status()["reported_down_by"] == []
+
+
+def test_a_host_that_reaches_no_peer_gets_another_address() -> None:
+    """No peer can report it, so the agent has to see that its host has lost the former one."""
+    with Cluster(2) as cluster:
+        cluster[2].endpoint = f"0.0.0.0:{PORT}"
+        cluster[2].start(cluster.seeds)
+        cluster[2].agent.line("serving alone")
+        cluster.lab.run(2, ["ip", "address", "flush", "dev", "eth0"])
+        cluster.lab.run(2, ["ip", "address", "add", "10.77.0.22/24", "dev", "eth0"])
+
+        assert cluster[2].agent.line("address has changed from .* to (.*)")[1] == "10.77.0.22"

@@ -51,7 +51,7 @@ def test_a_wrong_address_is_advertised_for_good() -> None:
     world = three(profile=Profile(aliases=True))
     for host in world.hosts.values():
         host.seeds = tuple(map(world.seed_of, "abc"))
-    world.hosts["c"].looks_up_address = False
+    world.hosts["c"].advertise = world.hosts["c"].endpoint
     world.move("c")
     world.run(12)
     assert state(world, "a", "c") is NodeState.DOWN

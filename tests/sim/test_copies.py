@@ -94,3 +94,65 @@ def test_a_full_disk_yields_the_same_incarnation_again(end: str) -> None:
     world.until(partial(everywhere, world, "abc", "db/new@b"), within=10)
     world.settle()
     assert world.replica("b").id != former
+
+
+@pytest.mark.parametrize("memory", [False, True], ids=["disk", "memory"])
+@pytest.mark.parametrize("configured", [False, True], ids=["chosen", "configured"])
+def test_a_clone_ends_and_its_original_stays(memory: bool, configured: bool) -> None:
+    """Whether the agent chooses its address, or `advertise` names that of the original."""
+    world = three(profile=Profile(stale_addresses=2.0))
+    if configured:
+        world.hosts["b"].advertise = world.hosts["b"].endpoint
+    before = len(world.events("a"))
+    clone = world.hosts[world.clone("b", memory=memory, seeds=("a",))]
+
+    world.until(lambda: clone.name_refused, within=15)
+    world.settle()
+    assert world.hosts["b"].running
+    assert world.events("a")[before:] == []
+
+
+@pytest.mark.parametrize("keys", [False, True], ids=["insecure", "keyed"])
+def test_a_clone_on_the_other_side_of_a_split(keys: bool) -> None:
+    """Each of the two has peers that accept it, and knows no others. The lower incarnation ends."""
+    world = World(1, Profile(keys=keys))
+    world.start("a", seeds=())
+    world.start("c", seeds=())
+    world.start("b", seeds=("a",))
+    world.run(5)
+    clone = world.clone("b", seeds=("c",))
+    world.register(clone, "web", "clone")
+    world.run(5)
+    world.partition({"b"}, {"c"})
+    world.partition({clone}, {"a"})
+    world.hosts["a"].seeds = (world.seed_of("c"),)
+
+    world.until(lambda: world.hosts["b"].name_refused, within=20)
+    world.settle()
+    assert world.shown("a") == ["web/clone@b"]
+
+
+def test_a_clone_that_is_a_seed_of_its_peers() -> None:
+    """They greet it, but do not accept it: that is no reason to go on running."""
+    world = three()
+    clone = world.hosts[world.clone("b", seeds=())]
+    world.hosts["a"].seeds = (clone.seed,)
+
+    world.until(lambda: clone.name_refused, within=30)
+    world.settle()
+
+
+def test_a_namesake_with_another_key_ends_no_agent() -> None:
+    """Any member could pose as one. Each side goes on with the node that it knew first."""
+    world = World(1)
+    world.start("a", seeds=())
+    world.start("c", seeds=())
+    world.start("b", seeds=("a",))
+    world.run(5)
+    world.hosts[world.clone("b", seeds=("c",))].key = "another key"
+    world.run(5)
+    world.hosts["a"].seeds = (world.seed_of("c"),)
+    world.run(40)
+
+    assert world.replica("b").counters["namesake"] > 0
+    assert world.hosts["b"].running

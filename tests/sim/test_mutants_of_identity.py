@@ -10,6 +10,7 @@ from discoagent.core import entry
 from discoagent.core.dispatch import Dispatcher
 from discoagent.core.effects import Effect
 from discoagent.core.handshake import Handshake
+from discoagent.core.identity import Identities
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, Hello, MemberReport
 from discoagent.core.peer import Peer
@@ -62,8 +63,8 @@ def equal_dots_are_equal_entries(patch: pytest.MonkeyPatch) -> None:
 def nobody_knows_more_of_us(patch: pytest.MonkeyPatch) -> None:
     """An agent ignores reports on its current incarnation."""
 
-    def about_us(self: ThirdPartyReports, told: MemberReport) -> list[Effect]:
-        return [] if told.replica == self._members.id else original(self, told)
+    def about_us(self: ThirdPartyReports, told: MemberReport, now: float) -> list[Effect]:
+        return [] if told.replica == self._members.id else original(self, told, now)
 
     original = ThirdPartyReports.about_us
     patch.setattr(ThirdPartyReports, "about_us", about_us)
@@ -121,6 +122,30 @@ def a_fresh_sign_proves_that_a_peer_runs(patch: pytest.MonkeyPatch) -> None:
 def a_node_that_has_left_knows_it(patch: pytest.MonkeyPatch) -> None:
     """An incarnation that has left does not run any more, so its messages are late."""
     patch.setattr(Membership, "has_left", lambda *_: False)
+
+
+@mutants.caught_by(partial(test_copies.test_a_clone_on_the_other_side_of_a_split, True))
+def a_refusal_ends_every_clone(patch: pytest.MonkeyPatch) -> None:
+    """Two agents with one name and key need not settle it between them."""
+    patch.setattr(Handshake, "greet_clone", lambda *_: [])
+
+
+@mutants.caught_by(partial(test_copies.test_a_clone_on_the_other_side_of_a_split, True))
+def clones_have_a_peer_in_common(patch: pytest.MonkeyPatch) -> None:
+    """A report on a namesake is not passed on to the node with that name."""
+    patch.setattr(ThirdPartyReports, "_is_namesake", lambda *_: False)
+
+
+@mutants.caught_by(partial(test_copies.test_a_clone_ends_and_its_original_stays, True, True))
+def the_advertised_endpoint_is_ours(patch: pytest.MonkeyPatch) -> None:
+    """An agent never greets the endpoint that it advertises."""
+    patch.setattr(Handshake, "greet_own_endpoint", lambda *_: [])
+
+
+@mutants.caught_by(test_copies.test_a_namesake_with_another_key_ends_no_agent)
+def any_key_proves_a_clone(patch: pytest.MonkeyPatch) -> None:
+    """A member that uses our name can end this agent."""
+    patch.setattr(Identities, "is_clone", lambda self, it, _: it.node == self._members.id.node)
 
 
 def _handshake() -> Handshake:

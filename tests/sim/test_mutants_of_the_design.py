@@ -17,7 +17,6 @@ from discoagent.core.effects import (
     Effect,
     EventKind,
     IncarnationTooLow,
-    NameConflict,
     NodeState,
     Send,
 )
@@ -279,15 +278,15 @@ def a_namesake_is_told_of() -> None:
     third_party = ThirdPartyReports(members, detector, handshake, Sync(members))
     told = MemberReport(ReplicaId("a", 2), "elsewhere:1", 1, Standing.ALIVE, 300, 9, -1)
 
-    (effect,) = third_party.apply(told, PendingQuestion(1, 10.0, 10.0, "b"), "b", 10.1)[1]
-    assert isinstance(effect, NameConflict)
+    effects = third_party.apply(told, PendingQuestion(1, 10.0, 10.0, "b"), "b", 10.1)[1]
+    assert not any(isinstance(it, IncarnationTooLow) for it in effects)
 
 
 @mutants.caught_by(a_namesake_is_told_of)
 def endless_bumping(patch: pytest.MonkeyPatch) -> None:
     """Two nodes with the same name take higher incarnations in turn, for ever."""
 
-    def own_name(self: ThirdPartyReports, told: MemberReport) -> list[Effect]:
+    def own_name(self: ThirdPartyReports, told: MemberReport, _: float) -> list[Effect]:
         later = told.replica.incarnation > self._members.id.incarnation
         return [IncarnationTooLow(told.replica.incarnation)] if later else []
 

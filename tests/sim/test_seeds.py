@@ -3,16 +3,18 @@
 import os
 import subprocess
 import sys
+from dataclasses import replace
 
 import pytest
 
 from discoagent.sim.chaos import run_seed
-from discoagent.sim.profile import CROWDS
+from discoagent.sim.profile import CROWDS, Profile
 from tests.sim.worlds import IN_CI
 
 SEEDS = 25 if IN_CI else 10  # thousands more are in test_soak.py
 AT_ONCE = 5
-FAILED = (378, 774, 1_237, 5_448, 10_093, 20_105, 30_224, 40_318)
+FAILED = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_105, 30_224, 40_318)
+FAILED_WITH_CLONES = (499, 902, 1_532)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
 print(*[run_seed(seed).digest for seed in (9, 12)])
@@ -34,10 +36,14 @@ def test_no_check_fails_in_a_crowd(seed: int) -> None:
     assert run_seed(seed).failure is None
 
 
-@pytest.mark.parametrize("seed", FAILED)
+@pytest.mark.parametrize("seed", FAILED + FAILED_WITH_CLONES)
 def test_seeds_that_once_failed(seed: int) -> None:
     """Faults so rare that only a long search found them."""
-    assert run_seed(seed).failure is None
+    profile = Profile.swarm(seed)
+    if seed not in FAILED_WITH_CLONES:
+        profile = replace(profile, clones=0.0)
+
+    assert run_seed(seed, profile=profile).failure is None
 
 
 def test_a_trace_depends_on_its_seed_alone() -> None:

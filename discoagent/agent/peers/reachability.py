@@ -5,7 +5,9 @@ reason is a firewall, a wrong `advertise`, or a changed address of the host (DHC
 report it.
 """
 
+import errno
 import logging
+import socket
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, NamedTuple
 
@@ -14,6 +16,7 @@ from discoagent.agent.driver import Driver
 from discoagent.core.effects import ReportedDown
 from discoagent.endpoints import Endpoint
 
+VERIFY_INTERVAL = 10.0  # seconds between two Hellos to an endpoint that may be another host's
 REPORT_LIFE = 60.0  # seconds; a peer repeats its report within half of it
 
 _log = logging.getLogger("discoagent")
@@ -45,6 +48,9 @@ class Reachability:
         self._driver = driver
         self._bound = bound
         self._chosen = advertise is None and endpoints.is_wildcard(bound.host)
+        self._configured = advertise is not None
+        self._host = endpoints.parse(driver.replica.endpoint).host
+        self._verify_at = 0.0
         self._seeds = seeds
         self._spawn = spawn
         self._changed = changed
@@ -61,6 +67,22 @@ class Reachability:
     def reported(self, effect: ReportedDown) -> None:
         """Process a peer's report."""
         self._reports[effect.reported_by.node] = self._driver.now()
+        self._look_soon()
+
+    def check_address(self) -> None:
+        """Check that the advertised endpoint is still this agent's. Call it every few seconds.
+
+        Peers may never report it: they may have moved too, or reach the original of this clone.
+        """
+        if not self._configured and not _is_lost(self._host):
+            return
+        if self._chosen:
+            self._look_soon()
+        elif (now := self._driver.now()) >= self._verify_at:
+            self._verify_at = now + VERIFY_INTERVAL
+            self._driver.verify_endpoint()
+
+    def _look_soon(self) -> None:
         if self._chosen and not self._looking:
             self._looking = True
             self._spawn(self._look())
@@ -75,7 +97,19 @@ class Reachability:
             return
         finally:
             self._looking = False
-        former = endpoints.parse(self._driver.replica.endpoint).host
-        if host != former and not endpoints.is_loopback(host):
-            _log.warning("this host's address has changed from %s to %s", former, host)
+        if host != self._host and not endpoints.is_loopback(host):
+            _log.warning("this host's address has changed from %s to %s", self._host, host)
             self._changed(AddressChanged(host))
+
+
+def _is_lost(address: str) -> bool:
+    """Return whether no interface of this host has that address; False for a host name."""
+    if not endpoints.is_literal(address):
+        return False
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((address, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
