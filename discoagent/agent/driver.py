@@ -28,7 +28,7 @@ from discoagent.core.entry import Cause, Entry, Key, MemberRecord, ReplicaId
 from discoagent.core.evidence import Explanation
 from discoagent.core.isolation import Isolation
 from discoagent.core.member_reports import MemberView
-from discoagent.core.messages import Envelope, Heartbeat, Parting
+from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting
 from discoagent.core.replica import Replica
 
 PUSH_SHARE = 0.1  # of the time, at most, while changes follow one another: each peer needs as much
@@ -182,13 +182,20 @@ class Driver:
         """Forget a node that is not alive, on all agents."""
         self._perform(self.replica.forget(node, cause, self.now()))
 
-    def receive(self, envelope: Envelope) -> None:
-        """Process a message from a peer."""
-        kind = type(envelope.message)
-        self.received[kind.__name__] += 1
-        effects = self.replica.receive(envelope, self.now())
-        if effects or kind is not Heartbeat:  # most heartbeats change nothing
-            self._perform(effects)
+    def receive(self, envelope: Envelope, *, observed: bool = True) -> None:
+        """Process a message from a peer; see `Replica.receive`."""
+        self.received[type(envelope.message).__name__] += 1
+        self._perform(self.replica.receive(envelope, self.now(), observed=observed))
+
+    def hear(self, heartbeats: list[Heard]) -> None:
+        """Process heartbeats."""
+        if not heartbeats:
+            return
+        self.received[Heartbeat.__name__] += len(heartbeats)
+        now = self.now()
+        for envelope in self.replica.hear(heartbeats, now):
+            if effects := self.replica.receive(envelope, now):
+                self._perform(effects)
 
     def link_up(self, endpoint: str) -> None:
         """Process a new connection to this endpoint."""

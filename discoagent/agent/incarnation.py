@@ -406,7 +406,7 @@ class Incarnation:
 
     def _tick(self) -> None:
         """Process the heartbeats that arrived, then everything that is due."""
-        self._transport.drain_heartbeats()
+        self._driver.hear(self._transport.drain_heartbeats())
         self._socket.keep_reachable()
         next_tick = self._driver.tick()
         self._events.look()
@@ -478,9 +478,11 @@ class Incarnation:
     # -- the mesh
 
     def _on_envelope(self, envelope: Envelope) -> None:
-        self._driver.receive(envelope)
         if type(envelope.message) is DeltaMessage:
+            self._driver.receive(envelope)
             self._socket.serve_now()
+        else:
+            self._driver.receive(envelope, observed=self._events.observed)
 
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)
@@ -499,7 +501,7 @@ class Incarnation:
             self._driver.link_up(endpoint)
         else:
             # Process heartbeats first, so that they count as older than the end of the connection.
-            self._transport.drain_heartbeats()
+            self._driver.hear(self._transport.drain_heartbeats())
             self._driver.link_down(endpoint)
 
     async def _dial(self, endpoint: str) -> None:

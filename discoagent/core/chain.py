@@ -9,9 +9,9 @@ Baquero, "Delta state replicated data types", JPDC 2018.)
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, compress, repeat
 from typing import cast
 from zlib import crc32
 
@@ -28,10 +28,10 @@ from discoagent.core.messages import Delta, Page, Removal
 from discoagent.core.ring import STEP_WEIGHT, Ring, Segment, weight_of, weight_of_end
 
 Group = tuple[Kind, str]  # all instances of one service, all keys of one topic
+Additions = Iterable[tuple[int, tuple[Entry, Cause | None]]]  # with ascending dots
 UNKNOWN_REMOVAL = Removal(UNKNOWN, 0)
 MEMBER_KEY: Key = (Kind.MEMBER, "", "")
 FORGOTTEN_GROUP: Group = (Kind.FORGOTTEN, "")  # forget requests of operators, by node name
-_NO_IDS: Mapping[str, int] = {}
 
 
 class Chain:
@@ -46,10 +46,11 @@ class Chain:
         "_born",
         "_dead",
         "_dots",
+        "_hash",
+        "_hashed",
         "_ring",
         "_tail",
         "clock",
-        "hash",
         "index",
         "record",
         "replica",
@@ -59,7 +60,8 @@ class Chain:
     def __init__(self, replica: ReplicaId) -> None:
         self.replica = replica
         self.clock = 0
-        self.hash = 0
+        self._hash = 0
+        self._hashed = 0  # the clock up to which entries are part of the hash
         self.index: dict[Group, dict[str, int]] = {}
         self.record: MemberRecord | None = None
         self._dots: list[int] = []
@@ -97,7 +99,7 @@ class Chain:
     def get(self, key: Key) -> Entry | None:
         """Return the live entry with this key."""
         dot = self.dot_of(key)
-        return None if dot is None else self.at(dot)
+        return None if dot is None else self._born[bisect_left(self._dots, dot)]
 
     def dot_of(self, key: Key) -> int | None:
         """Return the dot of the live entry with this key."""
@@ -113,6 +115,16 @@ class Chain:
         places = map(partial(bisect_left, self._dots), ids.values())
         found = zip(ids, map(self._born.__getitem__, places), strict=True)
         return cast("list[tuple[str, Entry]]", list(found))  # the index has live entries only
+
+    @property
+    def hash(self) -> int:
+        """The hash of the live entries. Only heartbeats need it, so no change waits for it."""
+        if self._hashed != self.clock:
+            first, self._hashed = bisect_right(self._dots, self._hashed), self.clock
+            for dot, entry in zip(self._dots[first:], self._born[first:], strict=True):
+                if entry is not None:
+                    self._hash ^= _hash(dot, entry)
+        return self._hash
 
     @property
     def closed(self) -> bool:
@@ -131,15 +143,14 @@ class Chain:
     def put(self, entry: Entry, cause: Cause) -> Entry | None:
         """Add an entry as the next step; return the entry with the same key that it replaced."""
         before = None
-        old = self.index.get((entry.kind, entry.name), _NO_IDS).get(entry.id)
+        old = self.dot_of((entry.kind, entry.name, entry.id))
         segment = self._ring.open(self.clock, old)
         self.clock += 1
         if old is not None:
             before = self._remove(old)
             segment.gone[old] = (before, Removal(cause, self.clock))
-        self._add(self.clock, entry)
-        segment.added[self.clock] = (entry, cause)
-        self._ring.grow(segment, self.clock, weight_of(entry, cause))
+        weight = self._add(segment, ((self.clock, (entry, cause)),))
+        self._ring.grow(segment, self.clock, weight)
         return before
 
     def withdraw(self, key: Key, cause: Cause) -> Entry | None:
@@ -172,11 +183,11 @@ class Chain:
         if delta.since > self.clock:
             self._keep(delta)
             return None
-        return [self._join(delta), *self._join_tail()]
+        return [self._join(delta), *(self._join_tail() if self._tail else ())]
 
     def extent_with(self, delta: Delta) -> tuple[int, int]:
         """Return the most entries and bytes that the chain has after joining this delta."""
-        entries, size = len(self._dots) - self._dead, self.size
+        entries, size = len(self), self.size
         for dot, (entry, _) in delta.added.items():
             if dot > self.clock:
                 entries += 1
@@ -197,31 +208,25 @@ class Chain:
 
     def _join(self, delta: Delta) -> Segment:
         segment = Segment(self.clock, delta.until)
-        first, last = bisect_right(self._dots, delta.since), bisect_right(self._dots, self.clock)
-        for place in range(first, last):
-            entry, dot = self._born[place], self._dots[place]
-            if entry is not None and dot not in delta.added:
-                segment.gone[dot] = (entry, delta.removed.get(dot, UNKNOWN_REMOVAL))
+        new = sorted(delta.added.items())
+        if delta.since < self.clock:  # we have its first steps
+            new = [it for it in new if it[0] > self.clock]
+            for place in range(bisect_right(self._dots, delta.since), len(self._dots)):
+                entry, dot = self._born[place], self._dots[place]
+                if entry is not None and dot not in delta.added:
+                    segment.gone[dot] = (entry, delta.removed.get(dot, UNKNOWN_REMOVAL))
         for dot, removal in delta.removed.items():
             entry = self.at(dot)
             if entry is not None and dot not in delta.added:
                 segment.gone[dot] = (entry, removal)
-        new = ((dot, *delta.added[dot]) for dot in sorted(delta.added) if dot > self.clock)
         self._apply(segment, new)
         return segment
 
-    def _apply(self, segment: Segment, new: "Iterator[tuple[int, Entry, Cause | None]]") -> None:
+    def _apply(self, segment: Segment, new: Additions) -> None:
         """Remove and add the entries of a segment, and append it to the ring."""
         for dot in segment.gone:
             self._remove(dot)
-        for dot, entry, cause in new:
-            twin = self.index.get((entry.kind, entry.name), _NO_IDS).get(entry.id)
-            if twin is not None:  # a delta with two live versions of one key: the newer one counts
-                segment.gone[twin] = (self._remove(twin), Removal(cause or UNKNOWN, dot))
-                segment.added.pop(twin, None)
-            self._add(dot, entry)
-            segment.added[dot] = (entry, cause)
-            segment.weight += weight_of(entry, cause)
+        segment.weight += self._add(segment, new)
         self.clock = segment.until
         for _, removal in segment.gone.values():
             segment.weight += weight_of_end(removal.cause)
@@ -261,15 +266,13 @@ class Chain:
         """
         entries: dict[int, Entry] = {}
         weight = 0
-        place = bisect_right(self._dots, after)
-        while place < len(self._dots):
+        for place in range(bisect_right(self._dots, after), len(self._dots)):
             entry = self._born[place]
             if entry is not None:
                 weight += weight_of(entry)
                 if entries and (weight > CHUNK_BYTES_MAX or len(entries) >= CHUNK_ENTRIES_MAX):
                     return Page(self.replica, after, self.clock, entries)
                 entries[self._dots[place]] = entry
-            place += 1
         live = self.runs()
         if entries and LIVE_RUN_BYTES * len(live) > CHUNK_BYTES_MAX:
             return Page(self.replica, after, self.clock, entries)
@@ -279,7 +282,7 @@ class Chain:
         """Return all live dots as ascending (first, count) runs."""
         runs: list[tuple[int, int]] = []
         first = count = 0
-        for dot, _ in self.live():
+        for dot in compress(self._dots, self._born):
             if count and dot == first + count:
                 count += 1
                 continue
@@ -304,21 +307,40 @@ class Chain:
         for dot, entry in self.live():
             if dot not in entries:
                 segment.gone[dot] = (entry, UNKNOWN_REMOVAL)
-        held = self.clock
-        self._apply(segment, ((dot, entries[dot], None) for dot in sorted(entries) if dot > held))
+        dots = sorted(entries)
+        del dots[: bisect_right(dots, self.clock)]
+        self._apply(
+            segment, zip(dots, zip(map(entries.__getitem__, dots), repeat(None)), strict=True)
+        )
         return [segment, *self._join_tail()]
 
     # ---- the lists
 
-    def _add(self, dot: int, entry: Entry) -> None:
-        assert not self._dots or dot > self._dots[-1], "dots ascend"
-        self._dots.append(dot)
-        self._born.append(entry)
-        self.index.setdefault((entry.kind, entry.name), {})[entry.id] = dot
-        self.hash ^= _hash(dot, entry)
-        self.size += weight_of(entry)
-        if type(entry.body) is MemberRecord:
-            self.record = entry.body
+    def _add(self, segment: Segment, new: Additions) -> int:
+        """Add entries to the chain and to a segment; return their weight with their causes."""
+        dots, index = self._dots, self.index
+        size = actors = 0
+        for dot, addition in new:
+            assert not dots or dot > dots[-1], "dots ascend"
+            entry, cause = segment.added[dot] = addition
+            group = entry.kind, entry.name
+            ids = index.get(group)
+            if ids and entry.id in ids:  # two live versions of one key: the newer one counts
+                twin = ids[entry.id]
+                segment.gone[twin] = (self._remove(twin), Removal(cause or UNKNOWN, dot))
+                segment.added.pop(twin, None)
+            if not ids:
+                ids = index[group] = {}
+            ids[entry.id] = dot
+            dots.append(dot)
+            self._born.append(entry)
+            size += weight_of(entry)
+            if cause is not None:
+                actors += len(cause.actor)
+            if type(entry.body) is MemberRecord:
+                self.record = entry.body
+        self.size += size
+        return size + actors
 
     def _remove(self, dot: int) -> Entry:
         place = bisect_left(self._dots, dot)
@@ -330,7 +352,8 @@ class Chain:
         del group[entry.id]
         if not group:
             del self.index[entry.kind, entry.name]
-        self.hash ^= _hash(dot, entry)
+        if dot <= self._hashed:
+            self._hash ^= _hash(dot, entry)
         self.size -= weight_of(entry)
         if entry.kind is Kind.MEMBER:
             self.record = None
@@ -340,7 +363,7 @@ class Chain:
 
     def _pack(self) -> None:
         alive = list(self.live())
-        self._dots = [dot for dot, _ in alive]
+        self._dots[:] = [dot for dot, _ in alive]
         self._born = [entry for _, entry in alive]
         self._dead = 0
 

@@ -4,6 +4,8 @@ Equal sets have equal digests. Only agents that trust each other compare them, s
 mixer suffice: a chance collision delays one repair until the next change.
 """
 
+from functools import lru_cache
+
 try:
     from _blake2 import blake2b  # hashlib would also load OpenSSL, which takes 4 MiB
 except ImportError:
@@ -35,6 +37,11 @@ def mix(value: int) -> int:
     return value ^ (value >> 31)
 
 
+@lru_cache(maxsize=1024)  # it is the same for each change of a node
+def _member_share(node_hash: int, incarnation: int) -> int:
+    return mix(node_hash ^ mix(incarnation))
+
+
 class Digests:
     """The set digest over (node, incarnation), and the vector digest, which adds the clocks."""
 
@@ -47,7 +54,7 @@ class Digests:
 
     def count(self, node: str, node_hash: int, incarnation: int, clock: int) -> None:
         """Add a node to both digests, or replace its former share."""
-        member = mix(node_hash ^ mix(incarnation))
+        member = _member_share(node_hash, incarnation)
         vector = mix(member ^ mix(clock))
         self.drop(node)
         self._parts[node] = (member, vector)

@@ -4,7 +4,7 @@ from typing import assert_never
 
 from discoagent.core.acks import AckTracker
 from discoagent.core.anti_entropy import AntiEntropy
-from discoagent.core.effects import Answer, Effect, KeysReceived, ReportedDown, Send
+from discoagent.core.effects import Answer, Effect, KeysReceived, NodeState, ReportedDown, Send
 from discoagent.core.entry import CauseWord, ReplicaId
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.handshake import Handshake
@@ -40,6 +40,7 @@ from discoagent.core.ring import Segment
 from discoagent.core.sync import HEARTBEAT_PATIENCE, Sync
 from discoagent.core.third_party_reports import ThirdPartyReports
 
+_ALIVE = NodeState.ALIVE
 PLACE_UNKNOWN = "unknown"  # the endpoint of an incarnation that no longer runs does not matter
 BEATS_LATE = 3  # a heartbeat that is more beats behind the latest known one is not just late
 HASH_DIFFERS_MAX = 2  # after as many heartbeats with a different hash, the chain is fetched again
@@ -89,9 +90,9 @@ class Dispatcher:
 
     def receive(self, envelope: Envelope, now: float) -> list[Effect]:
         """Process one message from a peer."""
+        message, sender = envelope.message, envelope.sender
         if not self._identities.admits(envelope):
             return self._identities.refuse(envelope)
-        message, sender = envelope.message, envelope.sender
         if isinstance(message, Heartbeat):
             return self._heartbeat(message, now)
         if sender is None:
@@ -109,6 +110,31 @@ class Dispatcher:
         if self._third_party.waiting:
             effects += self._third_party.go_on(now)
         return effects + self._identities.bind(envelope)
+
+    def routine(self, heartbeat: Heartbeat, via: tuple[str, ...], now: float) -> bool:
+        """Process a heartbeat that has no news but its beat; return False for any other.
+
+        This is the straight way for nearly all messages, with the result of `receive`.
+        """
+        members = self._members
+        node_hash, incarnation, beat, clock, set_digest, vector, chain_hash, _ = heartbeat
+        peer = members.peers.get(members.by_hash.get(node_hash, ""))
+        if peer is None or peer.state is not _ALIVE or peer.farewell:
+            return False
+        chain, digests = peer.node.chain, members.digests
+        if not (
+            incarnation == peer.replica.incarnation
+            and beat > peer.beat
+            and clock == chain.clock == peer.held >= peer.floor
+            and chain_hash == chain.hash
+            and (peer.endpoint in via or not via)
+            and (set_digest, vector) == (digests.set, digests.vector) == peer.last_digests
+            and peer.last_vectors[0] == vector
+            and not (peer.hash_differs or peer.set_differs or peer.back_off)
+        ):
+            return False
+        self._detector.beat(peer, heartbeat, now)
+        return True
 
     def tick(self, now: float) -> list[Effect]:
         """End quarantines, and process reports that had to wait."""

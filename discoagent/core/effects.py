@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from discoagent.core.entry import Cause, Entry, ReplicaId
 from discoagent.core.key_ring import KeyRing
@@ -93,11 +93,11 @@ class EntryEvent(NamedTuple):  # the most frequent value: a tuple is the quickes
     clock: int = 0
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # as `Entry`
 class Emit:
     """Publish an event to the watchers, in the order of the effects."""
 
-    event: EntryEvent
+    event: Final[EntryEvent]
 
 
 class NodeState(StrEnum):

@@ -8,7 +8,7 @@ small objects and not a million. Two kinds of entries have a body that the proto
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from discoagent.core.limits import NUMBER_MAX, OWNER_IDENTITY_BYTES
 
@@ -67,7 +67,7 @@ class MemberRecord:
     ring: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # `Final`, not `frozen`, which is slow to create
 class Entry:
     """One version of one registration.
 
@@ -77,11 +77,11 @@ class Entry:
     a process, the same user) owns both entries. `body` has all other data.
     """
 
-    kind: Kind
-    name: str
-    id: str
-    owner: bytes
-    body: "bytes | MemberRecord | ReplicaId"
+    kind: Final[Kind]
+    name: Final[str]
+    id: Final[str]
+    owner: Final[bytes]
+    body: Final[bytes | MemberRecord | ReplicaId]
 
     @property
     def key(self) -> "Key":

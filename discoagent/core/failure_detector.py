@@ -99,7 +99,8 @@ class FailureDetector:
         if peer.farewell:
             return None  # it announced that it stops: this heartbeat is late
         peer.heard = now
-        self._members.met(peer)
+        if not peer.met:
+            self._members.met(peer)
         peer.spoke = self._members.real
         waited = now - self._void_before < TICK / 2  # it may have arrived early in our pause
         peer.seen = max(peer.seen, self._members.paused_at) if waited else peer.spoke
@@ -131,12 +132,12 @@ class FailureDetector:
         return self._judge(peer, now) if peer.state in PRESENT else []
 
     def _signed(self, peer: Peer, evidence: str, now: float) -> list[Effect]:
+        if peer.state is NodeState.ALIVE:
+            return []
         if peer.state is NodeState.DOWN:
             if now - peer.sign > self._members.timing.suspect_after:
                 return []
             return self._members.show(peer, evidence, now)
-        if peer.state is NodeState.ALIVE:
-            return []
         return self._judge(peer, now)
 
     def farewell(self, peer: Peer, now: float) -> list[Effect]:

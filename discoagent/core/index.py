@@ -4,9 +4,9 @@ The index is updated step by step, so the cost of a delta depends on the delta, 
 The events of a segment are its steps, in the order in which the owner made them.
 """
 
+from bisect import bisect_right
 from collections.abc import Collection, Iterator
-from heapq import merge
-from itertools import islice
+from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -18,6 +18,7 @@ from discoagent.core.node import SHOWN_KINDS, Node
 from discoagent.core.ring import Segment
 
 PART_ENTRIES = 500  # that one part of a long answer is about
+SAMPLED = 50  # every so many entries of a sorted run may be the border of a part
 NOT_TAKEN = Removal(UNKNOWN, 0)
 CHANGES = frozenset(
     {CauseWord.UPDATED, CauseWord.CHECK, CauseWord.MAINT, CauseWord.DRAINED, CauseWord.RELOAD}
@@ -124,23 +125,36 @@ class Shown(NamedTuple):
 
 
 def _in_order(
-    everything: Iterator[tuple[str, Entry]], kind: Kind, names: Collection[str]
+    parts: Iterator[tuple[str, list[Entry]]], names: Collection[str]
 ) -> Iterator[list[Place]]:
-    """Yield the places of these entries in order. Each part takes less than a millisecond."""
-    runs: list[list[Place]] = []
-    while some := list(islice(everything, PART_ENTRIES)):
-        run = [
-            (entry.name, entry.id, holder, entry)
-            for holder, entry in some
-            if entry.kind is kind and (not names or entry.name in names)
+    """Yield the places of these entries in order, with little work for each part.
+
+    Short runs are sorted, then cut at common borders and merged piece by piece. (Sorting by regular
+    sampling: Shi and Schaeffer, JPDC 1992. Unlike `heapq.merge`, it compares in C.)
+    """
+    runs: list[list[Place]] = [[]]
+    for holder, entries in parts:
+        if len(runs[-1]) >= PART_ENTRIES:
+            runs[-1].sort()
+            runs.append([])
+        runs[-1] += [
+            (it.name, it.id, holder, it) for it in entries if not names or it.name in names
         ]
-        run.sort()
-        runs.append(run)
-        if len(some) == PART_ENTRIES:
-            yield []
-    merged = merge(*runs)
-    while part := list(islice(merged, PART_ENTRIES)):
-        yield part
+        yield []
+    runs[-1].sort()
+    # Each run is sampled at other places, or the samples of similar runs would lie close together.
+    samples = sorted(it for at, run in enumerate(runs) for it in run[at % SAMPLED :: SAMPLED])
+    step = -(-PART_ENTRIES // SAMPLED)
+    part: list[Place] = []
+    for border in (*samples[step::step], None):
+        for run in runs:
+            end = len(run) if border is None else bisect_right(run, border)
+            part += run[:end]
+            del run[:end]
+        part.sort()
+        while part and (len(part) >= PART_ENTRIES or border is None):
+            yield part[:PART_ENTRIES]
+            del part[:PART_ENTRIES]
 
 
 class VisibleIndex:
@@ -148,6 +162,7 @@ class VisibleIndex:
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
+        self.observed = True  # else joins that only add entries make no events
         self._names: dict[Group, dict[str, None]] = {}
 
     # ---- reading
@@ -178,7 +193,7 @@ class VisibleIndex:
         groups = {(kind, name) for name in names}
         if groups and sum(map(self._size, groups)) <= PART_ENTRIES:
             return iter((self.lookup(kind, names, node),))
-        return _in_order(self.everything(node), kind, frozenset(names))
+        return _in_order(self.parts(kind, node), frozenset(names))
 
     def some(
         self, group: Group, node: str | None, number: int, first: str
@@ -195,19 +210,23 @@ class VisibleIndex:
     def _size(self, group: Group) -> int:
         return sum(self.nodes[holder].size(group) for holder in self._names.get(group, ()))
 
-    def everything(self, node: str | None = None) -> Iterator[tuple[str, Entry]]:
-        """Yield (node, entry) of all entries that are visible now, unsorted.
+    def parts(self, kind: Kind, node: str | None = None) -> Iterator[tuple[str, list[Entry]]]:
+        """Yield (node, some of its entries) for all of this kind that are visible now, unsorted.
 
-        They can be read in parts, and in any thread.
+        They can be read later, and in any thread.
         """
         holders = self.nodes.values() if node is None else filter(None, (self.nodes.get(node),))
-        held = [(holder.name, holder.entries()) for holder in holders]
+        held = [(it.name, it.entries()) for it in holders]
         return (
-            (holder, entry)
+            (holder, [it for it in entries[at : at + PART_ENTRIES] if it and it.kind is kind])
             for holder, entries in held
-            for entry in entries
-            if entry is not None and entry.kind in SHOWN_KINDS
+            for at in range(0, len(entries), PART_ENTRIES)
         )
+
+    def everything(self) -> Iterator[tuple[str, Entry]]:
+        """Yield (node, entry) of the `parts` of all kinds."""
+        parts = chain(*map(self.parts, SHOWN_KINDS))
+        return ((holder, entry) for holder, entries in parts for entry in entries)
 
     def find(self, key: Key, node: str | None) -> list[tuple[str, Entry]]:
         """Return (node, entry) of all visible entries with this key, sorted by node."""
@@ -264,18 +283,23 @@ class VisibleIndex:
                 events += self._applied(node, segment)
         if node.held is not None and (node.settled or node.rebooted):
             events += self.end_held(node, UNKNOWN)
-        if node.settled:
+        if node.handed_over is not None and node.settled:
             node.handed_over = None
         return events
 
     def _applied(self, node: Node, segment: Segment) -> list[EntryEvent]:
         """Update the index after one segment; return its events in the owner's order."""
+        if not (self.observed or segment.gone or node.held):
+            for group in {(it.kind, it.name) for it, _ in segment.added.values()}:
+                if group[0] in SHOWN_KINDS and node.shows(group):
+                    self._names.setdefault(group, {})[node.name] = None
+            return []
         events = steps_of(node, segment)
-        for group in {(it.entry.kind, it.entry.name) for it in events if it.entry is not None}:
-            self._names.setdefault(group, {})[node.name] = None
-        for event in events:
-            if event.entry is None and event.before is not None:
-                self._recount(node, (event.before.kind, event.before.name))
+        for _, name, entry, before, _, _ in events:
+            if entry is not None:
+                self._names.setdefault((entry.kind, entry.name), {})[name] = None
+            elif before is not None:
+                self._recount(node, (before.kind, before.name))
         return events
 
     def end_held(self, node: Node, cause: Cause) -> list[EntryEvent]:

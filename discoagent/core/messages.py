@@ -39,6 +39,10 @@ class Heartbeat(NamedTuple):
     flags: int = 0
 
 
+Heard = tuple[Heartbeat, tuple[str, ...]]
+"""A heartbeat, and the endpoints to which its connection was made."""
+
+
 class Removal(NamedTuple):
     """The cause for which an entry was removed, and the clock of that step (0: unknown)."""
 

@@ -26,7 +26,7 @@ from discoagent.core.isolation import Isolation
 from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, Budgets
 from discoagent.core.member_reports import MemberView, views
 from discoagent.core.membership import Membership, emit, member_entry
-from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heartbeat, Parting
+from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
 from discoagent.core.removal import MemberRemoval
 from discoagent.core.ring import weight_of_end
 from discoagent.core.sync import Sync
@@ -227,15 +227,25 @@ class Replica:
         self._witness(now)
         return self._handshake.greet_own_endpoint(self._clock.now)
 
-    def receive(self, envelope: Envelope, now: float) -> list[Effect]:
-        """Process a message from a peer."""
+    def receive(self, envelope: Envelope, now: float, *, observed: bool = True) -> list[Effect]:
+        """Process a message from a peer. Unless it is `observed`, new entries need no events."""
         self._witness(now)
+        self._members.index.observed = observed
         if self._departed:
             return []
         effects = self._dispatcher.receive(envelope, self._clock.now)
         if self._removal.pending or self._members.forget_requests:
             effects += self._removal.look(self._clock.now)
         return effects + self._acks.look() if self._acks.pending else effects
+
+    def hear(self, heartbeats: Iterable[Heard], now: float) -> Iterator[Envelope]:
+        """Process the heartbeats without news; yield each other one, for `receive`, in turn."""
+        self._witness(now)
+        self._members.count_own()
+        routine = self._dispatcher.routine
+        for heartbeat, via in heartbeats:
+            if not routine(heartbeat, via, self._clock.now):
+                yield Envelope(heartbeat, None, via=via)
 
     def probe(self, endpoint: str, now: float) -> tuple[int, list[Effect]]:
         """Ask the node at an endpoint how it sees this one; its answer becomes a `Probed`.
@@ -431,6 +441,10 @@ class Replica:
         """Return up to this many of the entries that `lookup` yields; those of this node first."""
         found = self._members.index.some((kind, name), node, number, self.id.node)
         return [Shown(holder, entry, self.overlay(holder)) for holder, entry in found]
+
+    def parts(self, kind: Kind) -> Iterator[tuple[str, list[Entry]]]:
+        """Yield (node, some of its entries) for all of this kind that are visible now, unsorted."""
+        return self._members.index.parts(kind)
 
     def everything(self) -> Iterator[tuple[str, Entry]]:
         """Yield (node, entry) of all entries of any kind that are visible now, unsorted."""

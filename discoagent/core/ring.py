@@ -76,10 +76,11 @@ class Ring:
     names.
     """
 
-    __slots__ = ("_segments", "_steps", "_weight")
+    __slots__ = ("_pushed", "_segments", "_steps", "_weight")
 
     def __init__(self) -> None:
         self._segments: deque[Segment] = deque()
+        self._pushed = 0  # a segment that begins before this clock takes no further step
         self._steps = 0
         self._weight = 0
 
@@ -94,7 +95,7 @@ class Ring:
         may disappear in it.
         """
         last = self._segments[-1] if self._segments else None
-        if last is None or last.full or (replaced is not None and replaced > last.before):
+        if last is None or last.before < max(self._pushed, replaced or 0) or last.full:
             last = Segment(clock, clock)
             self.push(last)
         return last
@@ -134,8 +135,7 @@ class Ring:
         for segment in reversed(self._segments):
             if segment.before < clock:
                 break
-            if segment.until > segment.before:
-                newer.append(segment)
+            newer.append(segment)
         batches: list[list[Delta]] = []
         weight = CHUNK_BYTES_MAX
         for segment in reversed(newer):
@@ -145,9 +145,8 @@ class Ring:
             batches[-1].append(_net([segment], replica, segment.before))
             weight += segment.weight
         if batches:
-            end = self._segments[-1].until
-            self.push(Segment(end, end))
-        return [tuple(batch) for batch in batches]
+            self._pushed = newer[0].until
+        return list(map(tuple, batches))
 
     def since(self, clock: int, replica: ReplicaId) -> Delta | None:
         """Return the net change after `clock`, up to one chunk; None if the ring is too short."""

@@ -64,7 +64,9 @@ class SnapshotAssembly:
         """Return the entries listed as live in the last page; None if one of them is missing."""
         if sum(count for _, count in live) > len(self.entries):
             return None
-        dots = (dot for first, count in live for dot in range(first, first + count))
+        dots = [dot for first, count in live for dot in range(first, first + count)]
+        if dots == list(self.entries):  # none has ended during the scan
+            return self.entries
         try:
             return {dot: self.entries[dot] for dot in dots}
         except KeyError:

@@ -3,6 +3,9 @@
 libzmq reconnects by itself. Host names are resolved here, because a lookup would block its I/O
 thread, and because a name may have several or changing addresses. Keys are chosen here as well:
 each attempt offers the next one, until the peer accepts one.
+
+The DEALER has a monitor only until both connections are established, because that takes two
+descriptors and two queues. From then on the one monitor of the SUB socket reports their end.
 """
 
 import asyncio
@@ -96,9 +99,11 @@ class Link:
         self._current: Endpoint | None = None
         self._descriptor = -1
         self._dealer = new_dealer(context)
-        self._monitor = self._watch()
+        self._monitor: Monitor | None = None
+        self._subscribed = False
         self._drain = Drain(self._dealer, lambda: take(self._dealer))
         try:
+            self._watch()
             self._begin()
         except zmq.ZMQError:
             self.close(linger=False)
@@ -138,6 +143,18 @@ class Link:
             self._set_up(up=False)
             self._dial_again()
 
+    def subscription_changed(self, *, up: bool) -> None:
+        """Process that the connection to the peer's PUB was established, or has ended."""
+        self._subscribed = up
+        if self._monitor is not None:
+            self._unwatch_if_complete()
+        elif up:
+            self._set_up(up=True)
+        elif self.up:  # the DEALER's state is unknown, so it starts again
+            self._offered = (self._offered + 1) % len(self._keys.cluster)
+            self._set_up(up=False)
+            self._dial_again()
+
     def redial(self) -> None:
         """Replace both connections, which may be broken for good; queued messages are dropped.
 
@@ -160,10 +177,11 @@ class Link:
                 timer.cancel()
         if self._lookup is not None:
             self._lookup.cancel()
-        self._monitor.close()
+        self._unwatch()
         self._drain.close()
         self._dealer.close(FAREWELL_LINGER_MS if linger and self.up else 0)
         self._unsubscribe()
+        self._current = None
 
     def _begin(self) -> None:
         if self._is_name:
@@ -171,19 +189,30 @@ class Link:
         else:
             self._dial(self.endpoint)
 
-    def _watch(self) -> Monitor:
+    def _watch(self) -> None:
         watched = CONNECTED | LINK_UP | LINK_DOWN | HANDSHAKE_FAILED
         if self._is_name:  # useless for addresses, at the cost of three wake-ups a second
             watched |= DIAL_FAILED
-        try:
-            return Monitor(self._context, self._dealer, watched, self._on_event)
-        except zmq.ZMQError:  # no file descriptor is left
-            self._dealer.close(0)
-            raise
+        if self._monitor is None:
+            self._monitor = Monitor(self._context, self._dealer, watched, self._on_event)
+
+    def _unwatch_if_complete(self) -> None:
+        if self.up and self._subscribed and self._monitor and not self._monitor.behind:
+            self._unwatch()
+
+    def _unwatch(self) -> None:
+        if self._monitor is not None:
+            self._monitor.close()
+            self._monitor = None
 
     def _dial(self, address: Endpoint) -> None:
         self._current = address
         self._failure = 0
+        self._subscribed = False
+        try:
+            self._watch()
+        except zmq.ZMQError:  # the subscription stands in for it
+            self._count("descriptors")
         key = self._keys.cluster[self._offered]
         for socket in (self._dealer, self._subscriber):
             dial(socket, key, self._keys.node)
@@ -222,13 +251,14 @@ class Link:
         if not endpoints:
             del self._publishers[address]
 
-    def _on_event(self, event: int, value: int) -> None:
+    def _on_event(self, event: int, value: int, _: str) -> None:
         if event & CONNECTED:
             self._descriptor = value
         elif event & LINK_UP:
             self._failures = self._failure = 0
             self._set_up(up=True)
             self._on_key(self._keys.cluster[self._offered])
+            self._unwatch_if_complete()
         elif event & LINK_DOWN:
             if self.up or self._failure:
                 self._offer_next()

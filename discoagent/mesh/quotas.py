@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from discoagent.core.limits import PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_PER_ADDRESS_MAX
 from discoagent.mesh.listeners import admit
-from discoagent.mesh.sockets import TcpConnection, round_trip
+from discoagent.mesh.sockets import TcpConnection, peer_of, round_trip
 from discoagent.quota import Quota
 
 AVERAGE_AFTER = 20.0  # seconds from which on heartbeats outweigh the handshake in the average
@@ -60,7 +60,7 @@ class PeerConnections:
         `used` has the descriptors on which the ROUTER has received messages.
         """
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        total = min(PEER_CONNECTIONS_MAX, files // 4)
+        total = min(PEER_CONNECTIONS_MAX, files * 2 // 5)  # of the five that a peer needs
         self._quota = Quota[bytes](total, PEER_CONNECTIONS_PER_ADDRESS_MAX)
         self._open: dict[tuple[str, int], Accepted] = {}
         self._used = used
@@ -115,7 +115,7 @@ class PeerConnections:
         used = self._used
         peers = {it.peer[0] for (_, each), it in self._open.items() if each in used}
         for (role, descriptor), it in list(self._open.items()):
-            if _peer(descriptor) != it.peer:
+            if peer_of(descriptor) != it.peer:
                 self.ended(role, descriptor)
                 continue
             # A subscriber sends no messages, but its host does on another connection.
@@ -228,13 +228,6 @@ def _address(host: str) -> bytes:
         return socket.inet_aton(host)
     packed = socket.inet_pton(socket.AF_INET6, host.partition("%")[0])
     return packed[12:] if packed.startswith(_MAPPED) else packed
-
-
-def _peer(descriptor: int) -> object:
-    """Return the address at the other end; None if the connection is closed."""
-    with contextlib.suppress(OSError), _borrowed(descriptor) as end:
-        return end.getpeername()[:2]
-    return None
 
 
 @contextlib.contextmanager

@@ -81,15 +81,19 @@ def _tcp_options(socket: "zmq.Socket[bytes]") -> None:
     socket.set(zmq.RCVHWM, 0)  # unlimited: see above
 
 
-def _question_options(socket: "zmq.Socket[bytes]") -> None:
-    _tcp_options(socket)
-    socket.set(zmq.MAXMSGSIZE, MESSAGE_BYTES_MAX)
+def _keep_alive(socket: "zmq.Socket[bytes]") -> None:
     # The kernel detects a dead idle connection in 7 to 11 s. Our own heartbeats detect a dead peer
     # long before.
     socket.set(zmq.TCP_KEEPALIVE, 1)
     socket.set(zmq.TCP_KEEPALIVE_IDLE, 5)
     socket.set(zmq.TCP_KEEPALIVE_INTVL, 2)
     socket.set(zmq.TCP_KEEPALIVE_CNT, 3)
+
+
+def _question_options(socket: "zmq.Socket[bytes]") -> None:
+    _tcp_options(socket)
+    socket.set(zmq.MAXMSGSIZE, MESSAGE_BYTES_MAX)
+    _keep_alive(socket)
 
 
 def new_router(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]":
@@ -129,6 +133,7 @@ def new_subscriber(context: "zmq.Context[zmq.Socket[bytes]]", prefix: bytes) -> 
     """
     socket = context.socket(zmq.XSUB)
     _tcp_options(socket)
+    _keep_alive(socket)
     socket.set(zmq.MAXMSGSIZE, SMALL_FRAME_BYTES_MAX)
     socket.send(b"\1" + prefix)
     return socket
@@ -185,15 +190,13 @@ class TcpConnection(NamedTuple):
             yield end
 
 
-def sender_of(frame: zmq.Frame) -> tuple[str, int] | None:
-    """Return the address and port at the other end of a frame's connection, unless it has ended."""
-    descriptor = descriptor_of(frame)
+def peer_of(descriptor: int) -> tuple[str, int] | None:
+    """Return the address and port at the other end of a connection, unless it has ended."""
     if descriptor < 0:
         return None
     try:
-        # The family only bounds the address, and to name one spares two system calls. The bare type
-        # has no methods in Python, and takes half of the time for each heartbeat.
-        end = tcp_socket.SocketType(tcp_socket.AF_INET6, tcp_socket.SOCK_STREAM, 0, descriptor)
+        # The family only bounds the address, and to name one spares two system calls.
+        end = tcp_socket.socket(tcp_socket.AF_INET6, tcp_socket.SOCK_STREAM, 0, descriptor)
     except OSError:
         return None
     try:
@@ -273,10 +276,12 @@ class Drain:
         if self._next is None and not self._closed:
             self._next = self._loop.call_soon(self._turn)
 
-    def look(self) -> None:
-        """Check whether a call on the socket has consumed the signal of a new message."""
-        if int(self._socket.get(zmq.EVENTS)) & _READABLE:
+    def look(self) -> bool:
+        """Return whether a message waits, and read it soon: a call may have consumed its signal."""
+        waits = bool(int(self._socket.get(zmq.EVENTS)) & _READABLE)
+        if waits:
             self.arm()
+        return waits
 
     def close(self) -> None:
         """Stop reading. Call it before closing the socket."""
@@ -317,18 +322,30 @@ class Monitor:
         context: "zmq.Context[zmq.Socket[bytes]]",
         socket: "zmq.Socket[bytes]",
         events: int,
-        on_event: Callable[[int, int], None],
+        on_event: Callable[[int, int, str], None],
     ) -> None:
-        """`on_event` gets each event of the mask `events` with its value, often a descriptor."""
+        """`on_event` gets each event of the mask `events` with its value and its endpoint.
+
+        The value is often a descriptor. Raises zmq.ZMQError if no file descriptor is left.
+        """
         address = f"inproc://monitor-{next(_monitors)}"
-        socket.monitor(address, events)
         self._socket = socket
         self._on_event = on_event
         self._pair = context.socket(zmq.PAIR)
         self._pair.set(zmq.LINGER, 0)
         self._pair.set(zmq.RCVHWM, 0)  # with a full queue libzmq's I/O thread would block
+        try:
+            socket.monitor(address, events)
+        except zmq.ZMQError:
+            self._pair.close()
+            raise
         self._pair.connect(address)
         self._drain = Drain(self._pair, self._take)
+
+    @property
+    def behind(self) -> bool:
+        """True if events wait to be reported."""
+        return self._drain.look()
 
     def close(self) -> None:
         """Stop. Call it before closing the monitored socket.
@@ -343,4 +360,4 @@ class Monitor:
     def _take(self) -> None:
         frames = self._pair.recv_multipart(zmq.NOBLOCK)
         message = parse_monitor_message(frames)
-        self._on_event(int(message["event"]), int(message["value"]))
+        self._on_event(int(message["event"]), int(message["value"]), message["endpoint"].decode())

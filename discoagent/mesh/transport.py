@@ -20,7 +20,7 @@ import zmq
 from discoagent.core.digest import hashed
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import DEFAULT_BUDGETS, NODES_MAX
-from discoagent.core.messages import Envelope, Heartbeat, Hello, Message, ProbeReply
+from discoagent.core.messages import Envelope, Heard, Heartbeat, Hello, Message, ProbeReply
 from discoagent.endpoints import Endpoint, parse
 from discoagent.mesh.curve import (
     Authenticator,
@@ -35,8 +35,10 @@ from discoagent.mesh.listeners import Listeners
 from discoagent.mesh.quotas import PeerConnections, Rates, UnreadAnswers
 from discoagent.mesh.sockets import (
     ACCEPTED,
+    CONNECTED,
     HANDSHAKE_FAILED,
     LINK_DOWN,
+    LINK_UP,
     Drain,
     Monitor,
     TcpConnection,
@@ -45,11 +47,19 @@ from discoagent.mesh.sockets import (
     new_publisher,
     new_router,
     new_subscriber,
+    peer_of,
     routing_id,
-    sender_of,
 )
 from discoagent.model.cluster_key import ClusterKey
-from discoagent.wire import NO_EXTENSIONS, WireError, decode, encode, of_wall_clock, topic
+from discoagent.wire import (
+    NO_EXTENSIONS,
+    WireError,
+    decode,
+    encode,
+    heartbeat_reader,
+    of_wall_clock,
+    topic,
+)
 
 __all__ = ["Transport", "routing_id"]
 
@@ -117,18 +127,19 @@ class Transport:
     ) -> None:
         """Listen, but read nothing before `start`. Raises ValueError, or as `Listeners`.
 
-        `on_envelope` is called with every message; `on_link` with an endpoint and whether it is
-        connected; `on_nonsense` with the socket, the peer and the reason of each rejected frame;
-        `on_refused` with each connection that failed because of its keys; `on_key` with the key
-        that a peer has accepted. Without `keys` every peer has access. `check` may reject a message
-        by raising WireError. `wall_ms` is included in answers to probes, so that peers can detect
-        wrong clocks.
+        `on_envelope` is called with every message but heartbeats; `on_link` with an endpoint and
+        whether it is connected; `on_nonsense` with the socket, the peer and the reason of each
+        rejected frame; `on_refused` with each connection that failed because of its keys; `on_key`
+        with the key that a peer has accepted. Without `keys` every peer has access. `check` may
+        reject a message by raising WireError. `wall_ms` is included in answers to probes, so that
+        peers can detect wrong clocks.
         """
         self.on_envelope = on_envelope
         self.counters: Counter[tuple[str, str]] = Counter()
         self.nonsense: Counter[str] = Counter()
         self._replica = replica
         self._topic = topic(cluster)
+        self._read_heartbeat = heartbeat_reader(cluster)
         self._on_link = on_link
         self._on_nonsense = on_nonsense
         self._on_refused = on_refused
@@ -144,6 +155,7 @@ class Transport:
         self._unread = UnreadAnswers()
         self._routes: OrderedDict[ReplicaId, tuple[bytes, str]] = OrderedDict()
         self._publishers: Publishers = defaultdict(dict)
+        self._publisher_at: dict[int, tuple[str, int] | None] = {}  # by descriptor
         self._secret = os.urandom(16)  # for routing ids that no peer can guess
         self._readers: list[Drain | Monitor] = []
         self._listeners = Listeners(parse(bind, field="bind", any_port=True))
@@ -164,12 +176,24 @@ class Transport:
         assert not self._readers, "started once"
         self._authenticator.start()
         self._router_drain = Drain(self._router, self._take_question)
+        self._publisher_drain = Drain(self._publisher, self._attend_publisher)
+        events = CONNECTED | LINK_UP | LINK_DOWN
+        self._subscriptions = Monitor(
+            self._context, self._subscriber, events, self._on_subscription
+        )
         self._readers = [
+            self._subscriptions,
             self._router_drain,
+            self._publisher_drain,
             self._monitor(self._router, "router"),
             self._monitor(self._publisher, "pub"),
         ]
         self._listen()
+
+    def _attend_publisher(self) -> None:
+        """Let the PUB socket close connections now; else it would wait for the next heartbeat."""
+        self._publisher.get(zmq.EVENTS)
+        raise zmq.Again
 
     def _listen(self) -> None:
         """Let peers connect that have the first key."""
@@ -188,6 +212,7 @@ class Transport:
             for socket in (self._router, self._publisher):
                 socket.unbind(socket.get_string(zmq.LAST_ENDPOINT).rstrip("\0"))
             self._listen()
+            self._publisher_drain.arm()
         for link in self._links.values():
             link.use(keys)
 
@@ -330,21 +355,48 @@ class Transport:
 
     # ---- receiving
 
-    def drain_heartbeats(self) -> int:
-        """Process the heartbeats that arrived since the last call; return the number of frames."""
+    def drain_heartbeats(self) -> list[Heard]:
+        """Return the heartbeats that arrived since the last call."""
+        heard: list[Heard] = []
+        receive, known = self._subscriber.recv, self._publisher_at
+        if self._subscriptions.behind:  # a descriptor may belong to another connection by now
+            known.clear()
         share = max(HEARTBEATS_PER_DRAIN, 8 * len(self._links))
-        for count in range(share):
+        for count in range(1, share + 1):
             try:
-                frame = self._subscriber.recv(zmq.NOBLOCK, copy=False)
+                frame = receive(zmq.NOBLOCK, copy=False)
             except zmq.Again:
                 self._unbroken.pop("sub", None)
-                return count
-            at = sender_of(frame)
-            via = tuple(self._publishers.get(at, ())) if at else ()
-            self._deliver(
-                "sub", None, frame, self._subscriber, topic=self._topic, via=via or UNKNOWN_SENDER
-            )
-        return share
+                break
+            plain = None if frame.more else self._read_heartbeat(frame.bytes)
+            if heartbeat := plain or self._decode_heartbeat(frame):
+                descriptor = descriptor_of(frame)
+                at = known.get(descriptor) or known.setdefault(descriptor, peer_of(descriptor))
+                heard.append(
+                    (heartbeat, tuple((at and self._publishers.get(at)) or UNKNOWN_SENDER))
+                )
+            if count == share:
+                self._bound("sub", "sub", frame, share)
+        return heard
+
+    def _decode_heartbeat(self, frame: zmq.Frame) -> Heartbeat | None:
+        try:
+            message = _decoded("sub", frame, self._subscriber, self._topic).message
+        except WireError as error:
+            self._refuse("sub", _address(frame), error)
+            return None
+        assert type(message) is Heartbeat
+        return message
+
+    def _on_subscription(self, event: int, value: int, address: str) -> None:
+        if not event & LINK_UP:
+            self._publisher_at.pop(value, None)
+        if not event & CONNECTED:
+            host, _, port = address.removeprefix("tcp://").rpartition(":")
+            at = (host.strip("[]").partition("%")[0], int(port or 0))
+            for endpoint in list(self._publishers.get(at, ())):
+                if link := self._links.get(endpoint):
+                    link.subscription_changed(up=bool(event & LINK_UP))
 
     def _take_question(self) -> None:
         name = self._first(self._router, "router").bytes
@@ -390,11 +442,10 @@ class Transport:
         socket: "zmq.Socket[bytes]",
         *,
         name: bytes = b"",
-        topic: bytes = b"",
         via: tuple[str, ...] = (),
     ) -> None:
         """Decode a message and pass it on, or count why it was rejected."""
-        self._bound(role, peer or role, frame)
+        self._bound(role, peer or role, frame, 1 + len(frame) // FLOOD_UNIT_BYTES)
         routed = role == "router"
         key = _user_of(frame) if routed and self._keys.cluster[0] is not None else ""
         cost = 1 + len(frame) // RATE_UNIT_BYTES
@@ -403,12 +454,11 @@ class Transport:
             _skip_more(frame, socket)
             return
         try:
-            message, sender, extensions, *_ = _decoded(role, frame, socket, topic)
+            message, sender, extensions, *_ = _decoded(role, frame, socket)
             if routed and not key:
                 self._check_route(sender, name)
             envelope = Envelope(message, sender, extensions, key, via)
-            if sender is not None:  # a heartbeat has no entries
-                self._check(envelope)
+            self._check(envelope)
         except WireError as error:
             self._refuse(role, peer or _address(frame), error)
         else:
@@ -446,13 +496,13 @@ class Transport:
         elif len(self._routes) > ASKERS_MAX:
             self._routes.popitem(last=False)
 
-    def _bound(self, role: str, name: str, frame: zmq.Frame) -> None:
+    def _bound(self, role: str, name: str, frame: zmq.Frame, units: int) -> None:
         """Disconnect a peer that sends faster than this agent reads.
 
         The limit applies to everything read from a socket since it was last empty. The peer that
         exceeds it has sent most of that, because a ROUTER and a SUB read from all peers in turn.
         """
-        self._unbroken[name] += 1 + len(frame) // FLOOD_UNIT_BYTES
+        self._unbroken[name] += units
         if self._unbroken[name] > FLOOD_MAX:
             self._unbroken[name] = 0
             self._count(role, "flood")
@@ -471,7 +521,7 @@ class Transport:
     def _monitor(self, socket: "zmq.Socket[bytes]", role: str) -> Monitor:
         failure = 0  # of a handshake; the end of its connection is the next event
 
-        def on_event(event: int, value: int) -> None:
+        def on_event(event: int, value: int, _: str) -> None:
             nonlocal failure
             if event & ACCEPTED:
                 self._connections.accepted(role, value)
@@ -513,7 +563,9 @@ def _skip_more(frame: zmq.Frame, socket: "zmq.Socket[bytes]") -> None:
         frame = socket.recv(zmq.NOBLOCK, copy=False)
 
 
-def _decoded(role: str, frame: zmq.Frame, socket: "zmq.Socket[bytes]", topic: bytes) -> Envelope:
+def _decoded(
+    role: str, frame: zmq.Frame, socket: "zmq.Socket[bytes]", topic: bytes = b""
+) -> Envelope:
     """Decode the only frame of a message, which begins with `topic`. Raises WireError."""
     if frame.more:
         _skip_more(frame, socket)

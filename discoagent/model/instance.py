@@ -27,6 +27,9 @@ from discoagent.core.digest import hashed
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import DiscoError
 
+_pack = msgpack.Packer().pack  # creating a packer costs more than packing a body
+_new, _set = object.__new__, object.__setattr__
+
 MAINT, DRAINING = "maint", "draining"
 
 
@@ -187,7 +190,7 @@ class Body(NamedTuple):
             self.ref,
             self.checks,
         ]
-        raw: bytes = msgpack.packb(fields if self.mode is None else [*fields, self.mode])
+        raw: bytes = _pack(fields if self.mode is None else [*fields, self.mode])
         return raw
 
     @classmethod
@@ -210,12 +213,12 @@ class Body(NamedTuple):
         )
 
 
-_PASSING = b"\x9a\xa7passing"  # the first bytes of a passing body with ten fields
+PACKED_PASSING = b"\x9a\xa7passing"  # the first bytes of a passing body with ten fields
 
 
 def packed_state(body: bytes) -> str:
     """Return the state from a packed body; for most bodies without unpacking them."""
-    return "passing" if body.startswith(_PASSING) else str(msgpack.unpackb(body)[0])
+    return "passing" if body.startswith(PACKED_PASSING) else str(msgpack.unpackb(body)[0])
 
 
 def is_plain(body: bytes) -> bool:
@@ -299,13 +302,10 @@ class Instance:
         `overlay` is "", or the state of the node, which replaces `passing` and `warning`. Then a
         seventh field has the reason for it.
         """
-        service, instance, node, overlay, owner, body = row[:6]
-        if not type(owner) is type(body) is bytes:
+        if not type(row[4]) is type(row[5]) is bytes:
             raise TypeError("owner and body are packed")
-        it = object.__new__(cls)
-        packed = (overlay, owner, body, row[6] if len(row) > 6 else None)
-        known = {"service": service, "id": instance, "node": node, "_packed": packed}
-        object.__setattr__(it, "__dict__", known)
+        it = _new(cls)
+        _set(it, "__dict__", {"service": row[0], "id": row[1], "node": row[2], "_row": row})
         return it
 
     if not TYPE_CHECKING:  # so that mypy still reports misspelt names
@@ -313,13 +313,13 @@ class Instance:
         def __getattr__(self, name: str) -> object:
             """Unpack the other attributes when the first of them is read."""
             known = vars(self)
-            if name in Instance.__dataclass_fields__ and "_packed" in known:
-                known.update(_unpacked(known["node"], *known["_packed"]))
+            if name in Instance.__dataclass_fields__ and "_row" in known:
+                known.update(_unpacked(*known["_row"][2:7]))
                 return known[name]
             raise AttributeError(f"an instance has no {name!r}", name=name, obj=self)
 
 
-def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | None) -> Json:
+def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | None = None) -> Json:
     """Return all attributes of an instance except its name.
 
     Raises DiscoError (kind `protocol`) if they are malformed.

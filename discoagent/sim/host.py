@@ -29,7 +29,7 @@ from discoagent.core.entry import (
     MemberRecord,
     new_incarnation,
 )
-from discoagent.core.messages import Heartbeat, Parting
+from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting
 from discoagent.core.removal import forget_request
 from discoagent.core.replica import Replica
 from discoagent.sim.model import (
@@ -405,29 +405,29 @@ class Host(Station):
             return
         replica, clock = self.replica, self.clock()
         assert replica is not None
-        moved = members_of(replica).moved
         with self.world.profile.knobs.applied():
-            for envelope in heard:
+            for envelope in replica.hear(map(self._note_heartbeat, heard), clock):
                 assert isinstance(envelope.message, Heartbeat)
-                sender = self._note_heartbeat(envelope.message, envelope.via)
                 effects = replica.receive(envelope, clock)
-                if effects or moved:
+                if effects or members_of(replica).moved:
+                    sender = self.world.model.names[envelope.message.node_hash]
                     self.done(f"<- {sender}: Heartbeat", effects)
-                    moved = members_of(replica).moved
         self.done(f"receives {len(heard)} heartbeats", [])
 
-    def _note_heartbeat(self, heartbeat: Heartbeat, via: tuple[str, ...]) -> str:
-        """Record a heartbeat for the checks before the replica processes it; return its sender."""
+    def _note_heartbeat(self, envelope: Envelope) -> Heard:
+        """Record a heartbeat for the checks before the replica processes it."""
+        heartbeat, via = envelope.message, envelope.via
         assert self.replica is not None
-        sender = self.world.model.names[heartbeat.node_hash]
-        peer = members_of(self.replica).peers.get(sender)
-        if peer is None or peer.replica.incarnation != heartbeat.incarnation:
-            return sender
-        if via and peer.endpoint not in via:  # the host has moved, or another one has its address
-            return sender
-        if heartbeat.beat > peer.beat:  # otherwise a report was quicker
+        assert isinstance(heartbeat, Heartbeat)
+        peer = members_of(self.replica).peers.get(self.world.model.names[heartbeat.node_hash])
+        if (
+            peer is not None
+            and peer.replica.incarnation == heartbeat.incarnation
+            and (not via or peer.endpoint in via)  # else the host has moved
+            and heartbeat.beat > peer.beat  # else a report was quicker
+        ):
             self.observer.heard[peer.replica] = self.world.now
-        return sender
+        return heartbeat, via
 
     def _greet_seeds(self, life: ModelReplica) -> None:
         if self.life is not life or self.replica is None:

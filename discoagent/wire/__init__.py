@@ -26,7 +26,7 @@ Extensions are optional: an agent ignores those whose key it does not know.
 """
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import msgpack
 
@@ -51,6 +51,7 @@ __all__ = [
     "WireError",
     "decode",
     "encode",
+    "heartbeat_reader",
     "of_wall_clock",
     "topic",
     "wall_clock",
@@ -64,6 +65,7 @@ _EMPTY_MAP = b"\x80"
 HEARTBEAT_BYTES = _HEARTBEAT.size + len(_EMPTY_MAP)
 _ENVELOPE_FIELDS = 4  # version, kind, sender, extensions
 _DELTA_START = bytes((0x95, WIRE_VERSION, Number.DELTA))  # an array of 5 elements
+_pack = msgpack.Packer().pack  # creating a packer costs more than packing a message
 _WALL_CLOCK = 1
 _U64 = struct.Struct(">Q")
 _ARRAY_HEADERS = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
@@ -84,13 +86,13 @@ def encode(
     Raises WireError (`size`) if it is larger than peers accept, and ValueError without a sender.
     """
     if isinstance(message, Heartbeat):
-        frame = _pack_heartbeat(message) + msgpack.packb(dict(extensions))
+        frame = _pack_heartbeat(message) + _pack(dict(extensions))
     elif sender is None:
         raise ValueError(f"a {type(message).__name__} needs a sender")
     else:
         codec = BY_TYPE[type(message)]
         fields = codec.pack(message)
-        frame = msgpack.packb([WIRE_VERSION, codec.number, sender, *fields, dict(extensions)])
+        frame = _pack([WIRE_VERSION, codec.number, sender, *fields, dict(extensions or ())])
     if len(frame) > MESSAGE_BYTES_MAX:
         raise WireError(
             "size",
@@ -157,18 +159,7 @@ def _wrong_version(version: int) -> WireError:
 
 
 def _pack_heartbeat(it: Heartbeat) -> bytes:
-    return _HEARTBEAT.pack(
-        WIRE_VERSION,
-        Number.HEARTBEAT,
-        it.node_hash,
-        it.incarnation,
-        it.beat,
-        it.clock,
-        it.set_digest,
-        it.vector_digest,
-        it.chain_hash,
-        it.flags,
-    )
+    return _HEARTBEAT.pack(WIRE_VERSION, Number.HEARTBEAT, *it)
 
 
 def _read_heartbeat(frame: bytes | memoryview) -> Envelope:
@@ -190,6 +181,23 @@ def _read_heartbeat(frame: bytes | memoryview) -> Envelope:
     none = rest == _EMPTY_MAP  # the case for all heartbeats of this release
     extensions = NO_EXTENSIONS if none else _read_extensions(Reader(rest), len(rest))
     return Envelope(Heartbeat(*fields[2:]), None, extensions)
+
+
+def heartbeat_reader(cluster: str) -> Callable[[bytes], Heartbeat | None]:
+    """Return a function that reads a frame with this cluster's topic and a plain heartbeat.
+
+    It returns None for any other frame, which `decode` reads, or refuses with a reason.
+    """
+    start = topic(cluster) + bytes((WIRE_VERSION, Number.HEARTBEAT))
+    size, unpack = TOPIC_BYTES + HEARTBEAT_BYTES, struct.Struct(f">{len(start)}x7QBx").unpack
+
+    def read(frame: bytes) -> Heartbeat | None:
+        if len(frame) != size or not frame.startswith(start) or frame[-1] != _EMPTY_MAP[0]:
+            return None
+        it = tuple.__new__(Heartbeat, unpack(frame))
+        return it if it.incarnation | it.beat | it.clock < NUMBER_MAX else None
+
+    return read
 
 
 def of_wall_clock(ms: int) -> dict[int, bytes]:

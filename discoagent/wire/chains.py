@@ -17,8 +17,9 @@ may append fields to each array; this one skips them.
 """
 
 import sys
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate, repeat
+from typing import Any, NamedTuple
 
 from discoagent.core.entry import Cause, Entry, Key, Kind, MemberRecord, ReplicaId
 from discoagent.core.limits import (
@@ -36,6 +37,7 @@ from discoagent.core.limits import (
     NAME_BYTES_MAX,
     NODES_MAX,
     OWNER_BYTES_MAX,
+    is_name,
 )
 from discoagent.core.messages import Absent, Delta, Page, Part, Removal
 from discoagent.wire.fields import Reader, WireError
@@ -45,6 +47,7 @@ STEPS_PER_PART_MAX = 10 * CHUNK_ENTRIES_MAX  # senders stop at a chunk, and may 
 LIVE_DOTS_MAX = ENTRIES_PER_NODE_MAX + NODES_MAX  # with the member record and forget requests
 
 _ENTRY_FIELDS = 5
+COLUMN_ROWS_MIN, COLUMN_ROWS_MAX = 8, 128  # entries that are read together
 _DELTA, _PAGE, _ABSENT = range(3)
 
 _KindReader = tuple[
@@ -90,11 +93,16 @@ def read_delta(reader: Reader, count: int) -> Delta:
     owners = _read_owners(reader)
     added: dict[int, tuple[Entry, Cause | None]] = {}
     dot = since
-    for _ in range(reader.items("delta.added", STEPS_PER_PART_MAX)):
-        width = reader.array("entry", 2 + _ENTRY_FIELDS)
-        dot += reader.integer("delta.added.gap", low=1, high=until - dot)
-        cause = reader.optional_index("entry.cause", causes)
-        added[dot] = (_read_entry(reader, owners, width - 2), cause)
+    for rows in _batches(reader.items("delta.added", STEPS_PER_PART_MAX)):
+        if read := _read_columns(reader, rows, range(dot, until + 1), owners, causes):
+            added.update(zip(read.dots, zip(read.entries, read.causes, strict=True), strict=True))
+            dot = read.dots[-1]
+            continue
+        for _ in range(rows):
+            width = reader.array("entry", 2 + _ENTRY_FIELDS)
+            dot += reader.integer("delta.added.gap", low=1, high=until - dot)
+            cause = reader.optional_index("entry.cause", causes)
+            added[dot] = (_read_entry(reader, owners, width - 2), cause)
     removed = _read_removed(reader, until, causes)
     if not added.keys().isdisjoint(removed):
         raise WireError("order", "a dot is in both delta.added and delta.removed")
@@ -148,14 +156,70 @@ def _read_page(reader: Reader, count: int) -> Page:
     owners = _read_owners(reader)
     entries: dict[int, Entry] = {}
     dot = after
-    for _ in range(reader.items("page.entries", STEPS_PER_PART_MAX)):
-        width = reader.array("entry", 1 + _ENTRY_FIELDS)
-        dot += reader.integer("page.entries.gap", low=1, high=clock - dot)
-        entries[dot] = _read_entry(reader, owners, width - 1)
+    for rows in _batches(reader.items("page.entries", STEPS_PER_PART_MAX)):
+        if read := _read_columns(reader, rows, range(dot, clock + 1), owners, None):
+            entries.update(zip(read.dots, read.entries, strict=True))
+            dot = read.dots[-1]
+            continue
+        for _ in range(rows):
+            width = reader.array("entry", 1 + _ENTRY_FIELDS)
+            dot += reader.integer("page.entries.gap", low=1, high=clock - dot)
+            entries[dot] = _read_entry(reader, owners, width - 1)
     is_last = reader.boolean("page.last")
     live = _read_live(reader, clock)
     reader.skip(count - 8)
     return Page(replica, after, clock, entries, live if is_last else None)
+
+
+class _Columns(NamedTuple):
+    dots: list[int]
+    entries: list[Entry]
+    causes: list[Cause]
+
+
+def _batches(count: int) -> list[int]:
+    return [min(left, COLUMN_ROWS_MAX) for left in range(count, 0, -COLUMN_ROWS_MAX)]
+
+
+def _read_columns(
+    reader: Reader, count: int, span: range, owners: list[bytes], causes: list[Cause] | None
+) -> _Columns | None:
+    """Read so many instances at once, and validate each field of all of them in one call.
+
+    Their dots are in `span`, after its start. Rows of a page have no `causes`. Returns None and
+    reads nothing unless all are valid instances: the caller then reads them field by field, which
+    names the fault.
+    """
+    if count < COLUMN_ROWS_MIN:
+        return None
+    width = _ENTRY_FIELDS + (1 if causes is None else 2)
+    rows, size = reader.peek_rows(count, width)
+    if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {width}:
+        return None
+    gaps, *numbers, kinds, names, ids, owned, bodies = zip(*rows, strict=True)
+    if not (
+        _are_within(gaps, 1, len(span))
+        and sum(gaps) < len(span)
+        and _are_within(kinds, Kind.SERVICE, Kind.SERVICE + 1)
+        and _are_within(owned, 0, len(owners))
+        and (causes is None or _are_within(numbers[0], 0, len(causes)))
+        and set(map(type, names + ids)) == {str}
+        and all(map(is_name, (*set(names), *ids)))
+        and set(map(type, bodies)) == {bytes}
+        and max(map(len, bodies)) <= BODY_BYTES_MAX
+    ):
+        return None
+    reader.advance(size)
+    fields = map(sys.intern, names), ids, map(owners.__getitem__, owned), bodies
+    return _Columns(
+        list(accumulate(gaps, initial=span.start))[1:],
+        list(map(Entry, repeat(Kind.SERVICE), *fields)),
+        [] if causes is None else list(map(causes.__getitem__, numbers[0])),
+    )
+
+
+def _are_within(column: Sequence[Any], low: int, end: int) -> bool:
+    return set(map(type, column)) == {int} and low <= min(column) and max(column) < end
 
 
 def _read_absent(reader: Reader, count: int) -> Absent:
@@ -226,7 +290,7 @@ def _pack_entry(entry: Entry, owners: _Numbering) -> tuple[Any, ...]:
     body: Any = entry.body
     if isinstance(body, MemberRecord):
         body = _pack_record(body)
-    return (int(entry.kind), entry.name, entry.id, owners[entry.owner], body)
+    return (entry.kind, entry.name, entry.id, owners[entry.owner], body)
 
 
 def _read_entry(reader: Reader, owners: list[bytes], count: int) -> Entry:

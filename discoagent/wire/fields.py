@@ -7,6 +7,7 @@ four billion elements costs nothing, and the memory that a frame can use depends
 
 import sys
 from collections.abc import Callable, Mapping
+from itertools import islice
 from typing import Any, TypeVar
 
 import msgpack
@@ -20,6 +21,7 @@ from discoagent.core.limits import (
     is_name,
 )
 
+_PEEK_BYTES_MAX = 64 * 1024
 _FIRST_BUFFER_BYTES = 512  # it grows; the default of 1 MiB would be allocated for each frame
 
 
@@ -43,7 +45,7 @@ class WireError(Exception):
 class Reader:
     """A cursor over one msgpack frame. Each method takes the name of the field, for the error."""
 
-    __slots__ = ("_array_header", "_map_header", "_next", "_skip", "tell")
+    __slots__ = ("_array_header", "_map_header", "_next", "_packed", "_skip", "advance", "tell")
 
     def __init__(self, packed: bytes | memoryview) -> None:
         unpacker = msgpack.Unpacker(
@@ -54,6 +56,8 @@ class Reader:
             max_ext_len=0,
         )
         unpacker.feed(packed)
+        self._packed = packed
+        self.advance: Callable[[int], object] = unpacker.read_bytes
         self._next: Callable[[], Any] = unpacker.unpack
         self._array_header: Callable[[], int] = unpacker.read_array_header
         self._map_header: Callable[[], int] = unpacker.read_map_header
@@ -182,6 +186,26 @@ class Reader:
         if count > pairs_max:
             raise WireError("length", f"{field} has {count} pairs, the bound is {pairs_max}")
         return count
+
+    def peek_rows(self, count: int, width: int) -> tuple[list[Any], int]:
+        """Return the next `count` values and their size in bytes, for `advance`; none is validated.
+
+        There are none if they have a map, an array of more than `width` elements, or more than
+        `_PEEK_BYTES_MAX`, which bounds the memory that they can use.
+        """
+        unpacker = msgpack.Unpacker(
+            max_buffer_size=_PEEK_BYTES_MAX,
+            use_list=False,
+            max_array_len=width,
+            max_map_len=0,
+            max_ext_len=0,
+        )
+        unpacker.feed(self._packed[self.tell() : self.tell() + _PEEK_BYTES_MAX])
+        try:
+            rows = list(islice(unpacker, count))
+        except ValueError:
+            return [], 0
+        return (rows, unpacker.tell()) if len(rows) == count else ([], 0)
 
     def skip(self, count: int) -> None:
         """Skip `count` fields of any type, without unpacking them."""

@@ -124,7 +124,14 @@ class Peer:
             while heartbeat(other, beat) not in self.messages:
                 other.transport.broadcast(heartbeat(other, beat))
                 await self.heartbeat_waits(0.05)
-                self.transport.drain_heartbeats()
+                self.drain_heartbeats()
+
+    def drain_heartbeats(self) -> int:
+        """Remember the heartbeats that have arrived; return their number."""
+        heard = self.transport.drain_heartbeats()
+        for message, via in heard:
+            self.hear(Envelope(message, None, via=via))
+        return len(heard)
 
 
 def run(story: Callable[[], Coroutine[None, None, None]]) -> Callable[[], None]:

@@ -134,7 +134,7 @@ def test_a_flood(
             await loop.run_in_executor(None, greet, end, kind)
             flood = loop.run_in_executor(None, send_until_cut_off, end)
             while not flood.done():
-                a.transport.drain_heartbeats()
+                a.drain_heartbeats()
                 await asyncio.sleep(0)
             await flood
             b.transport.send([a.endpoint], hello())

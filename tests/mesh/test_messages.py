@@ -135,10 +135,10 @@ async def test_heartbeats_wait_for_the_drain() -> None:
 
         while heartbeat(b, 3) not in a.messages:
             await a.heartbeat_waits()
-            a.transport.drain_heartbeats()
+            a.drain_heartbeats()
 
         assert a.heard[-3:] == [Envelope(heartbeat(b, beat), None) for beat in (1, 2, 3)]
-        assert a.transport.drain_heartbeats() == 0
+        assert a.drain_heartbeats() == 0
 
 
 @run

@@ -93,7 +93,7 @@ async def test_garbage_of_a_publisher() -> None:
             ):
                 publisher.send_multipart(frames)
             await a.heartbeat_waits(0.05)
-            a.transport.drain_heartbeats()
+            a.drain_heartbeats()
         rounds = a.messages.count(good)
 
         assert a.messages == [good] * rounds

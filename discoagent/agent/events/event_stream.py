@@ -96,12 +96,13 @@ class EventStream:
         self.persistence.all_anew(self._own)
         self._past.write_anew()
 
+    @property
+    def observed(self) -> bool:
+        """False while entries of peers only become the log's baseline, and there is no watch."""
+        return self._history.begun or bool(self.watches)
+
     def tell(self, events: list[EntryEvent]) -> None:
         """Persist, publish and log the events of one call of the replica."""
-        if not self._history.begun and not self.watches:
-            # The entries of other nodes become the log's baseline, and there is no watch: skip the
-            # many events of a new node's first sync.
-            events = [event for event in events if event.node == self._me]
         for logged in self._history.follow(events):
             if logged.event.node == self._me:
                 self.persistence.note(logged.event)

@@ -131,7 +131,7 @@ def _at(record: LogReader, call: operations.AtCall) -> Answer:
     asked = call.list
     found = record.at(call.ms, Wanted(frozenset(asked.services), asked.node))
     rows = [row_of(node, entry) for node, entry in found.shown]
-    return pages_of(narrowed(sorted(rows), asked), asked), found.missing
+    return pages_of([narrowed(sorted(rows), asked)], asked.filter), found.missing
 
 
 def _history(record: LogReader, call: operations.HistoryCall, since: int | None, me: str) -> Answer:

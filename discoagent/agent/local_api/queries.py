@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
-from itertools import islice
 from time import monotonic
 from typing import Any, NamedTuple, TypeVar
 
@@ -20,6 +19,7 @@ from discoagent.errors import DiscoError, InvalidRequest, NoInstance
 from discoagent.model.filters import Filter
 from discoagent.model.instance import (
     OVERLAID_STATES,
+    PACKED_PASSING,
     USABLE_STATES,
     Instance,
     packed_state,
@@ -169,7 +169,11 @@ def _instance(node: str, entry: Entry) -> Instance:
 def narrowed(rows: list[Row], call: ListCall) -> list[Row]:
     """Return the rows that have the tags, and are usable if that is required."""
     if call.usable:  # an overlay replaces only usable states, and is usable itself
-        rows = [row for row in rows if packed_state(row[5]) in USABLE_STATES]
+        rows = [
+            row
+            for row in rows
+            if row[5].startswith(PACKED_PASSING) or packed_state(row[5]) in USABLE_STATES
+        ]
     if call.tags:
         rows = [row for row in rows if packed_tags(row[5]).issuperset(call.tags)]
     return rows
@@ -186,30 +190,39 @@ def sifted(items: Iterable[T], fits: Callable[[T], bool]) -> Iterator[T | None]:
             until = monotonic() + SIFTING_SECONDS
 
 
-def pages_of(rows: Iterable[Row | None], call: ListCall) -> Iterator[list[Row]]:
-    """Split rows into pages, after applying the filter; an empty page means a pause."""
-    wanted = call.filter
-    if wanted is None:
-        return paged(rows)
-    fitting = sifted(rows, lambda row: row is None or _fits(Instance.from_row(row), wanted))
-    return paged(fitting)
-
-
-def paged(rows: Iterable[Row | None]) -> Iterator[list[Row]]:
-    """Split rows into pages of limited size."""
+def pages_of(parts: Iterable[list[Row]], wanted: Filter | None = None) -> Iterator[list[Row]]:
+    """Yield the rows that match a filter in pages of limited size; an empty page means a pause."""
     page: list[Row] = []
     size = 0
-    for row in rows:
-        if row is None:
-            yield []
-            continue
-        size += len(row[4]) + len(row[5])
-        page.append(row)
-        if len(page) >= protocol.LIST_PAGE_ROWS or size >= protocol.PAGE_BYTES_MAX:
-            yield page
-            page, size = [], 0
+    for rows in parts if wanted is None else _matching(parts, wanted):
+        for row in rows:
+            size += len(row[4]) + len(row[5])
+            page.append(row)
+            if len(page) >= protocol.LIST_PAGE_ROWS or size >= protocol.PAGE_BYTES_MAX:
+                yield page
+                page, size = [], 0
+        yield []
     if page:
         yield page
+
+
+def _matching(parts: Iterable[list[Row]], wanted: Filter) -> Iterator[list[Row]]:
+    for rows in parts:
+        found: list[Row] = []
+        for row in sifted(rows, lambda row: _fits(Instance.from_row(row), wanted)):
+            if row is None:
+                yield []
+            else:
+                found.append(row)
+        yield found
+
+
+def _count_states(entries: list[Any]) -> Iterable[tuple[tuple[str, str], int]]:
+    """Return the numbers of these instances by service and state."""
+    passing = [it.name for it in entries if it.body.startswith(PACKED_PASSING)]
+    if len(passing) == len(entries):
+        return [((name, "passing"), count) for name, count in Counter(passing).items()]
+    return Counter([(it.name, packed_state(it.body)) for it in entries]).items()
 
 
 def _milliseconds(seconds: Mapping[str, float], endpoint: str) -> float | None:
@@ -236,10 +249,10 @@ class Queries:
 
     def rows(self, call: ListCall) -> list[Row]:
         """Return the rows for `list`, sorted by service, id and node."""
-        return [row for row in self.spread(call) if row is not None]
+        return [row for rows in self.spread(call) for row in rows]
 
-    def spread(self, call: ListCall) -> Iterator[Row | None]:
-        """Yield the rows for `list` as they are now; None means that other requests get a turn."""
+    def spread(self, call: ListCall) -> Iterator[list[Row]]:
+        """Yield the rows for `list` as they are now, in parts, some of them empty."""
         overlays: dict[str, str] = {}
         reasons: dict[str, str] = {}
         for places in self._replica.spread(Kind.SERVICE, call.services, call.node):
@@ -253,8 +266,7 @@ class Queries:
             ]
             if reasons:
                 rows = [(*row, reasons[row[2]]) if row[3] else row for row in rows]
-            yield from narrowed(rows, call)
-            yield None
+            yield narrowed(rows, call)
 
     def row(self, shown: Shown) -> Row:
         """Return the row of an instance, with the overlay of its node and the reason for it."""
@@ -323,24 +335,14 @@ class Queries:
 
         An empty list before it means that other requests get a turn.
         """
-        counts: Counter[tuple[str, str, str]] = Counter()
-        everything, service = self._replica.everything(), Kind.SERVICE
-        while part := list(islice(everything, COUNTED_TOGETHER)):
-            counts.update(
-                [
-                    (node, it.name, packed_state(it.body))
-                    for node, it in part
-                    if it.kind is service and type(it.body) is bytes
-                ]
-            )
-            yield []
         services: dict[str, dict[str, int]] = {}
-        for number, ((node, name, state), count) in enumerate(counts.items()):
-            shown = overlaid(state, self._replica.overlay(node))
-            states = services.setdefault(name, {})
-            states[shown] = states.get(shown, 0) + count
-            if number % COUNTED_TOGETHER == 0:
-                yield []
+        for node, entries in self._replica.parts(Kind.SERVICE):
+            overlay = self._replica.overlay(node)
+            for (name, state), count in _count_states(entries):
+                shown = overlaid(state, overlay)
+                states = services.setdefault(name, {})
+                states[shown] = states.get(shown, 0) + count
+            yield []
         rows: list[tuple[str, dict[str, int]]] = []
         for name in sorted(services):
             rows.append((name, dict(sorted(services[name].items()))))
@@ -348,23 +350,16 @@ class Queries:
                 yield []
         yield rows
 
-    def _parts(self, kind: Kind) -> Iterator[list[tuple[str, Entry]]]:
-        """Yield all entries of a kind that are visible now, a few at a time."""
-        everything = self._replica.everything()
-        while some := list(islice(everything, COUNTED_TOGETHER)):
-            yield [each for each in some if each[1].kind is kind]
-
-    def metas(self, topic: str) -> Iterator[Row | None]:
-        """Yield the rows of a topic's metas; None means that other requests get a turn."""
+    def metas(self, topic: str) -> Iterator[list[Row]]:
+        """Yield the rows of a topic's metas in parts, some of them empty."""
         for places in self._replica.spread(Kind.PRESENCE, (topic,)):
-            yield from (row_of(node, entry) for _, _, node, entry in places)
-            yield None
+            yield [row_of(node, entry) for _, _, node, entry in places]
 
     def topics(self) -> Iterator[list[tuple[str, int, int]]]:
         """Return each topic with the numbers of its keys and metas, sorted; as `services`."""
         keys: dict[str, Counter[bytes]] = {}
-        for part in self._parts(Kind.PRESENCE):
-            for _, entry in part:
+        for _, entries in self._replica.parts(Kind.PRESENCE):
+            for entry in entries:
                 keys.setdefault(entry.name, Counter())[packed_key(body_of(entry))] += 1
             yield []
         rows: list[tuple[str, int, int]] = []

@@ -13,7 +13,7 @@ from discoagent.agent.host.credentials import Asker, no_descriptor
 from discoagent.agent.host.user_names import NamesUnknownError
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.operations import parse_call
-from discoagent.agent.local_api.queries import Queries, Row, Scope, paged, pages_of
+from discoagent.agent.local_api.queries import Queries, Row, Scope, pages_of
 from discoagent.agent.local_api.readiness import Readiness
 from discoagent.agent.local_api.replies import Caller
 from discoagent.agent.operator.log_stream import LogStreams
@@ -142,7 +142,10 @@ class ApiServer:
 
     def when_ready(self, caller: Caller, wait_ms: int, then: Callable[[], None]) -> None:
         """Run a query once the agent is ready; an exception is its answer."""
-        self._readiness.wait(wait_ms, partial(self._attempt, caller, then))
+        if self._readiness.ready:
+            self._attempt(caller, then)
+        else:
+            self._readiness.wait(wait_ms, partial(self._attempt, caller, then))
 
     def _attempt(self, caller: Caller, then: Callable[[], None]) -> None:
         """Execute a request, or a part of it. It has no effect before it raises an exception."""
@@ -173,15 +176,8 @@ class ApiServer:
         )
 
     def _list(self, caller: Caller, call: operations.ListCall) -> None:
-        self.when_ready(
-            caller,
-            call.wait_ms,
-            lambda: self.pages(caller, self._found(call), self.quality()),
-        )
-
-    def _found(self, call: operations.ListCall) -> Iterator[list[Row]]:
-        """Yield the pages of a list. The search starts when the first page is needed."""
-        yield from pages_of(self._queries.spread(call), call)
+        pages = pages_of(self._queries.spread(call), call.filter)  # read when they are needed
+        self.when_ready(caller, call.wait_ms, lambda: self.pages(caller, pages, self.quality()))
 
     def pages(self, caller: Caller, pages: Iterator[list[Row]], last: dict[str, Any]) -> None:
         """Send an answer in parts, and then the last one; other connections get turns meanwhile."""
@@ -236,14 +232,8 @@ class ApiServer:
         self.when_ready(caller, call.wait_ms, answer)
 
     def _presence(self, caller: Caller, call: operations.PresenceCall) -> None:
-        self.when_ready(
-            caller,
-            call.wait_ms,
-            lambda: self.pages(caller, self._metas(call.topic), self.quality()),
-        )
-
-    def _metas(self, topic: str) -> Iterator[list[Row]]:
-        yield from paged(self._queries.metas(topic))
+        pages = pages_of(self._queries.metas(call.topic))
+        self.when_ready(caller, call.wait_ms, lambda: self.pages(caller, pages, self.quality()))
 
     def _topics(self, caller: Caller, call: operations.TopicsCall) -> None:
         self._gradually(caller, call.wait_ms, "topics", self._queries.topics)

@@ -8,6 +8,7 @@ version may permit longer ones and append fields.
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any
 
 import msgpack
@@ -26,31 +27,28 @@ from discoagent.core.messages import (
 from discoagent.wire import WireError
 
 TIME_MS_MAX = 253_402_300_799_999  # the end of the year 9999: RFC 3339 has no later time
+_ENTRY, _CAUSE = itemgetter(0), itemgetter(1)  # of an addition
 _SCALARS = frozenset({bool, int, float, str})
 
 
 def check(envelope: Envelope) -> None:
     """Raise WireError (`entry`) if a message has a malformed entry or cause."""
     for part in _parts(envelope):
-        match part:
-            case Delta():
-                for entry, cause in part.added.values():
-                    _check_entry(entry)
-                    if cause is not None:
-                        _check_cause(cause)
-                for removal in part.removed.values():
-                    _check_cause(removal.cause)
-            case Page():
-                for entry in part.entries.values():
-                    _check_entry(entry)
-            case _:
-                pass
+        if type(part) is Delta:
+            _check_entries(map(_ENTRY, part.added.values()))
+            for cause in set(map(_CAUSE, part.added.values())):
+                if cause is not None:
+                    _check_cause(cause)
+            for removal in part.removed.values():
+                _check_cause(removal.cause)
+        elif type(part) is Page:
+            _check_entries(part.entries.values())
 
 
 def _parts(envelope: Envelope) -> Iterable[Part]:
-    match envelope.message:
-        case DeltaMessage(deltas=deltas):
-            return deltas
+    match message := envelope.message:
+        case DeltaMessage():
+            return message.deltas
         case SyncChunk(parts=parts):
             return parts
         case Farewell(delta=Delta() as delta):
@@ -59,15 +57,16 @@ def _parts(envelope: Envelope) -> Iterable[Part]:
             return ()
 
 
-def _check_entry(entry: Entry) -> None:
-    is_body = _BODIES.get(entry.kind)
-    if is_body is None:
-        return
-    assert type(entry.body) is bytes
-    if not _holds(entry.body, is_body):
-        raise WireError("entry", f"the body of {entry.name}/{entry.id} cannot be read")
-    if not _is_owner(entry.owner):
-        raise WireError("entry", f"the owner of {entry.name}/{entry.id} cannot be read")
+def _check_entries(entries: Iterable[Entry]) -> None:
+    owner = None  # the last valid one; most entries have that of the entry before
+    for entry in entries:
+        is_body = _BODIES.get(entry.kind)
+        if is_body is None:
+            continue
+        if not _holds(entry.body, is_body):
+            raise WireError("entry", f"the body of {entry.name}/{entry.id} cannot be read")
+        if entry.owner is not owner and not _is_owner(owner := entry.owner):
+            raise WireError("entry", f"the owner of {entry.name}/{entry.id} cannot be read")
 
 
 def _check_cause(cause: Cause) -> None:
@@ -77,7 +76,7 @@ def _check_cause(cause: Cause) -> None:
         raise WireError("entry", f"the time of a cause, {cause.word}, is after the year 9999")
 
 
-def _holds(raw: bytes, fits: Callable[[list[Any]], bool]) -> bool:
+def _holds(raw: object, fits: Callable[[list[Any]], bool]) -> bool:
     """Return whether this is a packed array with valid fields."""
     try:
         fields = msgpack.unpackb(raw)

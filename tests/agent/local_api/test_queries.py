@@ -65,6 +65,7 @@ def test_many_names_are_counted_a_part_at_a_time(
 ) -> None:
     """Other requests get a turn in between, also while the answer is put together."""
     monkeypatch.setattr(queries, "COUNTED_TOGETHER", 10)
+    monkeypatch.setattr(index, "PART_ENTRIES", 10)
 
     def longest(steps: Iterator[Any]) -> int:
         """Return the function calls of the longest step."""
@@ -224,8 +225,8 @@ def test_a_long_list_is_made_a_part_at_a_time(monkeypatch: pytest.MonkeyPatch) -
         world.ask("deregister", id="w4")
         found += rows
 
-        assert [row[1] for row in found if row] == ["w0", "w1", "w2", "w3", "w4"]
-        assert found.count(None) >= 3
+        assert [row[1] for part in found for row in part] == ["w0", "w1", "w2", "w3", "w4"]
+        assert found.count([]) >= 3
 
     in_world(story)
 

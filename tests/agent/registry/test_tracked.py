@@ -167,7 +167,7 @@ def test_tracked_again_after_a_restart() -> None:
         assert not adopted
         first = Tracked.from_row(row)
         last = world.ask("retrack", topic="room", id=first.ref, meta={"n": 2})
-        (there,) = filter(None, world.queries.metas("room"))
+        ((there,),) = filter(None, world.queries.metas("room"))
         return row, last, MetaBody.unpack(there[5]).updated_ms
 
     row, last, updated = in_world(before, incarnation=5_000)

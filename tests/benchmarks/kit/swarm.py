@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import count
 
-from discoagent.agent.operator.diagnosis import FILES_PER_PEER
 from discoagent.core.chain import Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Cause, Entry, MemberRecord, ReplicaId
@@ -51,7 +50,8 @@ from tests.benchmarks.kit.processes import ROOT
 
 INTERVAL = 1.0
 CONNECTIONS = 4  # of a peer
-SPARE = 200  # descriptors for all else
+FILES_PER_PEER = 5
+SPARE = 500  # descriptors for all else, and for the peers that are being dialled
 BACKLOG = 4096
 WIRE = (1, 1)
 REGISTERED = Cause("registered", b"", 0)
