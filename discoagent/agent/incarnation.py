@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
@@ -59,7 +60,6 @@ from discoagent.core.effects import (
 from discoagent.core.entry import Cause, CauseWord, Key, MemberRecord, ReplicaId
 from discoagent.core.messages import DeltaMessage, Envelope, Parting
 from discoagent.core.replica import Replica
-from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
 from discoagent.mesh.curve import KeyRefusal
@@ -69,6 +69,7 @@ from discoagent.store import Recalled, Store
 from discoagent.wire import WireError
 
 TICK_MIN = 0.01
+TRIM_CHUNKS = 8  # of syncs, after which much of the heap may be free
 
 _log = logging.getLogger("discoagent")
 
@@ -95,8 +96,7 @@ class Incarnation:
         `former` has the data of the previous incarnation. `may_rise` returns whether peers may make
         this agent begin another one now. Raises DiscoError if something is not available.
         """
-        self._config = config
-        self._store = store
+        self._config, self._store = config, store
         self._keyring, self._may_rise = keyring, may_rise
         self._former = former
         self._clock, self.now = clock, clock.now
@@ -109,8 +109,11 @@ class Incarnation:
         self._tasks: set[asyncio.Task[None]] = set()
         self._ended_before: dict[Key, Cause] = {}
         self._peers_changed = False
+        self._chunks_at_trim = 0
         self._id = ReplicaId(config.node, incarnation)
-        self._socket = self._open_socket()
+        self._socket = LocalSocket(
+            daemon_path(config.socket), mode=config.socket_mode, group=config.socket_group
+        )
         try:
             self._transport = self._open_transport(bind)
         except BaseException:
@@ -200,22 +203,6 @@ class Incarnation:
         driver.on(ReportedDown, self._reachability.reported)
         driver.at_end_of_turn(self._discovery.look)
         driver.start(self.persistence)
-
-    def _open_socket(self) -> LocalSocket:
-        return LocalSocket(
-            daemon_path(self._config.socket),
-            mode=self._config.socket_mode,
-            group=self._config.socket_group,
-            take=self._take_request,
-            on_gone=self._drop_watches,
-            before_answers=self._end_turn,
-        )
-
-    def _take_request(self, name: bytes, asker: credentials.Asker, frame: bytes) -> None:
-        self._server.take(name, asker, frame)
-
-    def _end_turn(self) -> None:
-        self._driver.end_turn()
 
     def _drop_watches(self, name: bytes) -> None:
         self._watches.drop(name)
@@ -310,7 +297,7 @@ class Incarnation:
         self._loop.set_exception_handler(self._fail)
         self._restore()
         self._transport.start()
-        self._socket.start()
+        self._socket.start(self._server.take, self._drop_watches, self._driver.end_turn)
         self._discovery.use(self._config.join)
         self.spawn(self._discovery.run())
         self._look_after_peers()
@@ -411,13 +398,16 @@ class Incarnation:
         next_tick = self._driver.tick()
         self._events.look()
         self._store_peers()
-        self._later("tick", min(max(next_tick, TICK_MIN), TICK), self._tick)
+        self._later("tick", max(next_tick, TICK_MIN), self._tick)
 
     def _look_after_peers(self) -> None:
-        """Send missed changes of the keys, log exceeded budgets, notice a lost address."""
+        """Notice a lost address, send missed keys, log exceeded budgets, tidy up after syncs."""
         self._reachability.check_address()
         self._cluster_keys.send()
         self._budget_log.look(self.now())
+        if (chunks := self._driver.received["SyncChunk"]) >= self._chunks_at_trim + TRIM_CHUNKS:
+            self._chunks_at_trim = chunks
+            _return_free_memory()
         self._later("peers", SEND_AGAIN, self._look_after_peers)
 
     def _peers_moved(self, _: StateChanged) -> None:
@@ -512,3 +502,11 @@ class Incarnation:
     def join(self, call: operations.JoinCall, answer: Callable[[JoinOutcome], None]) -> None:
         """Contact these nodes, and call `answer` with the outcome."""
         self.spawn(self._discovery.join(call, answer))
+
+
+def _return_free_memory() -> None:
+    """Return the free pages within the heap to the kernel (malloc_trim(3)); glibc holds them."""
+    with suppress(ImportError, OSError, AttributeError):  # no descriptor is left, or no glibc
+        import ctypes  # agents of small clusters do not need its memory
+
+        ctypes.CDLL(None).malloc_trim(0)

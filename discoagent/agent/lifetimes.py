@@ -5,7 +5,7 @@ Nothing is polled: pidfds and one timer wake the event loop.
 
 import asyncio
 import heapq
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from discoagent.agent.host.processes import Process, Processes
 from discoagent.core.entry import CauseWord, Entry, Key
@@ -183,6 +183,10 @@ class Lifetimes:
         """Return the word of the cause for an entry whose process has ended."""
         process = self.processes.owning(entry.owner)
         return CauseWord.EXIT if process is None else process.ending()
+
+    def leased_or_wrapped(self, keys: Iterable[Key]) -> list[Key]:
+        """Return those of the keys whose lifetime does not follow from their owner alone."""
+        return [key for key in keys if key in self._wrappers or key in self.leases]
 
     def wrapper_of(self, key: Key) -> Process | None:
         """Return the running process that may report how this entry's process ended."""

@@ -132,7 +132,7 @@ class Persistence:
             leases.renewed.clear()
         if changed:
             rows, self._changed = changed, {}
-            for key in [key for key in rows if key in leases or self._lifetimes.wrapper_of(key)]:
+            for key in self._lifetimes.leased_or_wrapped(rows):
                 entry = self._find(key)
                 if entry is not None:
                     rows[key] = self._row(entry)

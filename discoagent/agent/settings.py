@@ -15,7 +15,7 @@ from discoagent.agent.host import access
 from discoagent.api import socket_path
 from discoagent.api.rules import LOG_LEVELS
 from discoagent.core import limits
-from discoagent.core.limits import is_name
+from discoagent.core.limits import NUMBER_MAX, is_name
 from discoagent.core.timing import Timing
 from discoagent.errors import InvalidRequest
 from discoagent.model import duration
@@ -182,7 +182,7 @@ def _size(value: object) -> int:
     """Read a number of bytes, or a text such as 512MiB."""
     found = _SIZE.fullmatch(value) if isinstance(value, str) else None
     size = int(found[1]) * _UNITS[found[2]] if found else value
-    if type(size) is not int or size < _UNITS["MiB"]:
+    if type(size) is not int or not _UNITS["MiB"] <= size <= NUMBER_MAX:
         raise SettingError(
             f"must be a size of at least 1MiB, such as 512MiB or 2GiB, not {value!r}"
         )

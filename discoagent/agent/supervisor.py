@@ -35,7 +35,6 @@ from discoagent.model.instance import Json
 from discoagent.store import Identity, Store
 from discoagent.store.directory import StateDirectory
 
-NOTIFY_INTERVAL = 0.25  # seconds between two notifications of the service manager
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
 RISES_SECONDS = 60.0
 RIVALS_MAX = 2  # how often another running agent may have a higher incarnation
@@ -168,7 +167,7 @@ class Supervisor:
         async def notify() -> None:
             while self._manager.listens:
                 self._manager.tick(incarnation.status.line)
-                await asyncio.sleep(NOTIFY_INTERVAL)
+                await asyncio.sleep(self._manager.interval)
 
         incarnation.status.when_ready(lambda: self._manager.ready(incarnation.status.line()))
         notifications = asyncio.ensure_future(notify())

@@ -81,6 +81,7 @@ class Manager:
             environ.pop(name, None)
         self._now = now
         self._sign_interval = None if limit is None else limit / SIGNS_PER_LIMIT
+        self.interval = min(self._sign_interval or STATUS_INTERVAL, STATUS_INTERVAL) / 2
         self._next_sign = self._next_status = float("-inf")
         self._status = ""
         self._is_ready_lost = False  # the queue of the service manager was full
@@ -102,7 +103,7 @@ class Manager:
     def tick(self, status: Callable[[], str]) -> None:
         """Report that the event loop is running, and the status if it has changed.
 
-        Call it often; most calls send nothing.
+        Call it every `interval` seconds; not each call sends something.
         """
         if not self.listens:
             return

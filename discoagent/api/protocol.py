@@ -218,7 +218,7 @@ delay other clients. A batch has at most `WATCH_BATCH_EVENTS` events.
 
 from collections.abc import Callable, Generator, Mapping, Sequence
 from enum import IntEnum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import msgpack
 
@@ -242,8 +242,15 @@ Frames = Generator[bytes | None, None, Sequence[bytes]]
 
 An empty frame lets other connections have a turn; None waits until the answer is resumed.
 """
-Streams = Callable[[bytes, Frames], Callable[[], None] | None]
-"""Sends a long answer; returns a function that resumes it, None if the connection is closed."""
+
+
+class Streams(Protocol):
+    """The function that sends a long answer to a connection."""
+
+    def __call__(
+        self, name: bytes, frames: Frames, /, *, light: bool = False
+    ) -> Callable[[], None] | None:
+        """Return a function that resumes the answer, None if the connection is closed."""
 
 
 class Status(IntEnum):

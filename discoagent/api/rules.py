@@ -124,8 +124,8 @@ def integer(value: object, field: str, low: int, high: int, what: str = "an inte
 
 def port(value: object, field: str) -> int | None:
     """Validate a port; None is an instance without a port."""
-    if value is None:
-        return None
+    if value is None or (type(value) is int and 0 < value < 65536):
+        return value
     return integer(value, field, 1, 65535, "a port")
 
 
@@ -252,7 +252,7 @@ def count_meta(value: Mapping[str, str], field: str) -> None:
 
 def meta(value: object, field: str) -> dict[str, str]:
     """Validate a map of strings: the keys are names, the values any UTF-8."""
-    if not isinstance(value, (dict, Mapping)):  # the test for a Mapping takes ten times as long
+    if not isinstance(value, (dict, Mapping)):  # the test for a dict is quicker
         refuse(field, "a map of strings", value)
     count_meta(value, field)
     for key, held in value.items():
@@ -267,14 +267,15 @@ def meta(value: object, field: str) -> dict[str, str]:
     return dict(value)
 
 
-def entry_size(service: str, instance: str, body: bytes) -> None:
-    """Validate the size of a packed entry."""
+def entry_size(service: str, instance: str, body: bytes) -> int:
+    """Validate the size of a packed entry, and return it in bytes."""
     size = len(service) + len(instance) + len(body)
     if size > ENTRY_BYTES_MAX:
         raise InvalidRequest(
             f"meta: the entry must be at most {ENTRY_BYTES_MAX} bytes packed, this one is {size}",
             field="meta",
         )
+    return size
 
 
 class LifetimeWish(NamedTuple):

@@ -16,7 +16,7 @@ import struct
 from collections.abc import Mapping
 from contextlib import suppress
 
-from discoagent.errors import AgentUnavailable, InvalidRequest, Refused, TimeoutExpired
+from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, Refused, TimeoutExpired
 
 PATH_BYTES_MAX = 107  # sun_path holds 108 bytes with its NUL
 CLIENT_VARIABLE = "DISCO_SOCKET"
@@ -115,18 +115,25 @@ def client_paths(path: str | None = None, environ: Mapping[str, str] | None = No
 
 
 def listening_path(paths: list[str], timeout: float) -> str:
-    """Return the first path on which an agent listens.
+    """Return the first path on which an agent listens. Raises as `connect`."""
+    path, end = connect(paths, timeout)
+    end.close()
+    return path
+
+
+def connect(paths: list[str], timeout: float) -> tuple[str, socket.socket]:
+    """Connect to the first path on which an agent listens; return it, and the socket.
 
     `timeout` is the time in seconds for one connection attempt, which blocks only if the backlog is
     full. Raises AgentUnavailable immediately if no agent listens on any path; Refused if this user
-    lacks the permission; TimeoutExpired.
+    lacks the permission; TimeoutExpired; DiscoError if no file descriptor is left.
     """
     faults = []
     for path in paths:
-        fault = _fault(path, timeout)
-        if fault is None:
-            return path
-        faults.append((path, fault))
+        found = _connected(path, timeout)
+        if isinstance(found, socket.socket):
+            return path, found
+        faults.append((path, found))
     for path, fault in faults:
         if fault == errno.EACCES:
             raise Refused(
@@ -138,27 +145,34 @@ def listening_path(paths: list[str], timeout: float) -> str:
     raise AgentUnavailable(f"no agent listens: tried {tried}; start discoagent or set --socket")
 
 
-def _fault(path: str, timeout: float) -> int | None:
-    """Return the errno of a connection attempt to `path`, or None if an agent listens."""
+def _connected(path: str, timeout: float) -> socket.socket | int:
+    """Return a socket that is connected to `path`, or the errno of the attempt."""
     if len(os.fsencode(path)) > PATH_BYTES_MAX:
         return errno.ENAMETOOLONG
     directory = os.path.dirname(path)
     if directory == private_directory() and os.path.exists(directory) and _not_private(directory):
         return errno.EPERM
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        # Not `settimeout`: a non-blocking connect to a full backlog fails immediately.
-        microseconds = max(int(timeout * 1e6), 1000)
-        limit = struct.pack("ll", microseconds // 1_000_000, microseconds % 1_000_000)
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
-        try:
-            probe.connect(path)
-        except BlockingIOError:
-            raise TimeoutExpired(
-                f"the agent on {path} accepts no connections: no answer within {timeout:g} s"
-            ) from None
-        except OSError as error:
-            return error.errno or errno.EIO
-    return None
+    try:
+        end = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    except OSError as error:
+        raise DiscoError(f"no connection to the agent on {path}: {error.strerror}") from error
+    try:
+        # Not a timeout of Python: a non-blocking connect to a full backlog fails immediately.
+        end.settimeout(None)
+        limit = struct.pack("ll", *divmod(max(int(timeout * 1e6), 1000), 1_000_000))
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
+        fault = end.connect_ex(path)
+    except BaseException:
+        end.close()
+        raise
+    if not fault:
+        return end
+    end.close()
+    if fault == errno.EAGAIN:
+        raise TimeoutExpired(
+            f"the agent on {path} accepts no connections: no answer within {timeout:g} s"
+        )
+    return fault
 
 
 def _words(fault: int) -> str:

@@ -7,6 +7,7 @@ validates the arguments; these functions refuse only what could not be sent.
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from discoagent.client.session import FOREVER_MS, Call
@@ -59,7 +60,7 @@ def words(value: str | Iterable[str], name: str) -> list[str]:
 
 def text_map(value: object, name: str) -> dict[str, str]:
     """Return a map whose keys are texts, which is what can be sent."""
-    if isinstance(value, Mapping) and all(isinstance(key, str) for key in value):
+    if isinstance(value, (dict, Mapping)) and all(map(isinstance, value, repeat(str))):
         return dict(value)
     from discoagent.api.rules import meta
 
@@ -543,7 +544,7 @@ def _rows(_: list[Any], body: Any) -> list[Instance]:
 
 def _each(read: Callable[[Row], T]) -> Callable[[list[list[Row]], Any], list[T]]:
     """Return the function that reads each row of all pages."""
-    return lambda pages, _: [read(row) for page in pages for row in page]
+    return lambda pages, _: list(map(read, chain.from_iterable(pages)))
 
 
 def _detailed(_: list[Any], body: Any) -> Instance:

@@ -332,7 +332,6 @@ _newest_lock = threading.Lock()
 
 def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
     """Make each of these the successor of an earlier registration of its id on this agent."""
-    path = os.path.realpath(path)  # another client may know the agent by a link
     with _newest_lock:
         for held in made:
             place = (path, held.row[2], held.key)

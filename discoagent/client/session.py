@@ -21,6 +21,8 @@ from discoagent.model.instance import rfc3339
 
 T_co = TypeVar("T_co", covariant=True)
 
+_STATUSES = {it.value: it for it in Status}
+
 FOREVER_MS = 2**31  # longer than any agent takes to become ready
 CHANGES_NOTHING = frozenset(
     {"at", "get", "hello", "history", "keys", "list", "members", "ping", "presence", "services"}
@@ -78,6 +80,8 @@ class Quality(NamedTuple):
     def of(cls, result: Mapping[str, Any]) -> "Quality":
         """Read the quality out of the body of a result."""
         stale_ms, missing = result.get("stale_ms"), result.get("missing_ms")
+        if stale_ms is missing is None and not result.get("partial"):
+            return COMPLETE
         return cls(
             bool(result.get("partial")),
             None if stale_ms is None else int(stale_ms),
@@ -85,12 +89,15 @@ class Quality(NamedTuple):
         )
 
 
+COMPLETE = Quality()
+
+
 class CallOutcome(NamedTuple):
     """The value of a call, or the error in its place."""
 
     value: Any = None
     error: DiscoError | None = None
-    quality: Quality = Quality()
+    quality: Quality = COMPLETE
 
     def result(self) -> Any:
         """Return the value, or raise the error."""
@@ -141,12 +148,8 @@ class Session:
 
     def __init__(self) -> None:
         self._number = 0
+        self._packer = msgpack.Packer()
         self._open: dict[int, _OpenRequest] = {}
-
-    @property
-    def used(self) -> bool:
-        """True if a request was made."""
-        return self._number > 0
 
     def ask(self, call: Call[Any], *, stream: bool = False) -> tuple[int, bytes]:
         """Return the number of a new request, and the frame that you must send.
@@ -186,10 +189,9 @@ class Session:
         request.bodies.append(body)
         return None
 
-    @staticmethod
-    def _pack(number: int, call: Call[Any]) -> bytes:
+    def _pack(self, number: int, call: Call[Any]) -> bytes:
         try:
-            frame: bytes = msgpack.packb([API_VERSION, number, call.operation, call.arguments])
+            frame: bytes = self._packer.pack([API_VERSION, number, call.operation, call.arguments])
         except UnicodeEncodeError as error:
             from discoagent.api.rules import refuse
 
@@ -228,7 +230,7 @@ def protocol_error(problem: str) -> DiscoError:
 def _unpack(frame: bytes) -> tuple[int, Status, Any]:
     try:
         number, status, body = msgpack.unpackb(frame)[:3]
-        status = Status(status)
+        status = _STATUSES[status]
         if number is not None:
             return int(number), status, body
     except Exception as error:  # a malformed frame may raise anything

@@ -24,6 +24,7 @@ Dadgar, Phillips, Currey, DSN 2018; and indirect probes in SWIM: Das, Gupta, Mot
 import heapq
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import cycle, islice
+from math import inf
 from operator import attrgetter
 
 from discoagent.core.digest import mix
@@ -52,6 +53,8 @@ DOWN_DIAL_INTERVAL = 0.75  # to each of them
 QUESTION_LIFE = 5.0
 ENDPOINT_PROBES_MAX = 1_024  # probes of operators that wait for an answer
 INDIRECT_REPORTS_MAX = 8
+OVERDUE = 0.001  # seconds by which a tick comes after the limit that it is for
+_HEARD = attrgetter("heard")
 HOST_GONE = "its port refused, then nothing answered: its host is gone"
 
 
@@ -68,6 +71,8 @@ class FailureDetector:
         self._turns = 0
         self._next_down_dial = NEVER
         self._unheard = 0  # silent peers at the last tick
+        self.calm = False  # no peer was silent or down at the last tick
+        self.due = inf  # when a silence will next be long enough for a probe or a verdict
         self._dial_interval = DIAL_INTERVAL
         self._void_before = NEVER  # the end of our last pause
         self._woke = NEVER  # the same time on the shell's clock
@@ -227,7 +232,20 @@ class FailureDetector:
             elif self._forgettable(peer, now):
                 effects += self._forget(peer, now)
         self._unheard = len(silent)
+        self._plan(doubtful, now)
         return effects + self._probe(silent, now) + self._dial_down(now)
+
+    def _plan(self, doubtful: list[Peer], now: float) -> None:
+        """Set `calm` and `due`.
+
+        Calm ticks read a heartbeat later, so its silence begins later. Probes and verdicts make up
+        for that: they do not wait for a regular tick.
+        """
+        self.calm = all(peer.state is NodeState.LEFT for peer in doubtful)
+        limit = self._patience if self.calm else self._members.timing.down_after
+        heard = set(map(_HEARD, self._members.peers.values() if self.calm else doubtful))
+        heard.discard(self._void_before)  # a silence that our pause restarted did not begin late
+        self.due = min((it for it in heard if it + limit >= now), default=inf) + limit + OVERDUE
 
     @property
     def _patience(self) -> float:

@@ -74,8 +74,8 @@ class Handshake:
         self._next_forgotten = NEVER
         self._turn = 0
         self.welcomed = False  # a peer has sent us the members of the cluster
-        self._name_refused: tuple[str, float] | None = None  # the reason, and since when
-        self._clone: ReplicaId | None = None  # a member with our name and key, which outranks us
+        self._name_refused: tuple[ReplicaId, str, float] | None = None  # by, reason, since
+        self._clone_stays: dict[ReplicaId, bool] = {}  # the last clone that greeted us
 
     # ---- sending
 
@@ -117,11 +117,15 @@ class Handshake:
         If peers have accepted both agents, as on two sides of a split, no refusal ends either. So
         they greet each other, and the lower incarnation ends when the higher one answers.
         """
-        if not (hello.set_digest and self.welcomed) or hello.cluster != self._members.cluster:
+        if hello.cluster != self._members.cluster:
             return []
-        if sender.incarnation > self._members.id.incarnation:
-            self._clone = sender
-        return self.back(hello.endpoint, now)
+        higher = sender.incarnation > self._members.id.incarnation
+        if hello.set_digest and self.welcomed:
+            self._clone_stays = {sender: higher}
+            return self.back(hello.endpoint, now)
+        if not hello.set_digest and (self.welcomed or higher):
+            self._clone_stays = {sender: False}  # our refusal ends it, so its own must not end us
+        return []
 
     def greet_back(self, sender: ReplicaId, now: float) -> list[Effect]:
         """Greet a peer that is down or forgotten here and sends messages, at most every 2 s."""
@@ -401,13 +405,13 @@ class Handshake:
         if sender.node == self._members.id.node and kind in (RefusalKind.NAME, RefusalKind.COPY):
             if endpoint == self._members.endpoint:
                 return [*effects, NameConflict(same_address(sender.node))]
-            if sender == self._clone:
+            if self._clone_stays.get(sender):
                 return [*effects, NameConflict(text)]
             self._said[endpoint] = asked._replace(number=0)  # or both would greet without a pause
         if kind is RefusalKind.COPY:  # another incarnation is refused for its name, if that is true
             effects.append(IncarnationTooLow(self._members.id.incarnation))
         elif kind is RefusalKind.NAME and not invited and self._name_refused is None:
-            self._name_refused = text, now
+            self._name_refused = sender, text, now
         return effects + self._pump(now) + self._give_up(now)
 
     def _give_up(self, now: float) -> list[Effect]:
@@ -417,7 +421,10 @@ class Handshake:
         """
         if self._name_refused is None:
             return []
-        text, since = self._name_refused
+        refuser, text, since = self._name_refused
+        if self._clone_stays.get(refuser) is False:
+            self._name_refused = None
+            return []
         if any(peer.state in PRESENT for peer in self._members.peers.values()):
             if self.welcomed:
                 self._name_refused = None

@@ -18,6 +18,7 @@ from discoagent.core.node import SHOWN_KINDS, Node
 from discoagent.core.ring import Segment
 
 PART_ENTRIES = 500  # that one part of a long answer is about
+PART_WORK = 25  # a part counts as at least so many entries: it may have had other kinds
 SAMPLED = 50  # every so many entries of a sorted run may be the border of a part
 NOT_TAKEN = Removal(UNKNOWN, 0)
 CHANGES = frozenset(
@@ -133,6 +134,7 @@ def _in_order(
     sampling: Shi and Schaeffer, JPDC 1992. Unlike `heapq.merge`, it compares in C.)
     """
     runs: list[list[Place]] = [[]]
+    work = 0
     for holder, entries in parts:
         if len(runs[-1]) >= PART_ENTRIES:
             runs[-1].sort()
@@ -140,7 +142,10 @@ def _in_order(
         runs[-1] += [
             (it.name, it.id, holder, it) for it in entries if not names or it.name in names
         ]
-        yield []
+        work += max(len(entries), PART_WORK)
+        if work >= PART_ENTRIES:
+            work = 0
+            yield []
     runs[-1].sort()
     # Each run is sampled at other places, or the samples of similar runs would lie close together.
     samples = sorted(it for at, run in enumerate(runs) for it in run[at % SAMPLED :: SAMPLED])

@@ -27,10 +27,11 @@ from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, 
 from discoagent.core.member_reports import MemberView, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
+from discoagent.core.node import SHOWN_KINDS
 from discoagent.core.removal import MemberRemoval
 from discoagent.core.ring import weight_of_end
 from discoagent.core.sync import Sync
-from discoagent.core.timing import TICK, Timing
+from discoagent.core.timing import CALM_TICK, TICK, Timing
 
 __all__ = ["Isolation", "MemberView", "Replica", "Shown"]
 
@@ -107,6 +108,7 @@ class Replica:
         self._pushed = 0
         self._next_beat = self._clock.now
         self._ticked = now
+        self._tick_interval = TICK
         self._departed = False
         self.own.put(member_entry(record), Cause("registered", b"", 0))
 
@@ -130,12 +132,12 @@ class Replica:
     def put(self, entry: Entry, cause: Cause, now: float) -> list[Effect]:
         """Add an entry, or update the one with its key; no effect if they are equal."""
         self._witness(now)
-        assert entry.shown, "member records change by `update_record`"
+        assert entry.kind in SHOWN_KINDS, "member records change by `update_record`"
         members = self._members
-        before = members.own.get(entry.key)
+        before = self.own.get((entry.kind, entry.name, entry.id))
         if before is not None and before == entry:
             return []
-        members.own.put(entry, cause)
+        self.own.put(entry, cause)
         return emit(members.index.stepped(members.me, before, entry, cause))
 
     def withdraw(self, key: Key, cause: Cause, now: float) -> list[Effect]:
@@ -297,6 +299,9 @@ class Replica:
         effects += self._dispatcher.tick(at) + self._sync.tick(at)
         effects += self._acks.tick(at)
         self._forget_ended(at)
+        waits = self._acks.pending or self._members.handovers or self._members.slowdown > 1
+        calm = self._detector.calm and not waits and self.timing.heartbeat_interval >= 2 * CALM_TICK
+        self._tick_interval = CALM_TICK if calm else TICK
         if at >= self._next_beat:
             effects.append(Broadcast(self._heartbeat_of_ours(at)))
         return effects
@@ -308,14 +313,14 @@ class Replica:
         repeated too soon make the delay longer, and it would never end. (Compare the local health
         multiplier of Lifeguard: Dadgar, Phillips, Currey, DSN 2018.)
         """
-        delay, self._ticked = (now - self._ticked) / TICK, now
+        delay, self._ticked = 1 + (now - self._ticked - self._tick_interval) / TICK, now
         delay = min(delay, SLOWDOWN_MAX) if delay > 1.5 else 1.0
         self._members.slowdown = max(delay, self._members.slowdown * SLOWDOWN_DECAY)
 
     def deadline(self) -> float:
         """Return the number of seconds after which `tick` must be called at the latest."""
-        soonest = min(self._next_beat, self._sync.due(), self._clock.now + TICK)
-        return max(0.0, soonest - self._clock.now)
+        soonest = min(self._next_beat, self._sync.due(), self._detector.due)
+        return max(0.0, min(soonest - self._clock.now, self._tick_interval))
 
     def _heartbeat_of_ours(self, now: float) -> Heartbeat:
         members, interval = self._members, self.timing.heartbeat_interval

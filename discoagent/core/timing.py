@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 CONNECT_TIMEOUT = 1.0  # for one TCP connection attempt
 TICK = 0.25  # interval at which the shell drains heartbeats and calls `Replica.tick`
+CALM_TICK = 2 * TICK  # the same while no peer is silent, and nothing else waits for a time
 
 
 @dataclass(frozen=True, slots=True)

@@ -394,7 +394,7 @@ def agreement(world: Cluster) -> str | None:
 def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:  # noqa: C901, PLR0911 - one line a rule
     if host.seeds and not replica.ready and len(running) > 1:
         return "not ready"
-    if host.misplaced and len(running) > 1:
+    if host.misplaced and (len(running) > 1 or host.world.profile.stale_addresses):
         return "it advertises an address that its host no longer has"
     members = members_of(replica)
     for other in running:

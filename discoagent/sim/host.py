@@ -526,7 +526,9 @@ class Host(Station):
     def lost(self, endpoint: str) -> None:
         """See a connection end."""
         assert self.replica is not None
-        self._turn(f"connection to {endpoint} ends", self.replica.link_down, endpoint)
+        self._drain()  # as the shell does: they are older than the end
+        label = f"connection to {endpoint} ends"
+        self.later(0.000_1, partial(self._turn, label, self.replica.link_down, endpoint))
 
     def _dial(self, endpoint: str) -> None:
         """Pass the outcome of a connection attempt to the replica, with a realistic delay."""

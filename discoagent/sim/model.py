@@ -222,6 +222,7 @@ class Observer:
     peaks: dict[str, tuple[int, int]] = field(default_factory=dict)
     unsettled_since: dict[str, float] = field(default_factory=dict)
     heard: dict[ReplicaId, float] = field(default_factory=dict)
+    learned: dict[ReplicaId, float] = field(default_factory=dict)  # when it became known
     ghosts: dict[str, float] = field(default_factory=dict)  # by node: visible after its end since
     tokens: dict[str, WatcherPosition] = field(default_factory=dict)
     events: list[EntryEvent] = field(default_factory=list)

@@ -113,11 +113,11 @@ def handovers_are_dated(step: Step) -> None:
 def verdicts_have_reasons(step: Step) -> None:
     """A node becomes suspect or down only after a silence that has a cause in the world."""
     for effect in step.effects:
-        if not isinstance(effect, StateChanged) or effect.before is None:
-            continue
-        if effect.replica.node in step.world.model.cloned:  # the hosts displace each other
-            continue
-        if effect.after is NodeState.DOWN:
+        if not isinstance(effect, StateChanged) or effect.replica.node in step.world.model.cloned:
+            continue  # a host and its clone displace each other
+        if effect.before is None:
+            step.observer.learned[effect.replica] = step.world.now
+        elif effect.after is NodeState.DOWN:
             _judge(step, effect, step.world.profile.timing.down_after)
         elif effect.after is NodeState.SUSPECT and step.world.profile.latency[1] <= PROMPT:
             _judge(step, effect, step.world.profile.timing.suspect_after)
@@ -281,9 +281,8 @@ def _judge(step: Step, effect: StateChanged, silence: float) -> None:
     if not owner.awake or owner.life is None or owner.life.replica != effect.replica:
         return
     trouble = world.network.troubled(owner.name, step.host.name)
-    if heard is None:  # its only sign is its Welcome, which is dated by our Hello
-        trouble = max(trouble, world.network.troubled(step.host.name, owner.name))
-    began = max(owner.life.began, step.host.links.since(owner.name))
-    window = silence / step.host.rate + SLACK + 2 * world.profile.latency[1] + owner.delay
+    learned = step.observer.learned.get(effect.replica, 0.0)  # its first sign may have been old
+    began = max(owner.life.began, step.host.links.since(owner.name), learned)
+    window = silence / step.host.rate + SLACK + 2 * world.profile.latency[1]
     if now - max(trouble, began) > window:
         raise step.fail(verdicts_have_reasons, f"nothing is wrong with the network: {effect}")

@@ -37,6 +37,7 @@ class Insider:
 
     def __init__(self, agent: AgentProcess, key: ClusterKey | None, node: str = "x") -> None:
         self.id = ReplicaId(node, 1)
+        self._victim = agent.node
         self.told: tuple[MemberReport, ...] = ()  # reports in each answer to the agent
         self.questions = 0  # that were answered with these reports
         self.received: list[type] = []  # the kinds of the agent's messages
@@ -127,7 +128,9 @@ class Insider:
         """Answer each question of the agent with the reports in `told`."""
         while self._router.poll(LOOK_MS):
             name, frame = self._router.recv_multipart()
-            message = decode(frame).message
+            message, sender, *_ = decode(frame)
+            if sender is not None and sender.node != self._victim:
+                continue
             self.received.append(type(message))
             match message:
                 case Hello(number=number) if self.refusing is not None:

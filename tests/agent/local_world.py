@@ -125,7 +125,9 @@ class World:
             self.changed.set()
         self.replica.check()
 
-    def _stream(self, name: bytes, frames: protocol.Frames) -> Callable[[], None] | None:
+    def _stream(
+        self, name: bytes, frames: protocol.Frames, *, light: bool = False
+    ) -> Callable[[], None] | None:
         """Send a long answer from the next turn on, as the local socket does."""
 
         def go_on() -> None:

@@ -13,8 +13,7 @@ from multiprocessing.synchronize import Event
 
 import pytest
 
-from discoagent.agent.local_api import zmtp
-from discoagent.api import protocol
+from discoagent.api import protocol, zmtp
 from tests.agent.harness import DEADLINE, AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.users import STRANGER, root_only
 from tests.benchmarks.kit import load

@@ -115,7 +115,7 @@ def test_a_lock_file_that_is_a_link(ours: Path) -> None:
     for mode in (0o777, 0o700):
         shared.chmod(mode)
         with pytest.raises(Refused):
-            LocalSocket(str(shared / "a.sock"), take=lambda *_: None)
+            LocalSocket(str(shared / "a.sock"))
         with pytest.raises(Refused):
             StateDirectory(str(shared))
 

@@ -78,23 +78,17 @@ def test_a_listener_of_another_protocol_is_no_agent(path: str, connect: Connect)
         listener.listen()
 
         def serve() -> None:
-            for _ in range(2):  # the first only checks for a listener
-                connection, _ = listener.accept()
-                with connection, suppress(OSError):
-                    connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n" * 10)
+            connection, _ = listener.accept()
+            with connection, suppress(OSError):
+                connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n" * 10)
 
         server = threading.Thread(target=serve)
         server.start()
-        with connect(path, timeout=SHORT) as disco, pytest.raises(DiscoError) as caught:
+        with connect(path, timeout=DEADLINE) as disco, pytest.raises(DiscoError) as caught:
             disco.ping()
         server.join()
 
-    # libzmq takes the words for a peer of long ago: it drops them, or hands them on as a frame.
-    if caught.value.kind == "protocol":
-        assert "does not speak local protocol 1" in str(caught.value)
-    else:
-        assert isinstance(caught.value, AgentUnavailable | TimeoutExpired)
-        assert path in str(caught.value)
+    assert "does not speak local protocol 1: not ZeroMQ" in str(caught.value)
 
 
 def test_an_agent_that_does_not_answer_is_a_timeout_and_the_next_call_works(

@@ -11,14 +11,13 @@ def test_the_last_answer_of_an_ended_agent_is_read(path: str) -> None:
     asked = 100
     with Stub(path, friendly) as stub:
         connection = Connection(path)
+        connection.greeting(DEADLINE)
         for _ in range(asked):
             connection.send(connection.session.ask(calls.ping())[1])
         stub.wait_for("ping", asked)
         stub.stop(last_words_ms=10_000)
     while not connection.lost:
         assert connection.wait(DEADLINE)
-    for _ in range(3):
-        connection.wait(0.0)  # libzmq reads the messages of its own thread
 
     answers = [connection.next_reply(DEADLINE) for _ in range(asked)]
 

@@ -38,7 +38,7 @@ END = "\x01"  # the shell prints it after each command
 # Parts of an output that differ from run to run, in the order in which they are replaced.
 VARIABLE = (
     (re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z?|\b\d\d:\d\d(:\d\d)?\b"), "TIME"),
-    (re.compile(r"/tmp/[\w./-]+"), "PATH"),
+    (re.compile(r"/(?:tmp|srv)/[\w./-]+"), "PATH"),
     (re.compile(r"\bdev-[0-9a-f]{8}\b"), "CLUSTER"),
     (re.compile(r"\bdev-(\d)\.\d+\.\d+"), r"REF\1"),
     (re.compile(r"\b\d+(\.\d+)? ?(ms|s|m|h|d)\b( \d+ ?[smh]\b)?"), "SPAN"),

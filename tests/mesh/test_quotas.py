@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from discoagent.agent.local_api.zmtp import OPENING
+from discoagent.api.zmtp import OPENING
 from discoagent.mesh import quotas
 from discoagent.mesh.quotas import network
 from tests.mesh.peers import DEADLINE, Peer, hello, peers, run

@@ -73,7 +73,7 @@ def test_an_older_copy_of_a_store() -> None:
     before = len(world.events("a"))
     world.crash("b")
     world.run(2)
-    world.start("b", restore=Restore.OLD, back_within=1.0)
+    world.start("b", restore=Restore.OLD, back_within=3.0)
 
     show_only(world, "b", "db/later", "web/b")
     rows = [row[:2] for row in told(world, "a")[before:]]
@@ -99,7 +99,7 @@ def test_a_full_disk_yields_the_same_incarnation_again(end: str) -> None:
 @pytest.mark.parametrize("memory", [False, True], ids=["disk", "memory"])
 @pytest.mark.parametrize("configured", [False, True], ids=["chosen", "configured"])
 def test_a_clone_ends_and_its_original_stays(memory: bool, configured: bool) -> None:
-    """Whether the agent chooses its address, or `advertise` names that of the original."""
+    """The agent chooses its address, or `advertise` names that of the original."""
     world = three(profile=Profile(stale_addresses=2.0))
     if configured:
         world.hosts["b"].advertise = world.hosts["b"].endpoint
@@ -114,7 +114,7 @@ def test_a_clone_ends_and_its_original_stays(memory: bool, configured: bool) -> 
 
 @pytest.mark.parametrize("keys", [False, True], ids=["insecure", "keyed"])
 def test_a_clone_on_the_other_side_of_a_split(keys: bool) -> None:
-    """Each of the two has peers that accept it, and knows no others. The lower incarnation ends."""
+    """Each of the two has peers that accept it, and reaches only these. The lower one ends."""
     world = World(1, Profile(keys=keys))
     world.start("a", seeds=())
     world.start("c", seeds=())
@@ -156,3 +156,14 @@ def test_a_namesake_with_another_key_ends_no_agent() -> None:
 
     assert world.replica("b").counters["namesake"] > 0
     assert world.hosts["b"].running
+
+
+def test_a_host_and_its_clone_without_peers_refuse_each_other() -> None:
+    """Only the newer one ends."""
+    world = World(1)
+    world.start("a", seeds=("a-clone", "gone"))
+    world.run(1.9)
+    clone = world.hosts[world.clone("a", seeds=("a", "gone"))]
+    world.run(15)
+
+    assert (world.hosts["a"].running, clone.name_refused) == (True, True)

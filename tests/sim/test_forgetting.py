@@ -51,7 +51,7 @@ def test_one_that_is_shown() -> None:
     """An agent is killed and will not come back: its entries go at once, and for this reason."""
     world = three(names="abcde")
     world.crash("e")
-    world.run(3)
+    world.run(world.profile.timing.down_after)
     assert state(world, "a", "e") is NodeState.RESTARTING
     world.forget("a", "e")
 

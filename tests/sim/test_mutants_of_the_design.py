@@ -123,7 +123,7 @@ def tokens_ignore_a_handover(patch: pytest.MonkeyPatch) -> None:
 # ---- silence
 
 
-@mutants.caught_by(test_silence.test_an_answer_that_waited_during_a_pause)
+@mutants.caught_by(test_silence.test_a_line_of_four)
 def any_beat_is_news(patch: pytest.MonkeyPatch) -> None:
     """A report is a sign that a node is alive, even if its heartbeat number is not new."""
 

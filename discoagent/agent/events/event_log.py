@@ -45,6 +45,7 @@ class EventLog:
         self._vector = Vector()
         self._also: dict[str, Position | None] = {}  # changed positions that no event has yet
         self._log: deque[LoggedEvent] = deque()
+        self._sizes: deque[int] = deque()
         self._bytes = 0
 
     def begin(self) -> None:
@@ -67,12 +68,14 @@ class EventLog:
         last = {event.node: event for event in events}
         seen = self._wall_ms()
         self._look(last)
+        node, present = "", None
         for event in events:
-            node = event.node
-            position = self._replica.position(node)
+            if event.node != node:
+                node = event.node
+                present = self._replica.position(node)
+            position = present
             if last[node] is not event:
-                incarnation = position[0] if position else self._incarnation(node)
-                position = (incarnation, event.clock)
+                position = (present[0] if present else self._incarnation(node), event.clock)
             self._vector.move(node, position)
             at = event.cause.at or seen  # 0: the time is that of the observation
             if self.begun or node == self._me:
@@ -149,9 +152,11 @@ class EventLog:
         logged = LoggedEvent(self.number, at, event, position, also, seen)
         self._log.append(logged)
         self.unwritten.append(logged)
-        self._bytes += bytes_of(event)
+        self._sizes.append(size := bytes_of(event))
+        self._bytes += size
         while len(self._log) > EVENTS_KEPT or self._bytes > BYTES_KEPT:
-            self._bytes -= bytes_of(self._log.popleft().event)
+            self._log.popleft()
+            self._bytes -= self._sizes.popleft()
         return logged
 
 

@@ -267,6 +267,8 @@ class Watches:
 
     def publish(self, logged: LoggedEvent) -> None:
         """Send an event to the watches that want it, at the end of the turn."""
+        if not self._feeds:
+            return
         entry = logged.event.entry or logged.event.before
         assert entry is not None
         packed: dict[tuple[bool, bool], bytes | Unfiltered] = {}
@@ -342,7 +344,28 @@ class Watches:
         if watch.resume is not None:
             watch.resume()
         elif watch.credit and watch.begun:
-            watch.resume = self._stream(watch.name, self._frames(watch))
+            light = not watch.behind and watch.present is None
+            frames = self._changes(watch) if light else self._frames(watch)
+            watch.resume = self._stream(watch.name, frames, light=light)
+
+    def _changes(self, watch: OpenWatch) -> protocol.Frames:
+        """Create batches of changes alone, however slowly the client reads them."""
+        while watch.credit and watch in watch.feed.reading:
+            batch = self._batch(watch)
+            breath, watch.breath = watch.breath, False
+            if batch:
+                watch.credit -= 1
+                packed = protocol.batch(watch.number, batch)
+                if watch.place == watch.feed.end:
+                    watch.resume = None
+                    return [packed]
+                yield packed
+            if breath:
+                yield b""
+        watch.resume = None
+        if watch.behind and self._open(watch):
+            self._schedule(watch)
+        return []
 
     def _frames(self, watch: OpenWatch) -> protocol.Frames:
         """Create batches as long as there are events and the client has credit."""

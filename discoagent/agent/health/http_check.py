@@ -24,7 +24,7 @@ from discoagent.agent.host.access import Barred
 from discoagent.agent.host.threads import Workers
 from discoagent.endpoints import is_literal
 from discoagent.errors import shorten
-from discoagent.model.check import CRITICAL, PASSING, WARNING, Check
+from discoagent.model.check import CRITICAL, PASSING, USER_AGENT, WARNING, Check
 
 if TYPE_CHECKING:
     import ssl
@@ -38,7 +38,7 @@ REDIRECTS = (301, 302, 303, 307, 308)
 PORTS = {"http": 80, "https": 443}
 GOODBYE_SECONDS = 1.0  # for the end of a TLS connection
 REQUEST = (
-    "GET {target} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: discoagent\r\nAccept: */*\r\n"
+    "GET {target} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: {user_agent}\r\nAccept: */*\r\n"
     "Accept-Encoding: identity\r\nConnection: close\r\n\r\n"
 )
 
@@ -177,7 +177,7 @@ def _request(at: SplitResult) -> bytes:
     target = quote(f"{at.path or '/'}?{at.query}".removesuffix("?"), safe="%/?:@!$&'()*+,;=~[]")
     host = at.netloc.rpartition("@")[2]
     host = host if host.isascii() else host.encode("idna").decode()
-    return REQUEST.format(target=target, host=host).encode()
+    return REQUEST.format(target=target, host=host, user_agent=USER_AGENT).encode()
 
 
 async def _read(reader: asyncio.StreamReader, wanted: int) -> Response:

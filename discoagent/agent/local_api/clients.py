@@ -6,8 +6,8 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from discoagent.agent.host.credentials import Asker
-from discoagent.agent.local_api.zmtp import MessageReader
 from discoagent.api import protocol
+from discoagent.api.zmtp import MessageReader
 
 
 @dataclass(slots=True, eq=False)

@@ -1,12 +1,12 @@
 """The local socket: accepts applications, processes their requests in turn and sends the answers.
 
-Applications connect a ZeroMQ DEALER (`zmtp.py`). A request is one frame, and so is each answer. The
-kernel identifies the process at the other end.
+Applications connect a ZeroMQ DEALER (`api/zmtp.py`). A request is one frame, and so is each answer.
+The kernel identifies the process at the other end.
 
 No user can delay another, or use up memory and file descriptors:
 
 - Each user has a quota of connections. A connection beyond it gets an error with the limit.
-- Users are served in turn, then each user's connections, each for a quarter of a millisecond. Half
+- Users are served in turn, then each user's connections, each for at most a millisecond. Half
   of the time is for connections that had no request waiting: they are served at once.
 - While a client has unread answers, the agent reads no further request from it.
 - A long answer is created frame by frame, as the client reads it. Each needs a copy of a list, so a
@@ -28,13 +28,13 @@ from functools import partial
 from discoagent.agent.host.credentials import Asker
 from discoagent.agent.local_api.clients import LocalConnection, LocalUser, LongAnswer
 from discoagent.agent.local_api.socket import Listener
-from discoagent.agent.local_api.zmtp import OPENING, MessageReader, ProtocolError, framed
 from discoagent.api import protocol
+from discoagent.api.zmtp import OPENING, MessageReader, ProtocolError, framed
 from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.quota import Quota
 
 READ_BYTES = 64 * 1024
-TURN = 0.000_25  # seconds for one connection's turn
+TURN = 0.001  # seconds for one connection's turn
 SLICE = 0.000_25  # seconds until the event loop polls again; a request may wait for two
 ANSWER_WITHIN = 0.005  # seconds while further requests wait: a write costs as much as a request
 ACCEPT_AGAIN = 0.1  # seconds until the next attempt if no file descriptor is left
@@ -64,29 +64,12 @@ class LocalSocket:
         descriptors  how often a connection had to wait, usually for a free file descriptor
     """
 
-    def __init__(
-        self,
-        path: str,
-        *,
-        mode: int = 0o660,
-        group: str = "",
-        take: Take,
-        on_gone: Callable[[bytes], None] = lambda _: None,
-        before_answers: Callable[[], None] = lambda: None,
-    ) -> None:
-        """Bind; requests are processed from `start` on. Raises as `Listener`.
-
-        `take` gets the connection's name, its process and the frame of a request, which is empty
-        for a message of several frames. `on_gone` gets the name of a closed connection.
-        `before_answers` is called after the requests of a connection, before it gets the answers.
-        """
+    def __init__(self, path: str, *, mode: int = 0o660, group: str = "") -> None:
+        """Bind; requests are processed from `start` on. Raises as `Listener`."""
         self._listener = Listener(path, mode=mode, group=group)
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)  # most are for peers
         self.path = path
         self.counters: Counter[str] = Counter()
-        self._take = take
-        self._on_gone = on_gone
-        self._before_answers = before_answers
         self._loop: asyncio.AbstractEventLoop | None = None
         self._now = time.monotonic
         self._names = itertools.count(1)
@@ -103,8 +86,21 @@ class LocalSocket:
 
     # -- connections
 
-    def start(self) -> None:
-        """Start accepting connections, including those made since the socket was bound."""
+    def start(
+        self,
+        take: Take,
+        on_gone: Callable[[bytes], None] = lambda _: None,
+        before_answers: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Start accepting connections, including those made since the socket was bound.
+
+        `take` gets the connection's name, its process and the frame of a request, which is empty
+        for a message of several frames. `on_gone` gets the name of a closed connection.
+        `before_answers` is called after the requests of a connection, before it gets the answers.
+        """
+        self._take = take
+        self._on_gone = on_gone
+        self._before_answers = before_answers
         self._loop = asyncio.get_running_loop()
         self._start_accepting()
 
@@ -392,10 +388,10 @@ class LocalSocket:
             self.counters["gone"] += 1
             return False
         self._put_answer(connection, frame)
-        if connection.unsent is None:
-            self._await_turn(connection)
-        else:
+        if connection.unsent is not None:
             self._weigh(connection)
+        elif not connection.due:
+            self._await_turn(connection)
         return connection.open
 
     def _put_answer(self, connection: LocalConnection, frame: bytes) -> None:
@@ -465,9 +461,12 @@ class LocalSocket:
 
     # -- long answers
 
-    def stream(self, name: bytes, frames: protocol.Frames) -> Callable[[], None] | None:
+    def stream(
+        self, name: bytes, frames: protocol.Frames, *, light: bool = False
+    ) -> Callable[[], None] | None:
         """Send these frames as the client reads them, once its user may start a long answer.
 
+        A `light` one holds no copy of a list, so it starts at once and makes no other one wait.
         Returns a function that resumes them after a None, or None if the connection is closed.
         """
         assert self._loop is not None
@@ -476,6 +475,10 @@ class LocalSocket:
             self.counters["gone"] += 1
             return None
         stream = LongAnswer(connection, frames, self._now())
+        if light:
+            connection.streams.appendleft(stream)
+            self._await_turn(connection)
+            return partial(self._resume, stream)
         user = connection.user
         if not connection.queued:
             user.waiting.append(connection)
@@ -516,7 +519,7 @@ class LocalSocket:
             self._finish(stream)
             return
         stream.parked = frame is None
-        if frame is not None and stream in connection.user.streams:
+        if frame is not None and not connection.deaf:
             connection.streams.append(stream)
         if frame:
             stream.moved = self._now()
@@ -527,7 +530,8 @@ class LocalSocket:
         user = stream.connection.user
         stream.parked = False
         user.streams.pop(stream, None)
-        self._begin_next(user)
+        if user.waiting:
+            self._begin_next(user)
 
     def _drop_streams(self, connection: LocalConnection) -> None:
         connection.streams.clear()

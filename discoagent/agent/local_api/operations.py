@@ -487,9 +487,8 @@ def parse_call(operation: str, arguments: Mapping[Any, Any]) -> Any:
         if check is None:
             raise _unknown_argument(operation, known, name)
         values[name] = check(value, name)
-    missing = known.required - values.keys()
-    if missing:
-        first = min(missing)
+    if not values.keys() >= known.required:
+        first = min(known.required - values.keys())
         raise InvalidRequest(f"{first}: is required by {operation}", field=first)
     return known.call(**values)
 

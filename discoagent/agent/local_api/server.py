@@ -113,7 +113,7 @@ class ApiServer:
             self._send(name, protocol.failed(error.number, error))
             return
         caller = Caller(name, request.number, asker)
-        self._attempt(caller, partial(self._execute, caller, request))
+        self._attempt(caller, self._execute, caller, request)
 
     def _execute(self, caller: Caller, request: protocol.Request) -> None:
         call = parse_call(request.operation, request.arguments)
@@ -147,12 +147,12 @@ class ApiServer:
         else:
             self._readiness.wait(wait_ms, partial(self._attempt, caller, then))
 
-    def _attempt(self, caller: Caller, then: Callable[[], None]) -> None:
+    def _attempt(self, caller: Caller, then: Callable[..., None], *arguments: object) -> None:
         """Execute a request, or a part of it. It has no effect before it raises an exception."""
         try:
-            then()
+            then(*arguments)
         except NamesUnknownError as error:
-            error.known.add_done_callback(lambda _: self._attempt(caller, then))
+            error.known.add_done_callback(lambda _: self._attempt(caller, then, *arguments))
         except Exception as error:  # noqa: BLE001 - one request must not end the agent
             self.fail(caller, error)
 
@@ -250,7 +250,7 @@ class ApiServer:
             return
 
         def begin(look: Look | None) -> None:
-            then = partial(self._attempt, caller, partial(register, look))
+            then = partial(self._attempt, caller, register, look)
             if not self._instances.waits(call, caller.asker, then, look):
                 register(look)
 
@@ -294,7 +294,7 @@ class ApiServer:
         if look is None:
             then(None)
         else:
-            look.add_done_callback(lambda look: self._attempt(caller, partial(then, look)))
+            look.add_done_callback(lambda look: self._attempt(caller, then, look))
 
     def _renew(self, caller: Caller, call: operations.RenewCall) -> None:
         self.answer(caller, {"row": self._instances.renew(call, caller.asker)})

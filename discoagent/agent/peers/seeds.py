@@ -83,11 +83,15 @@ class Seeds:
                 task.cancel()
 
     async def _pause(self, seconds: int) -> None:
-        """Dial unreached addresses every second, until the next lookup of all seeds."""
-        for _ in range(seconds):
-            self._dial_lost()
+        """Dial unreached addresses every second, until the next lookup of all seeds.
+
+        If all are reached, it sleeps through: the failure detector dials a node that goes down.
+        """
+        while seconds:
+            rounds = 1 if self._dial_lost() else seconds
+            seconds -= rounds
             try:
-                async with asyncio.timeout(RETRY):
+                async with asyncio.timeout(rounds * RETRY):
                     await self._changed.wait()
             except TimeoutError:
                 continue
@@ -106,8 +110,8 @@ class Seeds:
         self._found[seed] = tuple(map(str, found))
         self._greet(self._lost(self._found[seed]))
 
-    def _dial_lost(self) -> None:
-        """Dial some of the addresses at which no node is reached, in turn."""
+    def _dial_lost(self) -> bool:
+        """Dial some addresses at which no node is reached, in turn; False if there are none."""
         self._round += 1
         found = {each for seed in self.seeds for each in self._found.get(seed, ())}
         self._dialled = {each: self._dialled.get(each, 0) for each in sorted(found)}
@@ -119,6 +123,7 @@ class Seeds:
             task = asyncio.get_running_loop().create_task(self._dial(endpoint))
             self._dials.add(task)
             task.add_done_callback(self._dials.discard)
+        return bool(lost)
 
     def _lost(self, endpoints: Collection[str]) -> list[str]:
         """Return the addresses at which no node is reached; a node may have several addresses."""

@@ -87,6 +87,7 @@ class Entries:
         self.wall_ms = driver.wall_ms
         self._uid = uid
         self._gone = gone
+        self._last_own: tuple[Asker, Ownership] | None = None
         self._shares = UserShares(self._replica.own)
         self.node, self.incarnation = self._replica.id
         self.get = self._replica.own.get
@@ -132,6 +133,13 @@ class Entries:
         lifetime = Lifetime(wanted.kind, ttl_ms=wanted.ttl_ms)
         return Ownership(_actor(asker, mine), owner, lifetime, here=_is_ours(mine))
 
+    def own_process(self, asker: Asker) -> Ownership:
+        """Return what `wish` does for the client's own process; often the same as the last time."""
+        last, mine = self._last_own, self._process_of(asker)
+        if last is None or last[0] is not asker or mine is None or last[1].owner is not mine.owner:
+            last = self._last_own = asker, self.wish(LifetimeWish("process"), None, asker)
+        return last[1]
+
     def _wish_process(
         self, wanted: LifetimeWish, wrapping: int | None, asker: Asker, mine: Process | None
     ) -> Ownership:
@@ -169,10 +177,10 @@ class Entries:
         """Raise InvalidRequest if this node, or the owner's user, has the maximum of entries."""
         self._shares.check(field, owner)
 
-    def check_size(self, before: Entry | None, after: Entry) -> None:
+    def check_size(self, before: Entry, after: Entry) -> None:
         """Raise InvalidRequest if a user may not make this change because of its size."""
         rules.entry_size(after.name, after.id, body_of(after))
-        self._shares.check_size(before, after)
+        self._shares.check_growth(unpack_owner(after.owner).uid, _size(after) - _size(before))
 
     def check_may_change(self, asker: Asker, entry: Entry, what: str) -> None:
         """Raise Refused unless the client may change or remove this entry; `what` describes it."""
@@ -223,11 +231,21 @@ class Entries:
         self, key: Key, body: bytes, wish: Ownership, at_ms: int, word: str = CauseWord.REGISTERED
     ) -> Row:
         """Add an entry."""
-        return self._put(key, body, wish, Cause(word, wish.actor, at_ms))
+        entry = Entry(*key, wish.owner, body)
+        size = rules.entry_size(entry.name, entry.id, body) + len(wish.owner)
+        self._shares.add(wish.owner, size)
+        self._driver.put(entry, Cause(word, wish.actor, at_ms))
+        self._bind(key, wish)
+        return row_of(self.node, entry)
 
     def overwrite(self, before: Entry, body: bytes, wish: Ownership, word: str, at_ms: int) -> Row:
         """Replace the body, the lifetime and the owner of an entry."""
-        return self._put(before.key, body, wish, Cause(word, wish.actor, at_ms), before)
+        entry = Entry(*before.key, wish.owner, body)
+        self.check_size(before, entry)
+        self._lifetimes.release(before)
+        self._step(before, entry, Cause(word, wish.actor, at_ms))
+        self._bind(before.key, wish)
+        return self.row(entry)
 
     def change(self, before: Entry, body: bytes, asker: Asker, at_ms: int) -> Row:
         """Replace the body of an entry at a client's request."""
@@ -277,18 +295,7 @@ class Entries:
             )
         self._lifetimes.leases.renew(entry.key)
 
-    def _put(
-        self, key: Key, body: bytes, wish: Ownership, cause: Cause, before: Entry | None = None
-    ) -> Row:
-        entry = Entry(*key, wish.owner, body)
-        self.check_size(before, entry)
-        if before is not None:
-            self._lifetimes.release(before)
-        self._step(before, entry, cause)
-        self._bind(key, wish)
-        return self.row(entry)
-
-    def _step(self, before: Entry | None, entry: Entry, cause: Cause) -> None:
+    def _step(self, before: Entry, entry: Entry, cause: Cause) -> None:
         self._shares.count(before, entry)
         self._driver.put(entry, cause)
 
@@ -358,10 +365,15 @@ class UserShares:
                 field=field,
             )
 
-    def check_size(self, before: Entry | None, after: Entry) -> None:
-        """Raise InvalidRequest if the user's entries become too large by this change."""
-        growth = _size(after) - (0 if before is None else _size(before))
-        uid = unpack_owner(after.owner).uid
+    def add(self, owner: bytes, size: int) -> None:
+        """Count a new entry of so many bytes. Raises as `check_growth`."""
+        uid = unpack_owner(owner).uid
+        self.check_growth(uid, size)
+        self._counted()[uid] += 1
+        self._bytes[uid] += size
+
+    def check_growth(self, uid: int, growth: int) -> None:
+        """Raise InvalidRequest if the user's entries become too large by so many bytes."""
         self._counted()
         if growth > 0 and self._bytes[uid] + growth > ENTRIES_BYTES_PER_USER_MAX:
             raise InvalidRequest(

@@ -69,7 +69,7 @@ class Instances:
             return None
         entries = self._entries
         service, port, address, instance, tags, meta = call[:6]
-        wish = entries.wish(call.lifetime, None, asker)
+        wish = entries.own_process(asker)
         key = (Kind.SERVICE, intern(service), instance or _default_id(call, wish))
         if key in self._looking or entries.get(key) is not None:
             return None

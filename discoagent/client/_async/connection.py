@@ -1,8 +1,4 @@
-"""The connection of an event loop to the agent, for many calls at a time and for streams.
-
-The descriptor of a ZeroMQ socket is edge-triggered, and any call on the socket may consume the
-edge. So the loop looks at the socket again after each send, and then reads until it is empty.
-"""
+"""The connection of an event loop to the agent, for many calls at a time and for streams."""
 
 import asyncio
 import os
@@ -18,7 +14,7 @@ from typing import Any, Self, TypeVar
 
 from discoagent.api import socket_path
 from discoagent.client import calls
-from discoagent.client._sync.connection import WINDOW, connect, forked
+from discoagent.client._sync.connection import WINDOW, Connection, forked
 from discoagent.client.calls import Greeting
 from discoagent.client.session import Call, CallOutcome, Quality, Reply
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
@@ -81,21 +77,19 @@ class Stream:
 class AsyncConnection:
     """A connection that the event loop reads. `lost`: the reason why it has ended, or None."""
 
-    def __init__(self, path: str, on_lost: Callable[[], None]) -> None:
-        """Connect to the agent on `path`; `on_lost` is called when the connection ends."""
-        self.path = path
+    def __init__(self, path: str | None, on_lost: Callable[[], None]) -> None:
+        """Connect as `Connection` does; `on_lost` is called when the connection ends."""
         self.lost: DiscoError | None = None
-        self._connection = connect(path)
+        self._connection = Connection(path)
+        self.real_path = self._connection.real_path
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
         self._room = asyncio.Semaphore(WINDOW)
         self._waiting: dict[int, asyncio.Future[CallOutcome]] = {}
         self._streams: dict[int, Stream] = {}
         self._greeting: Greeting | None = None
-        self._look_is_due = False
-        for descriptor in self._connection.descriptors:
-            self._loop.add_reader(descriptor, self._look)
-        self._look_again()
+        self._writing = False
+        self._loop.add_reader(self._connection.descriptor, self._look)
 
     def alive(self) -> bool:
         """Return whether the connection works, as far as is known without a request."""
@@ -180,7 +174,7 @@ class AsyncConnection:
             self._loop.call_soon_threadsafe(work)
 
     def close(self) -> None:
-        """Close the connection. The last requests are still sent; open calls get an error."""
+        """Close the connection. Open calls get an error."""
         if self.lost is None:
             self._lose(DiscoError("this AsyncDisco was closed", kind="closed"))
 
@@ -221,16 +215,18 @@ class AsyncConnection:
 
     def _send(self, frame: bytes) -> None:
         self._connection.send(frame)
-        self._look_again()
+        self._write_when_possible()
 
-    def _look_again(self) -> None:
-        if not self._look_is_due:
-            self._look_is_due = True
-            self._loop.call_soon(self._look)
+    def _write_when_possible(self) -> None:
+        if self._connection.congested != self._writing:
+            self._writing = not self._writing
+            if self._writing:
+                self._loop.add_writer(self._connection.descriptor, self._look)
+            else:
+                self._loop.remove_writer(self._connection.descriptor)
 
     def _look(self) -> None:
         """Process all replies that have arrived, and check whether the agent went away."""
-        self._look_is_due = False
         if self.lost is not None:
             return
         over = self._connection.lost  # read first, so that the last replies are still processed
@@ -241,13 +237,15 @@ class AsyncConnection:
                     break
                 self._take(reply)
             else:
-                self._look_again()
+                self._loop.call_soon(self._look)
                 return
         except DiscoError as error:  # a malformed frame
             self._lose(error)
             return
         if over:
             self._lose(self._connection.gone())
+        else:
+            self._write_when_possible()
 
     def _take(self, reply: Reply) -> None:
         stream = self._streams.get(reply.number)
@@ -260,8 +258,8 @@ class AsyncConnection:
 
     def _lose(self, why: DiscoError) -> None:
         self.lost = why
-        for descriptor in self._connection.descriptors:
-            self._loop.remove_reader(descriptor)
+        self._loop.remove_reader(self._connection.descriptor)
+        self._loop.remove_writer(self._connection.descriptor)
         self._connection.close()
         for future in list(self._waiting.values()):
             if not future.done():
@@ -318,8 +316,7 @@ class AsyncConnectionPool:
     async def ask(self, call: Call[T]) -> T:
         """Make a call. Raises the agent's error, AgentUnavailable, TimeoutExpired.
 
-        A query is repeated if its connection is older than the last restart of the agent: libzmq
-        may notice the restart only after the query was sent.
+        A query is repeated if it was sent over an old connection to an agent that was just ending.
         """
         timeout = self.timeout + call.extra_seconds
         while True:
@@ -376,8 +373,7 @@ class AsyncConnectionPool:
         until = time.monotonic() + self.timeout
         while self._connection is None or not self._connection.alive():
             try:
-                path = socket_path.listening_path(socket_path.client_paths(self.path), 0.0)
-                self._connection = AsyncConnection(path, self._lost)
+                self._connection = AsyncConnection(self.path, self._lost)
             except TimeoutExpired as error:
                 if time.monotonic() >= until:
                     raise TimeoutExpired(

@@ -50,7 +50,7 @@ class AsyncRegistrationRequests:
             for spec, outcome in zip(specs, outcomes, strict=True)
         ]
         made = [it for it in results if isinstance(it, HeldRegistration)]
-        supersede(connection.path, made)
+        supersede(connection.real_path, made)
         if hold and made:
             self.keeper.hold(made)
         if broken is not None and results and results[0] is broken:

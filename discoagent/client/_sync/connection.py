@@ -1,7 +1,8 @@
-"""Connections of threads to the agent. No other file of the client knows zmq."""
+"""Connections of threads to the agent. No other file of the client uses a socket."""
 
 import os
 import select
+import socket
 import threading
 import time
 from abc import abstractmethod
@@ -11,85 +12,74 @@ from math import ceil
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-import zmq
-
 from discoagent.api import socket_path
+from discoagent.api.protocol import REQUEST_BYTES_MAX
+from discoagent.api.zmtp import CLIENT_OPENING, MessageReader, ProtocolError, framed
 from discoagent.client import calls
 from discoagent.client.calls import Greeting
-from discoagent.client.session import Call, CallOutcome, Quality, Reply, Session
+from discoagent.client.session import (
+    COMPLETE,
+    Call,
+    CallOutcome,
+    Quality,
+    Reply,
+    Session,
+    protocol_error,
+)
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 
 T = TypeVar("T")
 
-WINDOW = (
-    512  # requests under way in a pipeline: enough to hide the round trip, too few to fill a queue
-)
+WINDOW = 512  # requests under way in a pipeline: enough to hide the round trip
 IDLE_MAX = 4
 RETRY_SECONDS = (0.05, 0.1, 0.25)  # between attempts to reach the agent; the last one repeats
-LINGER_MS = 500  # the last requests are still sent when a connection is closed
-QUEUE_FRAMES_MAX = 10_000
-# A connection belongs to one incarnation of the agent, so libzmq must not reconnect it. Eleven days
-# are longer than any lost connection stays open. With -1 (never) libzmq would remove the socket's
-# pipe when the agent ends, and so drop the last answers that were not read yet.
-NEVER_MS = 1_000_000_000
+READ_BYTES = 64 * 1024
+ANSWER_BYTES_MAX = 2**30
+UNSENT_BYTES_MAX = WINDOW * REQUEST_BYTES_MAX
+PENDING = CallOutcome()
 POLL_MS_MAX = 2**31 - 1  # about 25 days
-
-# Any of these ends a connection. It never reconnects: a new agent is not the old one.
-_ENDINGS = (
-    zmq.EVENT_DISCONNECTED
-    | zmq.EVENT_CLOSED
-    | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
-)
-
-_READABLE = int(zmq.POLLIN)
-
-_contexts: dict[int, zmq.Context[zmq.Socket[bytes]]] = {}
-
-
-def _context() -> zmq.Context[zmq.Socket[bytes]]:
-    """Return the ZeroMQ context of this process. It is never ended, because that could block."""
-    found = _contexts.get(os.getpid())
-    if found is None:
-        found = _contexts[os.getpid()] = zmq.Context()
-        found.set(zmq.MAX_SOCKETS, 16_384)
-    return found
 
 
 class Connection:
-    """A DEALER connected to one incarnation of the agent, for one thread at a time."""
+    """A connection to one incarnation of the agent, for one thread at a time. It never reconnects.
 
-    def __init__(self, path: str) -> None:
-        self.path = path
+    `descriptor` is for an event loop: it calls `receive` when that is readable, and while the
+    connection is `congested` also when it is writable.
+    """
+
+    def __init__(self, path: str | None, timeout: float = 0.0) -> None:
+        """Connect to this path, or to the first default one. Raises as `socket_path.connect`."""
+        self.path, self._socket = socket_path.connect(socket_path.client_paths(path), timeout)
+        self._socket.settimeout(0)
+        self.descriptor = self._socket.fileno()
+        self.real_path = os.path.realpath(self.path)  # another client may know the agent by a link
         self.session = Session()
         self.broken: DiscoError | None = None
+        self.reused = False
         self._greeting: Greeting | None = None
-        self._socket = _context().socket(zmq.DEALER)
-        self._socket.set(zmq.LINGER, LINGER_MS)
-        self._socket.set(zmq.RECONNECT_IVL, NEVER_MS)
-        self._socket.set(zmq.SNDHWM, QUEUE_FRAMES_MAX)
-        self._socket.set(zmq.RCVHWM, QUEUE_FRAMES_MAX)
-        self._monitor = self._socket.get_monitor_socket(_ENDINGS)
-        self._poller, self._answers = zmq.Poller(), zmq.Poller()
-        for poller in (self._poller, self._answers):
-            poller.register(self._socket, zmq.POLLIN)
-            poller.register(self._monitor, zmq.POLLIN)
-        self._over = [(self._monitor, _READABLE)]  # what `poll` then returns
-        self._socket.connect(f"ipc://{path}")
+        self._reader = MessageReader(ANSWER_BYTES_MAX)
+        self._unsent = bytearray()
+        # Also true within a read or a write: if a signal handler raises there, bytes may be lost.
+        self._ended = False
+        self._wakers: list[int] = []
+        self._hang_up = select.poll()
+        self._hang_up.register(self.descriptor, select.POLLRDHUP)
+        with suppress(OSError):  # the end of the connection shows when it is read
+            self._socket.send(CLIENT_OPENING, socket.MSG_NOSIGNAL)
 
-    @property
-    def descriptors(self) -> tuple[int, int]:
-        """The descriptors for an event loop, which become readable when a reply or the end arrives.
-
-        They are edge-triggered: the loop must look again after each call.
-        """
-        return self._socket.FD, self._monitor.FD
+    def __del__(self) -> None:
+        if hasattr(self, "_socket"):
+            self._socket.close()
 
     @property
     def lost(self) -> bool:
         """True if the connection has ended. Replies from before can still be received."""
-        return self._socket.closed or bool(int(self._monitor.get(zmq.EVENTS)) & _READABLE)
+        return self._ended or bool(self._hang_up.poll(0))
+
+    @property
+    def congested(self) -> bool:
+        """True if requests wait until the agent has read earlier ones."""
+        return self._reader.ready and bool(self._unsent)
 
     def gone(self) -> AgentUnavailable:
         """Return the error for a connection that ended before the answer arrived."""
@@ -101,48 +91,85 @@ class Connection:
 
     def wait_on(self, descriptor: int) -> None:
         """Make `wait` return also when `descriptor` is readable."""
-        self._poller.register(descriptor, zmq.POLLIN)
+        self._wakers.append(descriptor)
 
-    def wait(self, seconds: float | None) -> bool:
-        """Wait for a reply, the end of the connection or a `wait_on`; return False on timeout."""
-        return bool(self._poller.poll(_ms(seconds)))
+    def wait(self, seconds: float | None, *, wakers: bool = True) -> bool:
+        """Wait for data, the end of the connection or a `wait_on`; return False on timeout."""
+        if self._reader.more or self._ended:
+            return True
+        poller = select.poll()
+        poller.register(self.descriptor, select.POLLIN | select.POLLOUT * self.congested)
+        for descriptor in self._wakers if wakers else ():
+            poller.register(descriptor, select.POLLIN)
+        ms = None if seconds is None else ceil(min(max(seconds, 0) * 1000, POLL_MS_MAX))
+        return bool(poller.poll(ms))
 
     def send(self, frame: bytes) -> None:
-        """Send one frame.
+        """Send one frame, or queue it.
 
         Raises AgentUnavailable if the connection has ended, and TimeoutExpired if the queue is full
         because the agent does not read.
         """
+        if self._ended:
+            raise self.gone()
+        if len(self._unsent) > UNSENT_BYTES_MAX:
+            raise TimeoutExpired(f"the agent on {self.path} takes no more requests")
+        self._unsent += framed(frame)
+        self._flush()
+
+    def _flush(self) -> None:
+        """Send queued requests as far as the kernel has room, once the handshake is complete."""
+        if self._ended or not self._reader.ready:
+            return
+        self._ended = True
         try:
-            self._socket.send(frame, zmq.DONTWAIT)
-        except zmq.Again:
-            if self.lost:
-                raise self.gone() from None
-            raise TimeoutExpired(f"the agent on {self.path} takes no more requests") from None
+            del self._unsent[: self._socket.send(self._unsent, socket.MSG_NOSIGNAL)]
+        except BlockingIOError:
+            pass
+        except OSError:  # its last answers are still to be read
+            self._unsent.clear()
+        self._ended = False
 
     def receive(self) -> Reply | None:
-        """Return the next reply that has arrived, or None."""
-        while True:
+        """Return the next reply that has arrived, or None. Raises DiscoError if it is malformed."""
+        while not self._ended:
+            self._ended = True
             try:
-                frame = self._socket.recv(zmq.DONTWAIT)
-            except zmq.Again:
-                return None
-            if reply := self.session.receive(frame):
+                frame = self._next_frame()
+            except (EOFError, OSError):
+                break
+            except ProtocolError as error:
+                raise protocol_error(str(error)) from None
+            reply = None if frame is None else self.session.receive(frame)
+            self._ended = False
+            if self._unsent:
+                self._flush()
+            if frame is None or reply is not None:
                 return reply
+        return None
+
+    def _next_frame(self) -> bytes | None:
+        reader = self._reader
+        while not reader.more or (frame := reader.next()) is None:
+            try:
+                data = self._socket.recv(READ_BYTES)
+            except BlockingIOError:
+                return None
+            if not data:
+                raise EOFError
+            reader.feed(data)
+        return frame
 
     def next_reply(self, timeout: float) -> Reply:
         """Wait for a reply. Raises AgentUnavailable, TimeoutExpired, DiscoError if malformed."""
         deadline = time.monotonic() + timeout
-        while True:
-            # Without the descriptors of `wait_on`, which may stay readable.
-            ready = self._answers.poll(_ms(deadline - time.monotonic()))
-            if not ready:
-                raise self.silent(timeout)
+        while self.wait(deadline - time.monotonic(), wakers=False):  # they may stay readable
             reply = self.receive()
             if reply is not None:
                 return reply
-            if ready == self._over:  # and all earlier replies have been received
+            if self._ended:
                 raise self.gone()
+        raise self.silent(timeout)
 
     def ask(self, call: Call[Any], timeout: float) -> CallOutcome:
         """Make a call, and wait at most `timeout` seconds for its outcome."""
@@ -184,7 +211,7 @@ class Connection:
                 places[number] = place
             except DiscoError as error:
                 self.broken = error
-        return CallOutcome(error=self.broken)
+        return PENDING if self.broken is None else CallOutcome(error=self.broken)
 
     def _collect(self, places: dict[int, int], outcomes: list[CallOutcome], timeout: float) -> None:
         """Process all replies that have arrived, at least one. An error ends all open requests."""
@@ -207,23 +234,9 @@ class Connection:
         return self._greeting
 
     def close(self) -> None:
-        """Close the connection. The last requests are still sent."""
-        if not self._socket.closed:
-            self._socket.disable_monitor()
-            self._monitor.close(0)
-            self._socket.close()
-
-
-def _ms(seconds: float | None) -> int | None:
-    return None if seconds is None else min(ceil(max(seconds, 0) * 1000), POLL_MS_MAX)
-
-
-def connect(path: str) -> Connection:
-    """Connect to the agent that listens on `path`. Raises DiscoError."""
-    try:
-        return Connection(path)
-    except zmq.ZMQError as error:  # no descriptors left
-        raise DiscoError(f"no connection to the agent on {path}: {error}") from error
+        """Close the connection. The agent still processes the requests that were sent."""
+        self._ended = True
+        self._socket.close()
 
 
 class ConnectionPool:
@@ -249,7 +262,7 @@ class ConnectionPool:
     @property
     def quality(self) -> Quality:
         """The quality of the last answer to this thread."""
-        quality: Quality = getattr(self._last, "quality", Quality())
+        quality: Quality = getattr(self._last, "quality", COMPLETE)
         return quality
 
     def check(self) -> None:
@@ -262,15 +275,17 @@ class ConnectionPool:
     def ask(self, call: Call[T]) -> T:
         """Make a call. Raises the agent's error, AgentUnavailable, TimeoutExpired.
 
-        A query is repeated if its connection is older than the last restart of the agent: libzmq
-        may notice the restart only after the query was sent.
+        A query is repeated if it was sent over an old connection to an agent that was just ending.
         """
         timeout = self.timeout + call.extra_seconds
         while True:
             with self.connection() as connection:
-                repeatable = call.repeatable and connection.session.used
                 outcome = connection.ask(call.within(self.timeout), timeout)
-            if not (repeatable and isinstance(connection.broken, AgentUnavailable)):
+            if not (
+                isinstance(connection.broken, AgentUnavailable)
+                and connection.reused
+                and call.repeatable
+            ):
                 break
         self._last.quality = outcome.quality
         value: T = outcome.result()
@@ -284,6 +299,7 @@ class ConnectionPool:
         """
         self.check()
         connection = self.dial()
+        connection.greeting(self.timeout)  # else the request would wait for the first read
         connection.send(connection.session.ask(call, stream=True)[1])
         return _items(connection, timeout)
 
@@ -308,9 +324,7 @@ class ConnectionPool:
 
         Raises AgentUnavailable immediately if no agent listens; Refused, TimeoutExpired.
         """
-        return connect(
-            socket_path.listening_path(socket_path.client_paths(self.path), self.timeout)
-        )
+        return Connection(self.path, self.timeout)
 
     def close(self) -> None:
         """Close the idle connections. Those that are lent are closed when they are returned."""
@@ -327,6 +341,7 @@ class ConnectionPool:
             if connection is None:
                 return self.dial()
             if not connection.lost:
+                connection.reused = True
                 return connection
             connection.close()
 

@@ -7,7 +7,7 @@
     GET /v1/resolve/SERVICE               `resolve`: tag prefer
     GET /v1/history                       `history`: id since
     GET /v1/why/SERVICE/ID@NODE  /v1/why/NODE
-    GET /v1/watch                         `watch`: see `Streams`
+    GET /v1/watch                         `watch`: see `EventStreams`
 
     PUT /v1/instances/SERVICE/ID          `register`: {"ttl": "30s", "port": 8080, "address",
                                           "tags", "meta", "checks": ["http:/health,interval=1s"]}
@@ -245,7 +245,7 @@ STREAM_HEADERS = {
 }
 
 
-class Streams:
+class EventStreams:
     """`GET /v1/watch`: events as they happen, as Server-Sent Events (WHATWG HTML, section 9.2).
 
         id: TOKEN               the event's token, if it has one

@@ -24,7 +24,7 @@ from discoagent.client.calls import CheckReport
 from discoagent.doors.follower import Follower
 from discoagent.endpoints import parse_ip
 from discoagent.errors import AgentUnavailable, NoInstance, Refused
-from discoagent.model.check import Check
+from discoagent.model.check import USER_AGENT, Check
 from discoagent.model.instance import Instance
 
 VIA = "via"  # the key of the meta with the requester
@@ -191,7 +191,7 @@ class Registrar:
 
 def sees_output(request: web.BaseRequest, instance: Instance) -> bool:
     """Return whether the user of a request may read the output of an instance's checks."""
-    if request.headers.get("User-Agent") == "discoagent":  # the agent runs any user's `http` check
+    if request.headers.get("User-Agent") == USER_AGENT:  # the agent runs any user's `http` check
         return False
     return _user_of(request) in {owner_of(instance), ROOT, f"http/{os.geteuid()}"}
 

@@ -15,7 +15,7 @@ from discoagent.doors import page
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import OPEN, Access, read_token
 from discoagent.doors.http.answers import failure
-from discoagent.doors.http.api import Api, Streams
+from discoagent.doors.http.api import Api, EventStreams
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul import Consul
 from discoagent.doors.http.integrations import Metrics, TargetDiscovery
@@ -46,7 +46,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     # aiohttp would log each malformed request, which gets the status 400.
     logging.getLogger("aiohttp.server").setLevel(logging.CRITICAL)
     access = Access(read_token(settings.token_file), settings.hosts, lambda: follower.node)
-    streams = Streams(follower)
+    streams = EventStreams(follower)
     metrics = Metrics(follower)
     connections = Connections(connections_max())
     rules = _Rules(follower, access, metrics, connections)

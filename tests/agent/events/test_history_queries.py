@@ -57,12 +57,11 @@ class Answers:
 
 def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few are answered at a time, one of each user, for each may take much memory."""
-    go_on = threading.Event()
-    reading: list[int] = []
+    reading: list[threading.Event] = []
 
     async def story(world: World) -> None:
         def stored_logs() -> dict[int, Any]:
-            reading.append(1)
+            reading.append(go_on := threading.Event())
             go_on.wait(DEADLINE)
             return {}
 
@@ -84,9 +83,10 @@ def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatc
             await turn()
         await turn()
         assert len(reading) == QUESTIONS_AT_ONCE
-        go_on.set()
         async with asyncio.timeout(DEADLINE):
-            while len(answers.uids) < 6:
+            while (done := len(answers.uids)) < 6:
+                for go_on in reading[: done + 1]:  # they end in the order in which they began
+                    go_on.set()
                 await turn()
         assert sorted(answers.uids[:4]) == [1, 1, 2, 3]
         assert answers.uids[4:] == [1, 1]

@@ -13,9 +13,9 @@ import pytest
 import zmq
 
 from discoagent.agent.host.credentials import Asker
-from discoagent.agent.local_api import connections, zmtp
+from discoagent.agent.local_api import connections
 from discoagent.agent.local_api.connections import LocalSocket
-from discoagent.api import protocol
+from discoagent.api import protocol, zmtp
 from discoagent.errors import Conflict, InvalidRequest
 from tests.agent.harness import DEADLINE, scratch_directory
 from tests.agent.users import STRANGER, as_user, root_only
@@ -32,10 +32,8 @@ class Door:
         self.stirred = asyncio.Event()
         self.answer: Callable[[bytes, bytes], object] = lambda name, frame: None
         self.at_end: list[Callable[[], object]] = []
-        self.socket = LocalSocket(
-            str(directory / "s"), take=self._take, on_gone=self._lose, before_answers=self._end_turn
-        )
-        self.socket.start()
+        self.socket = LocalSocket(str(directory / "s"))
+        self.socket.start(self._take, self._lose, self._end_turn)
         self._context = zmq.Context()
         self._clients: list[zmq.Socket[bytes]] = []
         self.client = self.connect()
@@ -446,16 +444,16 @@ def test_a_taken_path() -> None:
 
     async def story(door: Door) -> None:
         with pytest.raises(Conflict, match=str(os.getpid())):
-            LocalSocket(door.socket.path, take=door._take)
+            LocalSocket(door.socket.path)
         door.client.send(b"one")
         await door.until_asked(1)
 
     at_a_door(story)
     with scratch_directory() as directory:
         with pytest.raises(InvalidRequest, match="107"):
-            LocalSocket(str(directory / ("x" * 107)), take=lambda *_: None)
-        first = LocalSocket(str(directory / "s"), take=lambda *_: None)
+            LocalSocket(str(directory / ("x" * 107)))
+        first = LocalSocket(str(directory / "s"))
         first.close()
-        second = LocalSocket(str(directory / "s"), take=lambda *_: None)
+        second = LocalSocket(str(directory / "s"))
         second.close()
         assert list(directory.iterdir()) == []

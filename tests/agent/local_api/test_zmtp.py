@@ -10,7 +10,7 @@ import zmq
 from hypothesis import given
 from hypothesis import strategies as st
 
-from discoagent.agent.local_api.zmtp import OPENING, MessageReader, ProtocolError, framed
+from discoagent.api.zmtp import OPENING, MessageReader, ProtocolError, framed
 from tests.agent.harness import AgentProcess
 
 SIZE_MAX = 1_000

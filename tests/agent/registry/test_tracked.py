@@ -23,7 +23,7 @@ FOREVER = {"lifetime": ["static"]}
 
 def metas(world: World, topic: str = "room") -> dict[str, list[Any]]:
     """Return what the agent shows of a topic."""
-    return by_key(map(Tracked.from_row, filter(None, world.queries.metas(topic))))
+    return by_key(Tracked.from_row(row) for rows in world.queries.metas(topic) for row in rows)
 
 
 def body(entry: Entry | None) -> MetaBody:

@@ -1,10 +1,15 @@
-"""ZMTP 3, the protocol of ZeroMQ sockets, as a ROUTER uses it with its clients. Pure.
+"""ZMTP 3, the protocol of ZeroMQ sockets, on the local socket (RFC 23/ZMTP). Pure.
 
 The agent accepts local connections without libzmq. libzmq's ipc listener aborts the process if no
 file descriptor is left (`ipc_listener.cpp` does not expect EMFILE), cannot use connections that
 were accepted elsewhere (ZMQ_USE_FD is for listening sockets), and limits unread answers by their
 number, not by their size. NULL is the only security mechanism.
+
+Any ZeroMQ DEALER can be the client. Our own library needs none: libzmq would pass each request and
+each answer through a thread of its own, which takes longer than the agent needs for a query.
 """
+
+from struct import Struct
 
 _MORE, _LONG, _COMMAND = 1, 2, 4
 _SIGNATURE = b"\xff\0\0\0\0\0\0\0\1\x7f"
@@ -13,36 +18,37 @@ _GREETING_BYTES = 64
 _READY = b"\5READY"
 _PING, _PONG = b"\4PING", b"\4PONG"
 _PING_TTL_BYTES = 2
+_PING_CONTEXT_BYTES_MAX = 16
+_short_header, _long_header = Struct(">BB").pack, Struct(">BQ").pack
 
 
 class ProtocolError(ValueError):
-    """A client sent malformed ZMTP 3, or a message that is too large."""
+    """The other end sent malformed ZMTP 3, or a message that is too large."""
 
 
 def framed(message: bytes) -> bytes:
     """Return a message of one frame in its encoded form."""
-    return _header(0, len(message)) + message
-
-
-def _header(flags: int, size: int) -> bytes:
-    if size < 256:
-        return bytes((flags, size))
-    return bytes((flags | _LONG,)) + size.to_bytes(8, "big")
+    size = len(message)
+    return (_short_header(0, size) if size < 256 else _long_header(_LONG, size)) + message
 
 
 def _command(body: bytes) -> bytes:
-    return _header(_COMMAND, len(body)) + body
+    return _short_header(_COMMAND, len(body)) + body
 
 
-OPENING = (
-    (_SIGNATURE + b"\3\1" + _MECHANISM).ljust(_GREETING_BYTES, b"\0")
-    + _command(_READY + b"\x0bSocket-Type\0\0\0\6ROUTER\x08Identity\0\0\0\0")
-)  # fmt: skip
-"""The server's part of the handshake, which is sent without waiting for the client's."""
+def _opening(socket_type: bytes) -> bytes:
+    greeting = (_SIGNATURE + b"\3\1" + _MECHANISM).ljust(_GREETING_BYTES, b"\0")
+    return greeting + _command(
+        _READY + b"\x0bSocket-Type\0\0\0\6%b\x08Identity\0\0\0\0" % socket_type
+    )
+
+
+OPENING, CLIENT_OPENING = _opening(b"ROUTER"), _opening(b"DEALER")
+"""Each end's part of the handshake, which is sent without waiting for the other one."""
 
 
 class MessageReader:
-    """Splits the data of one client into messages.
+    """Splits the data of one connection into messages.
 
     `ready`: the handshake is complete. `more`: there is data that `next` has not examined.
     `replies` has answers of the protocol itself; the caller sends and clears them.
@@ -130,7 +136,7 @@ class MessageReader:
         self._data, self._at = b"", 0
 
     def _read_greeting(self) -> bool:
-        """Read the client's greeting; return False if it is incomplete."""
+        """Read the greeting; return False if it is incomplete."""
         told = self._data[:_GREETING_BYTES]
         if told[0] != _SIGNATURE[0] or told[9:10] not in (b"", _SIGNATURE[9:]):
             raise ProtocolError("not ZeroMQ")
@@ -160,7 +166,8 @@ class MessageReader:
 
     def _obey(self, command: bytes) -> None:
         if command.startswith(_PING):
-            self.replies.append(_command(_PONG + command[len(_PING) + _PING_TTL_BYTES :]))
+            context = command[len(_PING) + _PING_TTL_BYTES :][:_PING_CONTEXT_BYTES_MAX]
+            self.replies.append(_command(_PONG + context))
         elif not self.ready:
             if not command.startswith(_READY):
                 raise ProtocolError("no READY")
