@@ -6,7 +6,7 @@ The kernel identifies the process at the other end.
 No user can delay another, or use up memory and file descriptors:
 
 - Each user has a quota of connections. A connection beyond it gets an error with the limit.
-- Users are served in turn, then each user's connections, each for at most a millisecond. Half
+- Users are served in turn, then each user's connections, each for half a millisecond. Half
   of the time is for connections that had no request waiting: they are served at once.
 - While a client has unread answers, the agent reads no further request from it.
 - A long answer is created frame by frame, as the client reads it. Each needs a copy of a list, so a
@@ -34,7 +34,7 @@ from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.quota import Quota
 
 READ_BYTES = 64 * 1024
-TURN = 0.001  # seconds for one connection's turn
+TURN = 0.000_5  # seconds for one connection's turn
 SLICE = 0.000_25  # seconds until the event loop polls again; a request may wait for two
 ANSWER_WITHIN = 0.005  # seconds while further requests wait: a write costs as much as a request
 ACCEPT_AGAIN = 0.1  # seconds until the next attempt if no file descriptor is left
