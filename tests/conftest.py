@@ -2,6 +2,7 @@
 
 import compileall
 import contextlib
+import gc
 import os
 import signal
 import sys
@@ -29,6 +30,8 @@ sys.dont_write_bytecode = False
 # A shell has what it runs in the background ignore SIGINT, and so would all that the tests start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+gc.set_threshold(20_000, 10, 100)
+
 _DEFAULT_PROFILE = "ci" if os.environ.get("CI") else "dev"
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", _DEFAULT_PROFILE))
 
@@ -40,6 +43,11 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     preloaded.in_use = not _measures(session.config)
     if not hasattr(session.config, "workerinput"):  # once, and not by each worker
         compileall.compile_dir(Path(__file__).parents[1] / "discoagent", quiet=2)
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the thousands of collected tests."""
+    gc.freeze()
 
 
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:

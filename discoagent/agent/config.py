@@ -17,9 +17,9 @@ from typing import Any
 
 from discoagent import endpoints, safe_paths
 from discoagent.agent import settings
-from discoagent.agent.door_settings import DOORS, DnsSettings, DoorSettings
 from discoagent.agent.host.access import Policy
 from discoagent.agent.operator.findings import DoorPlace
+from discoagent.agent.settings import DOORS, DnsSettings, DoorSettings
 from discoagent.core import limits
 from discoagent.core.limits import DEFAULT_BUDGETS, Budgets
 from discoagent.core.timing import Timing

@@ -13,16 +13,14 @@ from functools import partial
 from typing import Any
 
 from discoagent import __version__
-from discoagent.agent.cluster_keys import SEND_AGAIN, ClusterKeys, shown
 from discoagent.agent.config import Config
 from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.effect_log import BudgetLog
 from discoagent.agent.events.event_stream import EventStream
 from discoagent.agent.host import credentials
-from discoagent.agent.host.access import Privileges
+from discoagent.agent.host.access import Privileges, UserNames
 from discoagent.agent.host.threads import Workers
-from discoagent.agent.host.user_names import UserNames
-from discoagent.agent.keyring import Keyring
+from discoagent.agent.keyring import SEND_AGAIN, ClusterKeys, Keyring, shown
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.queries import Queries
@@ -30,12 +28,10 @@ from discoagent.agent.local_api.server import ApiServer
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
-from discoagent.agent.peers.discovery import Discovery
-from discoagent.agent.peers.reachability import AddressChanged, Reachability
+from discoagent.agent.peers.discovery import AddressChanged, Discovery, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
-from discoagent.agent.registry.local_registry import LocalRegistry
-from discoagent.agent.registry.restoring import restore
+from discoagent.agent.registry.local_registry import LocalRegistry, restore
 from discoagent.agent.registry.service_files import Reloads
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.api.socket_path import daemon_path
@@ -63,7 +59,7 @@ from discoagent.core.replica import Replica
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
 from discoagent.mesh.curve import KeyRefusal
-from discoagent.mesh.dialling import dial
+from discoagent.mesh.sockets import dial
 from discoagent.mesh.transport import Transport
 from discoagent.store import Recalled, Store
 from discoagent.wire import WireError

@@ -3,18 +3,23 @@
 A text line begins with its time, unless it is written to a terminal; warnings and errors then have
 their level. The line `ready node=... socket=... bind=...` is always bare, for programs wait for it.
 A JSON line has `at`, `level` and `message`, the fields that the message is about (`peer`, `state`),
-and `error` if there was an exception. The journal gets the same fields, with its own priorities
-(`journal.py`).
+and `error` if there was an exception. The journal gets the same fields, with its own priorities.
 
 Besides, any number of *monitors* can receive the log, each at its own level.
+
+The journal's protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL) has one datagram for each record, to
+`/run/systemd/journal/socket`, with a line `FIELD=value` for each field. A value of several lines is
+written as the name of the field, its length as a little-endian u64, and the value.
 """
 
 import json
 import logging
+import os
+import socket
+import struct
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
-from discoagent.agent import journal
 from discoagent.model.instance import rfc3339
 from discoagent.streams import Stderr
 
@@ -22,6 +27,83 @@ READY = "ready "
 _LOGGER = logging.getLogger("discoagent")
 # Text from a peer or a client must not look like another line of the log.
 _ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127)}
+
+
+JOURNAL_SOCKET = "/run/systemd/journal/socket"
+RECORD_BYTES_MAX = 64 * 1024  # the size of a datagram; a longer traceback is truncated
+# The priorities of syslog(3); a level between two of these gets the less urgent one.
+_PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))
+DEBUG_PRIORITY = 7
+
+
+def journal_connected() -> bool:
+    """Return whether this process's stderr is connected to the journal (systemd.exec(5))."""
+    device, _, inode = os.environ.get("JOURNAL_STREAM", "").partition(":")
+    try:
+        here = os.fstat(sys.stderr.fileno())
+    except (OSError, ValueError):
+        return False
+    return (device, inode) == (str(here.st_dev), str(here.st_ino))
+
+
+def priority(level: int) -> int:
+    """Return the syslog priority for a level of `logging`."""
+    return next((number for least, number in _PRIORITIES if level >= least), DEBUG_PRIORITY)
+
+
+def journal_datagram(fields: Mapping[str, str]) -> bytes:
+    """Return the datagram for a record; the names of `fields` are in capitals."""
+    parts = []
+    for name, value in fields.items():
+        raw = value.encode("utf-8", "backslashreplace")
+        if b"\n" in raw:
+            parts.append(name.encode() + b"\n" + struct.pack("<Q", len(raw)) + raw + b"\n")
+        else:
+            parts.append(name.encode() + b"=" + raw + b"\n")
+    return b"".join(parts)
+
+
+class JournalHandler(logging.Handler):
+    """Sends records to the journal. A record that cannot be sent is written to stderr.
+
+    The fields in `extra={"fields": {"peer": ...}}` have names such as DISCOAGENT_PEER.
+    """
+
+    def __init__(self, path: str = JOURNAL_SOCKET) -> None:
+        """Connect to the journal. Raises OSError if there is none."""
+        super().__init__()
+        self._stderr = Stderr()
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._socket.settimeout(0)  # a journal that hangs must not block the agent
+        try:
+            self._socket.connect(path)
+        except OSError:
+            self._socket.close()
+            raise
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Send one record."""
+        message = self.format(record)  # including the traceback
+        fields = {
+            "MESSAGE": message[: RECORD_BYTES_MAX // 2],
+            "PRIORITY": str(priority(record.levelno)),
+            "SYSLOG_IDENTIFIER": "discoagent",
+            "CODE_FILE": record.pathname,
+            "CODE_LINE": str(record.lineno),
+            "CODE_FUNC": record.funcName or "",
+        }
+        for name, value in getattr(record, "fields", {}).items():
+            fields[f"DISCOAGENT_{name.upper()}"] = str(value)
+        try:
+            self._socket.send(journal_datagram(fields))
+        except OSError:
+            prefix = f"<{priority(record.levelno)}>"  # for each line of the text
+            self._stderr.write("".join(f"{prefix}{line}\n" for line in message.split("\n")))
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._socket.close()
+        super().close()
 
 
 class TextFormatter(logging.Formatter):
@@ -96,13 +178,13 @@ def set_up(level: str, form: str | None = None) -> None:
 
 
 def _handler(form: str | None) -> logging.Handler:
-    if form == "journal" or (form is None and journal.connected()):
+    if form == "journal" or (form is None and journal_connected()):
         try:
-            return journal.JournalHandler()
+            return JournalHandler()
         except OSError as error:
             _LOGGER.warning("cannot log to the journal (%s): logging to stderr", error)
     handler = StderrHandler()
-    times = not (sys.stderr.isatty() or journal.connected())
+    times = not (sys.stderr.isatty() or journal_connected())
     handler.setFormatter(JsonFormatter() if form == "json" else TextFormatter(times=times))
     return handler
 

@@ -23,7 +23,7 @@ from discoagent.agent.host import capabilities
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
 from discoagent.agent.keyring import Keyring
-from discoagent.agent.peers.reachability import AddressChanged
+from discoagent.agent.peers.discovery import AddressChanged
 from discoagent.agent.systemd import Manager, host_stops
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
@@ -33,7 +33,7 @@ from discoagent.errors import Conflict, DiscoError, InvalidRequest
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import Json
 from discoagent.store import Identity, Store
-from discoagent.store.directory import StateDirectory
+from discoagent.store.files import StateDirectory
 
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
 RISES_SECONDS = 60.0

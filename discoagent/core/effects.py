@@ -6,8 +6,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from discoagent.core.entry import Cause, Entry, ReplicaId
-from discoagent.core.key_ring import KeyRing
-from discoagent.core.messages import Heartbeat, Message, RefusalKind
+from discoagent.core.messages import Heartbeat, KeyRing, Message, RefusalKind
 
 
 @dataclass(frozen=True, slots=True)

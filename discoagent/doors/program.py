@@ -23,7 +23,7 @@ import click
 from discoagent import __version__, streams
 from discoagent.agent import config, logs
 from discoagent.agent.config import ConfigError, DoorConfig
-from discoagent.agent.door_settings import DOORS
+from discoagent.agent.settings import DOORS
 from discoagent.agent.systemd import Manager
 from discoagent.aio import AsyncDisco
 from discoagent.client.versions import missing

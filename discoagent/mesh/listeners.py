@@ -1,5 +1,6 @@
-"""The agent's two ports: listening sockets that the agent owns and passes to libzmq.
+"""The agent's two ports, and the quotas of other hosts there: connections, messages, answers.
 
+The agent owns the listening sockets and passes them to libzmq.
 So a port stays open, and the kernel queues new connections, while libzmq closes and reopens it.
 
 The kernel also bounds what a subscriber may send. libzmq stores each byte of a subscription as 46
@@ -7,20 +8,37 @@ bytes of a tree, and a call on the socket returns only when it has read all of t
 a second, from any host, blocked an agent for 6 s and took 2 GB. An honest subscriber sends less
 than `SUBSCRIBER_BYTES_MAX` over a whole connection. The limit is a socket filter on the sequence
 numbers of TCP (`man 7 socket`, SO_ATTACH_FILTER), counted from the one that began the connection.
+
+libzmq accepts connections by itself and reports each with its descriptor to the socket's monitor.
+If an address exceeds its quota, connections on which no message ever arrived are closed, else its
+newest one. Otherwise a single host could use up the file descriptors, which the agent needs for its
+peers and applications, and 40 kB of memory for each connection. (If connections arrive faster than
+the monitor is read, libzmq's TCP listener waits for a free descriptor.)
+
+libzmq does not report how much of its queues a peer has read, but the kernel counts the bytes that
+the peer has acknowledged. The agent reads that count only when a host seems to exceed its quota.
 """
 
 import contextlib
 import errno
+import logging
 import os
 import random
-import socket as tcp_socket
+import resource
+import socket
 import struct
+import time
 from array import array
+from collections.abc import Callable, Container, Iterator
+from typing import NamedTuple
 
 import zmq
 
+from discoagent.core.limits import PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_PER_ADDRESS_MAX
 from discoagent.endpoints import PORT_MAX, Endpoint, addresses, is_literal
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
+from discoagent.mesh.sockets import TcpConnection, peer_of, round_trip
+from discoagent.quota import Quota
 
 PAIR_ATTEMPTS = 1000  # beside many connections, few ports in a row are free
 KERNEL_ATTEMPTS = 100  # after them, ports are tried that the kernel does not give to connections
@@ -40,6 +58,23 @@ _PAYLOAD = (  # A = the packet's length - its TCP header's
     (0x80, 0, 0, 0),  # A = the packet's length
     (0x1C, 0, 0, 0),  # A -= X
 )
+
+
+AVERAGE_AFTER = 20.0  # seconds from which on heartbeats outweigh the handshake in the average
+SEARCH_INTERVAL = 1.0  # seconds between two searches for connections that are of no use
+IDLE_SECONDS = 10.0  # within which a peer sends its first message, even on a busy host
+BURST_SECONDS = 2.0  # in which a peer may send at once what it did not send before
+SENDERS_MAX = 16_384
+UNREAD_BYTES_MAX = 256 * 1024 * 1024  # for all peers together
+COUNTED_BYTES_MIN = 1024  # smaller answers are not worth the time
+READERS_MAX = 1_000  # connections that are counted before the agent looks which have ended
+READ_INTERVAL = 0.1  # seconds between two looks at all of these
+_TCP = (socket.AF_INET, socket.AF_INET6)
+_MAPPED = bytes(10) + b"\xff\xff"
+_BYTES_ACKED = 120  # its place in `struct tcp_info`, <linux/tcp.h>
+_NETWORK_BYTES = 8  # the network part of an IPv6 address: one host may have all addresses in it
+
+_log = logging.getLogger("discoagent")
 
 
 class BindError(Conflict):
@@ -85,9 +120,9 @@ class Listeners:
 
     def lend(self, router: "zmq.Socket[bytes]", publisher: "zmq.Socket[bytes]") -> None:
         """Let these sockets accept the connections, those that wait already included."""
-        for socket, listener in ((router, self._router), (publisher, self._publisher)):
-            socket.set(zmq.USE_FD, os.dup(listener.fileno()))
-            socket.bind("tcp://127.0.0.1:0")  # libzmq reads the descriptor's own address
+        for borrower, listener in ((router, self._router), (publisher, self._publisher)):
+            borrower.set(zmq.USE_FD, os.dup(listener.fileno()))
+            borrower.bind("tcp://127.0.0.1:0")  # libzmq reads the descriptor's own address
 
     def close(self) -> None:
         """Close both; libzmq closes what it was lent."""
@@ -105,16 +140,16 @@ def _bind_address(bind: Endpoint) -> str:
     return next((address.host for address in found if ":" not in address.host), found[0].host)
 
 
-def _listen(host: str, port: int, role: str, *, held_back: bool = False) -> tcp_socket.socket:
+def _listen(host: str, port: int, role: str, *, held_back: bool = False) -> socket.socket:
     """Return a listening socket; `held_back`: only a handshake is read before `admit`."""
-    family = tcp_socket.AF_INET6 if ":" in host else tcp_socket.AF_INET
-    listener = tcp_socket.socket(family, tcp_socket.SOCK_STREAM)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.settimeout(0)  # libzmq never waits for a connection that has gone
-        listener.setsockopt(tcp_socket.SOL_SOCKET, tcp_socket.SO_REUSEADDR, 1)
-        if family == tcp_socket.AF_INET6:
-            listener.setsockopt(tcp_socket.IPPROTO_IPV6, tcp_socket.IPV6_V6ONLY, 0)
-        address = tcp_socket.getaddrinfo(host, port, family, tcp_socket.SOCK_STREAM)[0][4]
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        address = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)[0][4]
         listener.bind(address)
         if held_back:
             _hold_back(listener)
@@ -137,24 +172,24 @@ def bind_error(at: Endpoint, role: str, code: int) -> DiscoError:
             return BindError(text, field="bind")
 
 
-def _hold_back(listener: tcp_socket.socket) -> None:
+def _hold_back(listener: socket.socket) -> None:
     """Have new connections take only what a handshake needs until `admit`.
 
     If they dropped the handshake as well, the peer would repeat it after 0.2 s at the earliest, and
     less and less often to a busy agent.
     """
     with contextlib.suppress(OSError):  # a sandbox whose kernel is not Linux's: no limit there
-        listener.setsockopt(tcp_socket.IPPROTO_TCP, _TCP_SAVE_SYN, 1)
+        listener.setsockopt(socket.IPPROTO_TCP, _TCP_SAVE_SYN, 1)
         _attach(listener, *_PAYLOAD, (0x25, 1, 0, HANDSHAKE_PACKET_BYTES_MAX), _ALL, _NOTHING)
 
 
-def admit(subscriber: tcp_socket.socket) -> bool:
+def admit(subscriber: socket.socket) -> bool:
     """Let a subscriber send its bytes; False if the kernel does not know how it began.
 
     That is so of a connection made with a SYN cookie. Its peer has to connect again.
     """
     try:
-        headers = subscriber.getsockopt(tcp_socket.IPPROTO_TCP, _TCP_SAVED_SYN, _HEADERS_BYTES_MAX)
+        headers = subscriber.getsockopt(socket.IPPROTO_TCP, _TCP_SAVED_SYN, _HEADERS_BYTES_MAX)
     except OSError:
         return True  # nothing was held back
     if not headers:
@@ -176,10 +211,216 @@ def admit(subscriber: tcp_socket.socket) -> bool:
     return True
 
 
-def _attach(end: tcp_socket.socket, *program: tuple[int, int, int, int]) -> None:
+def _attach(end: socket.socket, *program: tuple[int, int, int, int]) -> None:
     """Have the kernel run this program (`struct sock_filter` each) on what a socket receives."""
     code = array("B", b"".join(struct.pack("=HBBI", *each) for each in program))
     where, _ = code.buffer_info()
-    end.setsockopt(
-        tcp_socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("@HP", len(program), where)
-    )
+    end.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("@HP", len(program), where))
+
+
+class Accepted(NamedTuple):
+    """A connection: the host that holds it, its other end, and when it was accepted."""
+
+    holder: bytes
+    peer: tuple[str, int]
+    at: float
+
+
+class PeerConnections:
+    """The open connections to the ports, by descriptor, which may be reused after its end."""
+
+    def __init__(
+        self, port: int, count_refusal: Callable[[str], None], used: Container[int] = ()
+    ) -> None:
+        """`port` is the ROUTER's; `count_refusal` gets the socket that lost a connection.
+
+        `used` has the descriptors on which the ROUTER has received messages.
+        """
+        files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        total = min(PEER_CONNECTIONS_MAX, files * 2 // 5)  # of the five that a peer needs
+        self._quota = Quota[bytes](total, PEER_CONNECTIONS_PER_ADDRESS_MAX)
+        self._open: dict[tuple[str, int], Accepted] = {}
+        self._used = used
+        self._ports = {"router": port, "pub": port + 1}
+        self._count_refusal = count_refusal
+        self._looked_at = 0.0
+
+    def accepted(self, role: str, descriptor: int) -> None:
+        """Count a new connection to a socket, or close it."""
+        self.ended(role, descriptor)
+        with contextlib.suppress(OSError), _borrowed(descriptor) as end:
+            if end.family not in _TCP or end.getsockname()[1] != self._ports[role]:
+                return  # ended: another connection of this agent reuses the descriptor
+            peer = end.getpeername()[:2]
+            holder = network(peer[0])
+            if role == "pub" and not admit(end):
+                end.shutdown(socket.SHUT_RDWR)
+            elif self._quota.allows(holder) or self._find_room(holder):
+                self._quota.add(holder)
+                self._open[role, descriptor] = Accepted(holder, peer, time.monotonic())
+            else:
+                end.shutdown(socket.SHUT_RDWR)
+                self._refuse(role, holder, peer[0])
+
+    def ended(self, role: str, descriptor: int) -> str | None:
+        """Remove a connection that has ended; return its peer's address if that is known."""
+        known = self._open.pop((role, descriptor), None)
+        if known is None:
+            return None
+        self._quota.give_back(known.holder)
+        return known.peer[0]
+
+    def round_trips(self) -> dict[str, float]:
+        """Return the seconds to each host that gets heartbeats, and back."""
+        found: dict[str, float] = {}
+        now = time.monotonic()
+        for (role, descriptor), it in self._open.items():
+            if role != "pub":
+                continue
+            seconds = round_trip(descriptor, it.peer, shortest=now - it.at < AVERAGE_AFTER)
+            if seconds is not None:
+                host = it.peer[0].removeprefix("::ffff:")
+                found[host] = min(seconds, found.get(host, seconds))
+        return found
+
+    def _find_room(self, holder: bytes) -> bool:
+        """Remove ended connections, close idle ones, and count those of peers by their address."""
+        now = time.monotonic()
+        if now - self._looked_at < SEARCH_INTERVAL:
+            return False
+        self._looked_at = now
+        used = self._used
+        peers = {it.peer[0] for (_, each), it in self._open.items() if each in used}
+        for (role, descriptor), it in list(self._open.items()):
+            if peer_of(descriptor) != it.peer:
+                self.ended(role, descriptor)
+                continue
+            # A subscriber sends no messages, but its host does on another connection.
+            if it.peer[0] in peers and (role == "pub" or descriptor in used):
+                # The hosts of a whole cluster may share one IPv6 network.
+                own = _address(it.peer[0])
+                if own != it.holder and self._quota.take(own):
+                    self._quota.give_back(it.holder)
+                    self._open[role, descriptor] = it._replace(holder=own)
+            elif now - it.at > IDLE_SECONDS:
+                with contextlib.suppress(OSError), _borrowed(descriptor) as end:
+                    end.shutdown(socket.SHUT_RDWR)
+                self.ended(role, descriptor)
+                self._count_refusal(role)
+        return self._quota.allows(holder)
+
+    def _refuse(self, role: str, holder: bytes, host: str) -> None:
+        self._count_refusal(role)
+        if count := self._quota.refusals_to_log(holder, time.monotonic()):
+            _log.warning(
+                "%s has %s connections to this agent, the maximum for one host at the moment: "
+                "closed its newest one (%s refused)",
+                host,
+                self._quota.held(holder),
+                count,
+            )
+
+
+class Rates:
+    """The messages that each peer may still send: a token bucket. Large ones count as several."""
+
+    def __init__(self, per_second: int) -> None:
+        self._per_second = per_second
+        self._left: dict[object, tuple[float, float]] = {}  # by peer: tokens, and when counted
+
+    def allows(self, peer: object, cost: int, now: float) -> bool:
+        """Return whether a message of this cost is within the peer's rate, and count it if so."""
+        full = BURST_SECONDS * self._per_second
+        left, at = self._left.get(peer, (full, now))
+        left = min(full, left + (now - at) * self._per_second)
+        allowed = left >= cost
+        if len(self._left) >= SENDERS_MAX and peer not in self._left:
+            self._left.clear()
+        self._left[peer] = (left - cost if allowed else left, now)
+        return allowed
+
+
+class _Waiting:
+    """The answers of one connection, and how many bytes its peer had acknowledged when counted."""
+
+    __slots__ = ("acknowledged", "connection", "host", "size")
+
+    def __init__(self, connection: TcpConnection, host: bytes) -> None:
+        self.connection = connection
+        self.host = host
+        self.size = 0
+        self.acknowledged = _acknowledged(connection) or 0
+
+
+class UnreadAnswers:
+    """The size of the answers that wait, by connection and by host."""
+
+    def __init__(self) -> None:
+        self._quota = Quota[bytes](UNREAD_BYTES_MAX)
+        self._waiting: dict[TcpConnection, _Waiting] = {}
+        self._looked_at = 0.0
+
+    def allows(self, connection: TcpConnection, size: int) -> bool:
+        """Return whether an answer of this size may be queued for a peer, and count it if so."""
+        if size < COUNTED_BYTES_MIN:
+            return True
+        waiting = self._waiting.get(connection)
+        host = network(connection.peer[0]) if waiting is None else waiting.host
+        if len(self._waiting) >= READERS_MAX or not self._quota.allows(host, size):
+            self._look()
+            if not self._quota.allows(host, size):
+                return False
+            waiting = self._waiting.get(connection)
+        if waiting is None:
+            waiting = self._waiting[connection] = _Waiting(connection, host)
+        waiting.size += size
+        self._quota.add(host, size)
+        return True
+
+    def _look(self) -> None:
+        """Release what peers have read, and the answers of connections that have ended."""
+        now = time.monotonic()
+        if now - self._looked_at < READ_INTERVAL:
+            return
+        self._looked_at = now
+        for waiting in list(self._waiting.values()):
+            acknowledged = _acknowledged(waiting.connection)
+            read = waiting.size
+            if acknowledged is not None:
+                read = min(read, acknowledged - waiting.acknowledged)
+                waiting.acknowledged = acknowledged
+            waiting.size -= read
+            self._quota.give_back(waiting.host, read)
+            if not waiting.size:
+                del self._waiting[waiting.connection]
+
+
+def network(host: str) -> bytes:
+    """Return the key of a host: its IPv4 address, or the network part of its IPv6 address."""
+    return _address(host)[:_NETWORK_BYTES]
+
+
+def _address(host: str) -> bytes:
+    if ":" not in host:
+        return socket.inet_aton(host)
+    packed = socket.inet_pton(socket.AF_INET6, host.partition("%")[0])
+    return packed[12:] if packed.startswith(_MAPPED) else packed
+
+
+@contextlib.contextmanager
+def _borrowed(descriptor: int) -> Iterator[socket.socket]:
+    """Use libzmq's own descriptor, because there may be none left for a duplicate."""
+    end = socket.socket(fileno=descriptor)
+    try:
+        yield end
+    finally:
+        end.detach()
+
+
+def _acknowledged(connection: TcpConnection) -> int | None:
+    """Return how many bytes the peer has acknowledged; None if the connection has ended."""
+    with connection.opened() as end:
+        if end is None:
+            return None
+        info = end.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED + 8)
+    return None if len(info) < _BYTES_ACKED + 8 else struct.unpack_from("=Q", info, _BYTES_ACKED)[0]

@@ -15,6 +15,7 @@ from discoagent.core.replica import Replica
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import CheckFailed, ModelReplica, WatcherPosition, members_of, serial_of
 from discoagent.sim.reasons import (
+    Step,
     additions_have_reasons,
     handovers_are_dated,
     no_reachable_peer_is_taken_down,
@@ -23,7 +24,6 @@ from discoagent.sim.reasons import (
     the_dead_are_taken_down,
     verdicts_have_reasons,
 )
-from discoagent.sim.step import Step
 
 WHOLE_EVERY = 40  # steps between two examinations of all nodes; more in large worlds
 TOKEN_LIFE = 20  # events after which the position of a watcher is renewed

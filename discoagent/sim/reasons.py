@@ -1,8 +1,10 @@
 """Checks that removals, additions and changes of node states have a reason in the world."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 
 from discoagent.core.effects import (
+    Effect,
     Emit,
     EntryEvent,
     EventKind,
@@ -12,16 +14,54 @@ from discoagent.core.effects import (
 )
 from discoagent.core.entry import Cause, CauseWord, ReplicaId
 from discoagent.core.isolation import PEERS_MIN, REPRIEVE
+from discoagent.core.membership import Membership
+from discoagent.core.node import Node
 from discoagent.core.peer import Peer
+from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
-from discoagent.sim.host import Host
-from discoagent.sim.model import serial_of
-from discoagent.sim.step import Step
+from discoagent.sim.host import Cluster, Host
+from discoagent.sim.model import CheckFailed, Observer, members_of, serial_of
 
 PROMPT = 0.02  # with a latency up to this, in seconds, a healthy peer is never suspect
 PROMPT_ENOUGH = 0.15  # with a latency up to this, in seconds, all witnesses answer in time
 ASKED_IN_TIME = 6  # up to so many peers are all asked about a silent one before it is down
 SLACK = 1.5  # seconds that ticks, jitter and latency may add to a silence
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One step: the host, its effects, and the nodes that the checks must examine."""
+
+    world: Cluster
+    host: Host
+    replica: Replica
+    effects: list[Effect]
+    names: Collection[str]
+
+    @property
+    def observer(self) -> Observer:
+        """Everything that this incarnation has shown so far."""
+        return self.host.observer
+
+    @property
+    def members(self) -> Membership:
+        """The membership of the replica."""
+        return members_of(self.replica)
+
+    def nodes(self) -> list[Node]:
+        """Return the nodes to examine."""
+        held = self.members.index.nodes
+        return [held[name] for name in self.names if name in held]
+
+    def peers(self) -> list[Peer]:
+        """Return the nodes to examine, except the replica's own."""
+        peers = self.members.peers
+        return [peers[name] for name in self.names if name in peers]
+
+    def fail(self, check: Callable[["Step"], None], detail: str) -> CheckFailed:
+        """Return the exception for a failed check, with its name."""
+        name = check.__name__.replace("_", " ")
+        return CheckFailed(name, str(self.replica.id), detail)
 
 
 def removals_have_reasons(step: Step) -> None:

@@ -1,23 +1,35 @@
-"""The files in the state directory: opening them, and setting them aside.
+"""The state directory: its location, its lock, and its files.
 
 agent.db         the database, with SQLite's own log beside it
 agent.ledger     recent changes that the database does not have yet
 agent.db.behind  a marker: the database lacks further changes
 @CLUSTER/@NODE/  the same files of another node name, which this node had before, or whose
                  directory it was given by mistake; they are used again when that name returns
+
+The default locations:
+
+    1. /var/lib/discoagent               the system's agent
+    2. $XDG_STATE_HOME/discoagent        a user's agent, if the variable is set
+    3. ~/.local/state/discoagent         otherwise
+
+One agent at a time can use a directory: it locks the file `lock` in it. Other users must not be
+able to write to it, because the agent runs the checks of the entries in it. If no directory is
+configured, the agent takes the first that it can create, write and lock; without one, nothing is
+stored. A configured directory must not be in use, but it need not be writable (yet).
 """
 
 import contextlib
+import fcntl
 import logging
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 
 from discoagent import safe_paths
+from discoagent.errors import Conflict, Refused
 from discoagent.safe_paths import ExposedError
-from discoagent.store import directory as state_directory
 from discoagent.store import ledger
 from discoagent.store.database import Database
 from discoagent.store.rows import BOUNDS, Bounds, BrokenStoreError, Identity, Read
@@ -28,6 +40,109 @@ BROKEN_KEPT = 3
 OTHERS_KEPT = 8  # other node names whose state is preserved
 
 _log = logging.getLogger("discoagent")
+
+
+SYSTEM_DIRECTORY = "/var/lib/discoagent"
+LOCK_NAME = "lock"
+
+
+class StateDirectory:
+    """A state directory that is locked until `release`. `path` is None if there is none."""
+
+    def __init__(self, said: str | None = None, environ: Mapping[str, str] | None = None) -> None:
+        """Lock the configured directory `said`, else the first default one that is free.
+
+        Raises Conflict if another agent uses the configured one, and Refused if other users may
+        write to it.
+        """
+        self.path: Path | None = None
+        self._lock: int | None = None
+        if said is not None:
+            self._take(Path(said))
+            self.path = Path(said)
+            return
+        for path in default_paths(os.environ if environ is None else environ):
+            with contextlib.suppress(OSError):
+                path.parent.mkdir(parents=True, exist_ok=True)
+            try:
+                if self._take(path) and os.access(path, os.W_OK | os.X_OK):
+                    self.path = path
+                    return
+                self.release()
+            except Conflict:
+                continue
+            except Refused as error:
+                _log.warning("%s", error)
+        _log.warning(
+            "no state directory is available (another agent may use it): a restart will lose the "
+            "state; set --state-dir"
+        )
+
+    def _take(self, path: Path) -> bool:
+        """Create and lock a directory; False if it is not writable. Raises Conflict, Refused."""
+        make_directory(path)
+        lock = path / LOCK_NAME
+        try:
+            self._lock = safe_paths.open_file(lock, os.O_RDWR | os.O_CREAT)
+        except ExposedError as error:
+            raise Refused(
+                f"state_dir: {error.strerror}", kind="permission", field="state_dir"
+            ) from None
+        except OSError:
+            try:
+                self._lock = safe_paths.open_file(lock, os.O_RDONLY)
+            except OSError:
+                return False
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            holder = os.pread(self._lock, 32, 0).decode(errors="replace").strip()
+            self.release()
+            raise Conflict(
+                f"state_dir: another agent (pid {holder or 'unknown'}) uses {path}; "
+                "set another directory with --state-dir",
+                field="state_dir",
+            ) from None
+        with contextlib.suppress(OSError):  # a full disk; the lock is valid nevertheless
+            os.ftruncate(self._lock, 0)
+            os.pwrite(self._lock, f"{os.getpid()}\n".encode(), 0)
+        return True
+
+    def renew(self) -> None:
+        """Lock the directory again if it did not exist before, or was removed and created again.
+
+        Raises Conflict if another agent uses it now, and Refused if other users may write to it.
+        """
+        if self.path is None:
+            return
+        with contextlib.suppress(OSError):
+            there = os.stat(self.path / LOCK_NAME)
+            if self._lock is not None and os.path.samestat(os.fstat(self._lock), there):
+                return
+        self.release()
+        self._take(self.path)
+
+    def release(self) -> None:
+        """Release the lock."""
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+
+def default_paths(environ: Mapping[str, str]) -> list[Path]:
+    """Return the default directories in order of precedence, without accessing them."""
+    paths = [Path(SYSTEM_DIRECTORY)]
+    if home := environ.get("XDG_STATE_HOME"):
+        paths.append(Path(home) / "discoagent")
+    if home := environ.get("HOME"):
+        paths.append(Path(home) / ".local" / "state" / "discoagent")
+    return [path for path in paths if path.is_absolute()]
+
+
+def make_directory(path: Path) -> None:
+    """Create the directory for this user only, if possible; its parent must exist."""
+    with contextlib.suppress(OSError):
+        path.mkdir(mode=0o700)
 
 
 class Files:
@@ -74,7 +189,7 @@ class Files:
 
         Raises OSError, sqlite3.Error or BrokenStoreError if that fails.
         """
-        state_directory.make(self.path.parent)
+        make_directory(self.path.parent)
         try:
             db, read = self._open()
         except BrokenStoreError as error:

@@ -29,7 +29,6 @@ from typing import Any
 import msgpack
 
 from discoagent.core.entry import Cause, Entry, Kind, ReplicaId
-from discoagent.core.key_ring import KeyRing
 from discoagent.core.limits import (
     ACTOR_BYTES_MAX,
     BODY_BYTES_MAX,
@@ -59,6 +58,7 @@ from discoagent.core.messages import (
     Envelope,
     Farewell,
     Hello,
+    KeyRing,
     MemberReport,
     Message,
     Notice,

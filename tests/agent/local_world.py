@@ -17,10 +17,9 @@ from discoagent.agent.events.log_store import LogStore
 from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.host import credentials
-from discoagent.agent.host.access import Policy, Privileges
+from discoagent.agent.host.access import Policy, Privileges, UserNames
 from discoagent.agent.host.credentials import Asker
 from discoagent.agent.host.threads import Workers
-from discoagent.agent.host.user_names import UserNames
 from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.registry.local_registry import LocalRegistry

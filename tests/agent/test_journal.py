@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent import journal, logs
-from discoagent.agent.journal import JournalHandler
+from discoagent.agent import logs
+from discoagent.agent.logs import JournalHandler
 
 
 @pytest.fixture
@@ -105,8 +105,8 @@ def test_whether_stderr_is_the_journal(monkeypatch: pytest.MonkeyPatch, tmp_path
         monkeypatch.setattr(sys, "stderr", stream)
         here = os.fstat(stream.fileno())
         monkeypatch.setenv("JOURNAL_STREAM", f"{here.st_dev}:{here.st_ino}")
-        assert journal.connected()
+        assert logs.journal_connected()
         monkeypatch.setenv("JOURNAL_STREAM", f"{here.st_dev}:{here.st_ino + 1}")
-        assert not journal.connected()
+        assert not logs.journal_connected()
         monkeypatch.delenv("JOURNAL_STREAM")
-        assert not journal.connected()
+        assert not logs.journal_connected()

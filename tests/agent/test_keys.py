@@ -8,12 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.cluster_keys import SEND_AGAIN
+from discoagent.agent.keyring import SEND_AGAIN
 from discoagent.core.chain import Chain
 from discoagent.core.entry import UNKNOWN, MemberRecord
-from discoagent.core.key_ring import KeyRing
 from discoagent.core.membership import member_entry
-from discoagent.core.messages import DeltaMessage
+from discoagent.core.messages import DeltaMessage, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.sockets import routing_id
 from discoagent.model.cluster_key import ClusterKey, write_new

@@ -14,7 +14,7 @@ import pytest
 from discoagent.agent.config import Config
 from discoagent.agent.keyring import Keyring
 from discoagent.aio import AsyncDisco
-from discoagent.core.key_ring import AHEAD_MS_MAX, KeyRing
+from discoagent.core.messages import AHEAD_MS_MAX, KeyRing
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import AgentProcess, Raw, wait_until
 from tests.agent.insider import Insider

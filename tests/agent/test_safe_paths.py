@@ -17,7 +17,7 @@ from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
 from discoagent.safe_paths import ExposedError
 from discoagent.store import Identity, Store
-from discoagent.store.directory import StateDirectory
+from discoagent.store.files import StateDirectory
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user, root_only
 

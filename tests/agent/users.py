@@ -13,9 +13,8 @@ from typing import Any, TypeVar
 import pytest
 
 import discoagent
-from discoagent.agent.host.access import Policy, Privileges
+from discoagent.agent.host.access import Policy, Privileges, UserNames
 from discoagent.agent.host.threads import Workers
-from discoagent.agent.host.user_names import UserNames
 from discoagent.errors import DiscoError
 from tests.agent.harness import AgentProcess, Raw
 

@@ -14,7 +14,7 @@ import pytest
 
 from discoagent.agent import settings
 from discoagent.agent.config import Config, _flat, load
-from discoagent.agent.door_settings import DOORS
+from discoagent.agent.settings import DOORS
 from discoagent.cli import units
 from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import parse_keys

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.core.digest import fingerprint
-from discoagent.core.key_ring import EMPTY, KeyRing
+from discoagent.core.messages import EMPTY_RING, KeyRing
 
 SECRETS = [bytes([number]) * 32 for number in range(4)]
 PRINTS = [fingerprint(secret) for secret in SECRETS]
@@ -22,11 +22,11 @@ rings = st.builds(
 @given(st.lists(rings, max_size=5), st.randoms())
 def test_any_order_gives_the_same_ring(given_rings: list[KeyRing], random: object) -> None:
     """Also if some arrive twice."""
-    first = reduce(KeyRing.merged, given_rings, EMPTY)
+    first = reduce(KeyRing.merged, given_rings, EMPTY_RING)
     again = [*given_rings, *given_rings]
     random.shuffle(again)  # type: ignore[attr-defined]
-    assert reduce(KeyRing.merged, again, EMPTY) == first
-    assert first.digest == reduce(KeyRing.merged, again, EMPTY).digest
+    assert reduce(KeyRing.merged, again, EMPTY_RING) == first
+    assert first.digest == reduce(KeyRing.merged, again, EMPTY_RING).digest
 
 
 def test_a_key_from_installation_to_removal() -> None:
@@ -46,4 +46,4 @@ def test_too_many_keys() -> None:
     """The ring stays as it is."""
     many = KeyRing(keys=frozenset(bytes([number]) * 32 for number in range(9)))
 
-    assert EMPTY.merged(many) == EMPTY
+    assert EMPTY_RING.merged(many) == EMPTY_RING

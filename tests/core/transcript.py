@@ -13,7 +13,6 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.entry import Entry, Kind
-from discoagent.core.key_ring import KeyRing
 from discoagent.core.messages import (
     Absent,
     Delta,
@@ -23,6 +22,7 @@ from discoagent.core.messages import (
     Farewell,
     Heartbeat,
     Hello,
+    KeyRing,
     Message,
     Notice,
     Page,

@@ -16,7 +16,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("cli",),
 )
 AGENT: tuple[tuple[str, ...], ...] = (
-    ("effect_log", "host", "journal"),
+    ("effect_log", "host"),
     ("lifetimes", "logs"),
     ("persistence",),
     ("driver",),
@@ -24,17 +24,16 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("health",),
     ("registry",),
     ("events", "operator", "peers"),
-    ("door_settings", "server", "systemd"),
+    ("server", "systemd"),
     ("settings",),
     ("config",),
     ("keyring",),
-    ("cluster_keys",),
     ("incarnation",),
-    ("door_processes", "supervisor"),
+    ("supervisor",),
     ("command",),
 )
 KNOWS_ZMQ = {"client", "mesh"}
-DOORS_KNOW = {"config", "door_settings", "logs", "systemd"}  # of the agent
+DOORS_KNOW = {"config", "logs", "settings", "systemd"}  # of the agent
 CLI_KNOWS = {"api", "client", "doors", "endpoints", "errors", "model", "streams"}
 
 FILES = [path for path in python_files("discoagent") if path != PACKAGE / "__init__.py"]

@@ -9,6 +9,7 @@ from pathlib import Path
 from tests.house.project import PACKAGE, ROOT, nodes, python_files, shown
 
 LINES_MAX = 600
+FILES_MAX = 200
 ALL_PYTHON = python_files("discoagent", "tests", "examples")
 FUNCTION = re.compile(r"`([\w/]+\.py):(\w+)`")  # as documents refer to one
 # The brackets hide this line from the rule.
@@ -18,6 +19,11 @@ UNFINISHED = re.compile(r"\b(?:TO[D]O|FIX[M]E|XX[X]|HA[C]K)\b|pragma: no[ ]cover
 def test_a_file_can_be_read_in_one_sitting() -> None:
     """A file that is longer than the hard limit has more than one subject."""
     assert [shown(path) for path in ALL_PYTHON if _text(path).count("\n") > LINES_MAX] == []
+
+
+def test_the_package_has_few_files() -> None:
+    """A small part with a single user belongs into the file of that user."""
+    assert len(python_files("discoagent")) <= FILES_MAX
 
 
 def test_nothing_is_unfinished_or_excused() -> None:

@@ -11,7 +11,7 @@ import pytest
 from discoagent.core.effects import DialOutcome
 from discoagent.core.timing import CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint
-from discoagent.mesh.dialling import dial
+from discoagent.mesh.sockets import dial
 from tests.mesh.peers import Peer, peers, run
 
 Connect = Callable[..., Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
@@ -106,7 +106,7 @@ def test_a_name_with_several_addresses(
             async def resolved(_: Endpoint) -> list[Endpoint]:
                 return [Endpoint(hosts[it], port) for it in found.split()]
 
-            monkeypatch.setattr("discoagent.mesh.dialling.resolve", resolved)
+            monkeypatch.setattr("discoagent.mesh.sockets.resolve", resolved)
             monkeypatch.setattr(asyncio, "open_connection", connect)
 
             assert await dial(f"several.invalid:{port}") is outcome

@@ -5,7 +5,6 @@ from dataclasses import replace
 import msgpack
 
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord, ReplicaId
-from discoagent.core.key_ring import KeyRing
 from discoagent.core.messages import (
     Absent,
     Delta,
@@ -15,6 +14,7 @@ from discoagent.core.messages import (
     Farewell,
     Heartbeat,
     Hello,
+    KeyRing,
     MemberReport,
     Message,
     Notice,

@@ -14,7 +14,6 @@ import msgpack
 from hypothesis import strategies as st
 
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord, ReplicaId
-from discoagent.core.key_ring import KeyRing
 from discoagent.core.limits import NUMBER_MAX
 from discoagent.core.messages import (
     Absent,
@@ -25,6 +24,7 @@ from discoagent.core.messages import (
     Farewell,
     Heartbeat,
     Hello,
+    KeyRing,
     MemberReport,
     Message,
     Notice,

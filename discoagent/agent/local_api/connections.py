@@ -26,8 +26,7 @@ from collections.abc import Callable
 from functools import partial
 
 from discoagent.agent.host.credentials import Asker
-from discoagent.agent.local_api.clients import LocalConnection, LocalUser, LongAnswer
-from discoagent.agent.local_api.socket import Listener
+from discoagent.agent.local_api.socket import Listener, LocalConnection, LocalUser, LongAnswer
 from discoagent.api import protocol
 from discoagent.api.zmtp import OPENING, MessageReader, ProtocolError, framed
 from discoagent.errors import AgentUnavailable, DiscoError

@@ -1,10 +1,18 @@
-"""The interface between the handlers of operations and the API server."""
+"""The interface between the handlers of operations and the API server.
 
+A handler answers at once, when its change is durable, or when the agent is ready: when it has
+synced with its peers.
+"""
+
+import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from discoagent.agent.host.credentials import Asker
 from discoagent.agent.local_api.queries import Row
+
+ALONE_AFTER = 2.0  # seconds after which an agent that reaches no seed is ready nevertheless
+WAITING_MAX = 10_000
 
 
 class Caller(NamedTuple):
@@ -35,3 +43,41 @@ class Replies(Protocol):
 
     def fail(self, caller: Caller, error: Exception) -> None:
         """Send an error as the answer."""
+
+
+class Readiness:
+    """The state of the agent. `alone`: it became ready without reaching a peer."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._waiting: dict[Callable[[], None], asyncio.TimerHandle] = {}
+        self.ready = False
+        self.alone = False
+
+    def open(self) -> None:
+        """Become ready, and run everything that waits."""
+        self.ready = True
+        waiting, self._waiting = self._waiting, {}
+        for then, timer in waiting.items():
+            timer.cancel()
+            then()
+
+    def wait(self, wait_ms: int, then: Callable[[], None]) -> None:
+        """Call `then` once: immediately if the agent is ready, else when it is, or after the time.
+
+        If WAITING_MAX callers wait already, `then` is called immediately.
+        """
+        if self.ready or wait_ms <= 0 or len(self._waiting) >= WAITING_MAX:
+            then()
+        else:
+            self._waiting[then] = self._loop.call_later(wait_ms / 1000, self._over, then)
+
+    def close(self) -> None:
+        """Drop everything that waits."""
+        for timer in self._waiting.values():
+            timer.cancel()
+        self._waiting.clear()
+
+    def _over(self, then: Callable[[], None]) -> None:
+        del self._waiting[then]
+        then()

@@ -7,7 +7,7 @@ from typing import Any
 from discoagent import __version__
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.local_api.readiness import Readiness
+from discoagent.agent.local_api.replies import Readiness
 from discoagent.api.protocol import API_VERSION
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.model.cluster_key import ClusterKey

@@ -1,7 +1,7 @@
 """This node's own entries: permissions, owners and lifetimes, and each change as a step.
 
 Both instances (`instances.py`) and metas (`tracked.py`) use this. A request is executed
-immediately, or refused without any effect.
+immediately, or refused without any effect. `UserShares` and `Admission` have further conditions.
 """
 
 from collections import Counter
@@ -10,11 +10,14 @@ from dataclasses import replace
 from typing import NamedTuple, Protocol
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.health.exec_check import may_run_as
 from discoagent.agent.health.port_check import Look
-from discoagent.agent.host import credentials
+from discoagent.agent.host import capabilities, credentials
+from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import Asker
 from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
+from discoagent.agent.local_api.operations import RegisterCall
 from discoagent.agent.local_api.queries import Row, body_of, row_of
 from discoagent.api import rules
 from discoagent.api.rules import LifetimeWish
@@ -25,11 +28,15 @@ from discoagent.core.limits import (
     ENTRIES_PER_NODE_MAX,
     ENTRIES_PER_USER_MAX,
 )
-from discoagent.errors import InvalidRequest, NoInstance, Refused
+from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused
+from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
 from discoagent.model.instance import Lifetime, Owner, unpack_owner
 
 AHEAD_MS_MAX = 100 * 366 * 24 * 3600 * 1000  # accepted times from before the clock was set back
 MIB = 1024 * 1024
+
+
+PORT_INTERVAL_MS = 250  # interval of checks whether the process listens
 
 
 class Ownership(NamedTuple):
@@ -405,3 +412,121 @@ class UserShares:
 def _size(entry: Entry) -> int:
     body = entry.body if isinstance(entry.body, bytes) else b""
     return len(entry.name) + len(entry.id) + len(entry.owner) + len(body)
+
+
+class Admission:
+    """Validates registrations, health checks and ports."""
+
+    def __init__(self, uid: int, privileges: Privileges) -> None:
+        """`uid` is the agent's user."""
+        self._uid = uid
+        self._privileges = privileges
+
+    def admit(self, call: RegisterCall, wish: Ownership, asker: Asker) -> None:
+        """Raise an exception if a registration is not permitted. Its port is checked later."""
+        self._privileges.check_register(asker, call.service)
+        self.check_checks(call.checks, unpack_owner(wish.owner).uid, call.port, here=wish.here)
+        if not call.verify:
+            return
+        if call.port is None:
+            raise InvalidRequest("verify: there is no port to verify", field="verify")
+        if wish.process is None:
+            raise InvalidRequest(
+                f"verify: needs the lifetime of a process, not a {wish.lifetime.kind} one, to find "
+                "its ports",
+                field="verify",
+            )
+
+    @property
+    def restricts(self) -> bool:
+        """True if the policy has conditions even for a registration without options."""
+        policy = self._privileges.policy
+        return policy.verify_ports or bool(policy.register)
+
+    @property
+    def verifies_all(self) -> bool:
+        """True if every process must listen on the port of its instance."""
+        return self._privileges.policy.verify_ports
+
+    def verifies(self, call: RegisterCall) -> bool:
+        """Return whether the process of this registration, if any, must listen on its port."""
+        return (call.verify or self.verifies_all) and call.port is not None
+
+    @staticmethod
+    def port_check(pid: int, port: int, look: Look | None) -> Json:
+        """Return the check that a process listens on this port, with its current state.
+
+        Raises Conflict if the process listens on other ports only, and Refused if the agent may not
+        read its sockets.
+        """
+        check = Check(PORT, target=str(port), interval_ms=PORT_INTERVAL_MS, fall=1)
+        if look is None:
+            return held(check, PENDING)
+        try:
+            found = look.result()
+        except PermissionError:
+            raise Refused(
+                f"verify: this agent may not read the sockets of process {pid}, which belongs to "
+                f"another user; {capabilities.HINT}",
+                kind="permission",
+                field="verify",
+            ) from None
+        except OSError:  # no thread or file descriptor is left: the check looks again soon
+            return held(check, PENDING)
+        if found.on(port):
+            return held(check, PASSING)
+        if found.tcp:
+            others = ", ".join(map(str, sorted(found.tcp)))
+            raise Conflict(
+                f"port: {port} was given, but process {pid} listens on {others}",
+                kind="port",
+                field="port",
+            )
+        return held(check, PENDING)
+
+    def check_checks(
+        self, checks: tuple[Check, ...], owner_uid: int, port: int | None, *, here: bool = True
+    ) -> None:
+        """Raise Refused or InvalidRequest if the agent cannot run these checks for this owner.
+
+        `here`: the client is in the agent's pid namespace.
+        """
+        for check in checks:
+            if check.needs_port and port is None:
+                raise InvalidRequest(
+                    f"checks: {check} needs a port: set that of the instance, or name HOST:PORT",
+                    field="checks",
+                )
+            if check.kind == "exec" and not here:
+                raise Refused(
+                    f"checks: {check} would run on the agent's host, outside of this container: "
+                    "use http, tcp or ttl",
+                    kind="permission",
+                    field="checks",
+                )
+            if check.kind == "exec" and not may_run_as(owner_uid, self._uid):
+                raise Refused(
+                    f"checks: {check} must run as its owner, uid {owner_uid}, and this agent "
+                    f"(uid {self._uid}) cannot run commands as that user; {capabilities.HINT}",
+                    kind="permission",
+                    field="checks",
+                )
+
+    def check_replace(self, call: RegisterCall, before: Entry, kind: str, asker: Asker) -> None:
+        """Raise Conflict or Refused unless the client may replace another owner's entry.
+
+        `kind` is that of the entry's lifetime.
+        """
+        owner = unpack_owner(before.owner)
+        what = f"{before.name}/{before.id} is registered by {credentials.describe(owner)}"
+        if not call.replace:
+            raise Conflict(
+                f"{what}, whose {kind} lifetime has not ended; use another id, or "
+                "`replace` to take it over",
+                field="id",
+            )
+        if asker.uid not in (owner.uid, 0):
+            raise Refused(
+                f"{what}: only that user and root may replace it, not uid {asker.uid}",
+                kind="permission",
+            )

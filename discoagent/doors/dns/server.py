@@ -16,7 +16,7 @@ from functools import lru_cache
 from typing import Any
 
 from discoagent import endpoints
-from discoagent.agent.door_settings import DnsSettings
+from discoagent.agent.settings import DnsSettings
 from discoagent.doors.dns.responder import Responder
 from discoagent.doors.dns.zone import Zone
 from discoagent.doors.follower import Follower

@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 
 from discoagent.agent.health import port_check
-from discoagent.agent.host import ports
 from discoagent.agent.host.access import Policy
 from discoagent.agent.local_api.operations import parse_call
 from discoagent.errors import DiscoError, Refused
@@ -72,8 +71,8 @@ def test_the_ports_of_a_process(kind: str, where: str) -> None:
     """Either family, TCP or UDP, itself or a child of it."""
     with listener(kind, where) as process:
         port = port_of(process)
-        found = ports.look(process.pid, port)
-        all_there_is = ports.look(process.pid, 0)
+        found = port_check.find_listening(process.pid, port)
+        all_there_is = port_check.find_listening(process.pid, 0)
 
     assert found.on(port)
     assert not all_there_is.on(0)
@@ -85,12 +84,12 @@ def test_a_connection_is_no_port() -> None:
     """Neither an accepted nor an outgoing one; and an ended process listens on no port."""
     with socket.create_server(("127.0.0.1", 0)) as server, a_process() as process:
         with socket.create_connection(server.getsockname()) as client:
-            found = ports.look(os.getpid(), 0)
+            found = port_check.find_listening(os.getpid(), 0)
             assert found.on(server.getsockname()[1])
             assert not found.on(client.getsockname()[1])
-        assert ports.look(process.pid, 0).tcp == frozenset()
+        assert port_check.find_listening(process.pid, 0).tcp == frozenset()
         end(process)
-    assert ports.look(process.pid, 0).tcp == frozenset()
+    assert port_check.find_listening(process.pid, 0).tcp == frozenset()
 
 
 async def ask(world: World, operation: str, /, **arguments: Any) -> Any:
@@ -193,13 +192,13 @@ def test_a_slow_look_delays_no_other_request(monkeypatch: pytest.MonkeyPatch) ->
     seen: list[int] = []
     go_on = threading.Event()
 
-    def look(_: int, port: int) -> ports.Listening:
+    def look(_: int, port: int) -> port_check.Listening:
         seen.append(port)
         go_on.wait(DEADLINE)
-        return ports.Listening(frozenset([port]), frozenset())
+        return port_check.Listening(frozenset([port]), frozenset())
 
     async def story(world: World) -> None:
-        monkeypatch.setattr(ports, "look", look)
+        monkeypatch.setattr(port_check, "find_listening", look)
         looks = [world.registry.checking.ports.look(1, os.getpid(), port) for port in (1, 2, 3)]
         looks.append(world.registry.checking.ports.look(2, os.getpid(), 4))
         looks[1].cancel()
@@ -268,11 +267,11 @@ def test_by_policy() -> None:
 def test_without_permission_to_read_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
     """Refused, 4, with the reason."""
 
-    def look(_pid: int, _port: int) -> ports.Listening:
+    def look(_pid: int, _port: int) -> port_check.Listening:
         raise PermissionError(13, "Permission denied")
 
     async def story(world: World) -> None:
-        monkeypatch.setattr(ports, "look", look)
+        monkeypatch.setattr(port_check, "find_listening", look)
         error = await refusal(world, service="x", port=1, verify=True)
         assert (error.code, error.field) == (4, "verify")
         assert "may not read" in error.message
@@ -283,14 +282,14 @@ def test_without_permission_to_read_the_process(monkeypatch: pytest.MonkeyPatch)
 def test_without_a_thread_to_look(monkeypatch: pytest.MonkeyPatch) -> None:
     """The instance is pending until the agent can look."""
 
-    def look(_pid: int, port: int) -> ports.Listening:
+    def look(_pid: int, port: int) -> port_check.Listening:
         monkeypatch.setattr(
-            ports, "look", lambda *_: ports.Listening(frozenset([port]), frozenset())
+            port_check, "look", lambda *_: port_check.Listening(frozenset([port]), frozenset())
         )
         raise OSError(errno.EAGAIN, "no thread can be started")
 
     async def story(world: World) -> None:
-        monkeypatch.setattr(ports, "look", look)
+        monkeypatch.setattr(port_check, "find_listening", look)
         assert (await ask(world, "register", service="x", port=1, verify=True)).state == "pending"
         assert (await world.event(2)).cause.word == "check"
 
@@ -301,12 +300,12 @@ def test_failed_looks_that_are_not_needed_any_more(monkeypatch: pytest.MonkeyPat
     """Their exceptions do not end the agent."""
     go_on = threading.Event()
 
-    def look(_pid: int, _port: int) -> ports.Listening:
+    def look(_pid: int, _port: int) -> port_check.Listening:
         go_on.wait(DEADLINE)
         raise PermissionError(13, "Permission denied")
 
     async def story(world: World) -> None:
-        monkeypatch.setattr(ports, "look", look)
+        monkeypatch.setattr(port_check, "find_listening", look)
         failures: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: failures.append(what))
         looks = [world.registry.checking.ports.look(1, os.getpid(), port) for port in (1, 2)]
@@ -328,7 +327,7 @@ def test_another_user_s_process_is_not_readable() -> None:
 
         def look() -> str:
             try:
-                ports.look(process.pid, 0)
+                port_check.find_listening(process.pid, 0)
             except PermissionError:
                 return "refused"
             return "seen"

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from discoagent.agent.operator.inbound import connected_at, missed
+from discoagent.agent.operator.doctor import connected_at, missed_inbound
 
 
 @contextmanager
@@ -29,14 +29,14 @@ def test_connected_and_missing_peers() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert not connected_at(here, port)
-        assert missed(peers, here, port) == {"127.0.0.2:7800", "127.0.0.3:7800"}
+        assert missed_inbound(peers, here, port) == {"127.0.0.2:7800", "127.0.0.3:7800"}
         with connected(server, "127.0.0.2"):
             assert connected_at(here, port) == {ipaddress.ip_address("127.0.0.2"): 1}
-            assert missed(peers, here, port) == {"127.0.0.3:7800"}
+            assert missed_inbound(peers, here, port) == {"127.0.0.3:7800"}
             with connected(server, "127.0.0.9"):
-                assert missed(peers, here, port) == set()
+                assert missed_inbound(peers, here, port) == set()
             with connected(server, "127.0.0.3"):
-                assert missed(peers, here, port) == set()
+                assert missed_inbound(peers, here, port) == set()
 
 
 def test_agents_at_several_loopback_addresses() -> None:
@@ -47,9 +47,9 @@ def test_agents_at_several_loopback_addresses() -> None:
         other.listen()
         peers = [f"127.0.0.1:{port}", f"127.0.0.3:{port}"]
         with connected(other, "127.0.0.1", "127.0.0.1"), connected(server, "127.0.0.1"):
-            assert missed(peers, "127.0.0.2", port) == {peers[1]}
+            assert missed_inbound(peers, "127.0.0.2", port) == {peers[1]}
             with connected(server, "127.0.0.1"):
-                assert missed(peers, "127.0.0.2", port) == set()
+                assert missed_inbound(peers, "127.0.0.2", port) == set()
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs a socket for IPv4 and IPv6")
