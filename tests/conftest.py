@@ -71,12 +71,12 @@ def _measures(config: pytest.Config) -> bool:
 def _children() -> set[int]:
     """Return the pids of this process's children, zombies and agents started by fork included."""
     pids: set[int] = set()
-    starter = preloaded.starter()
-    for parent in filter(None, ("self", starter)):
+    starters = preloaded.starters()
+    for parent in ("self", *starters):
         for listed in Path(f"/proc/{parent}/task").glob("*/children"):
             with contextlib.suppress(FileNotFoundError):  # a thread that ended since
                 pids.update(map(int, listed.read_text().split()))
-    return pids - {starter}
+    return pids - starters
 
 
 @pytest.fixture(autouse=True)

@@ -11,11 +11,30 @@ import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Self, cast
 
+from tests.agent import preloaded
 from tests.house.project import ROOT
 
 DEADLINE = 20.0  # seconds that anything may take before the test fails
+
+
+def _started(
+    argv: Sequence[str], environ: Mapping[str, str], stdin: int | None
+) -> "subprocess.Popen[str]":
+    """Start a program; a door by fork, unless it needs an interpreter with other settings."""
+    door = len(argv) > 2 and argv[0] == sys.executable and argv[2].startswith("discoagent.doors.")
+    if preloaded.in_use and door and environ == clean_environment():
+        return cast("subprocess.Popen[str]", preloaded.Forked(argv[3:], environ, argv[2]))
+    return subprocess.Popen(
+        argv,
+        cwd=ROOT,
+        env=environ,
+        stdin=subprocess.DEVNULL if stdin is None else stdin,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
 
 
 class Running:
@@ -35,15 +54,7 @@ class Running:
         self._sent: set[int] = set()
         self._arrived = threading.Condition()
         self._ended = False
-        self.process = subprocess.Popen(
-            argv,
-            cwd=ROOT,
-            env={**clean_environment(), **(environ or {})},
-            stdin=subprocess.DEVNULL if stdin is None else stdin,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
+        self.process = _started(argv, {**clean_environment(), **(environ or {})}, stdin)
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
 

@@ -1,4 +1,4 @@
-"""Starts agents by fork from one process that has loaded their modules.
+"""Starts agents and doors by fork, from a process that has loaded their modules.
 
 Hundreds of agents start during the tests, and loading takes most of the time of each start.
 Where figures are measured, agents start as on any host: `in_use` is False.
@@ -6,6 +6,8 @@ Where figures are measured, agents start as on any host: `in_use` is False.
 
 import atexit
 import contextlib
+import gc
+import importlib
 import json
 import os
 import runpy
@@ -18,27 +20,36 @@ import threading
 from collections.abc import Mapping, Sequence
 
 in_use = False
+AGENT = "discoagent.agent"
+LOADED = {  # by program
+    AGENT: ("supervisor", "command"),
+    "discoagent.doors.http": ("server",),
+    "discoagent.doors.dns": ("server",),
+}
 REQUEST_MAX = 100_000  # bytes: arguments and environment
 
 _one_by_one = threading.Lock()
-_starters: list[tuple[int, socket.socket]] = []  # the one of this process, once it is needed
+_starters: dict[str, tuple[int, socket.socket]] = {}  # by program, once it is needed
 
 
 class Forked:
     """An agent that was started by fork, with the methods of `subprocess.Popen` that tests need."""
 
-    def __init__(self, argv: Sequence[str], environ: Mapping[str, str]) -> None:
+    def __init__(
+        self, argv: Sequence[str], environ: Mapping[str, str], program: str = AGENT
+    ) -> None:
         """`argv`: the arguments of the agent; `environ`: its whole environment."""
         errors, its_errors = os.pipe()
         self._ended, its_end = os.pipe()
         request = json.dumps([argv, dict(environ)]).encode()
         with _one_by_one:
-            _, channel = _starter()
+            _, channel = _starter(program)
             socket.send_fds(channel, [request], [its_errors, its_end])
             self.pid = int(channel.recv(20))
         os.close(its_errors)
         os.close(its_end)
-        self.stderr = os.fdopen(errors, encoding="utf-8")
+        self.stdout = self.stderr = os.fdopen(errors, encoding="utf-8")
+        self.stdin = None
         self.returncode: int | None = None
 
     def wait(self, timeout: float | None = None) -> int:
@@ -69,24 +80,24 @@ class Forked:
         self.send_signal(signal.SIGKILL)
 
 
-def starter() -> int | None:
-    """Return the pid of the process that starts agents for this one, if there is one."""
-    return _starters[0][0] if _starters else None
+def starters() -> set[int]:
+    """Return the pids of the processes that start programs for this one."""
+    return {pid for pid, _ in _starters.values()}
 
 
-def _starter() -> tuple[int, socket.socket]:
-    if not _starters:
+def _starter(program: str) -> tuple[int, socket.socket]:
+    if program not in _starters:
         mine, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its:
             process = subprocess.Popen(
-                [sys.executable, "-m", __name__, str(its.fileno())],
+                [sys.executable, "-m", __name__, program, str(its.fileno())],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[its.fileno()],
             )
-        _starters.append((process.pid, mine))
+        _starters[program] = process.pid, mine
         atexit.register(process.wait)
         atexit.register(mine.close)  # the last to be registered comes first
-    return _starters[0]
+    return _starters[program]
 
 
 def _serve(channel: socket.socket) -> list[str]:
@@ -112,6 +123,7 @@ def _serve(channel: socket.socket) -> list[str]:
         if pid == 0:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+            os.dup2(files[0], 1)
             os.dup2(files[0], 2)
             channel.detach()
             os.closerange(3, os.sysconf("SC_OPEN_MAX"))
@@ -137,8 +149,9 @@ def _report(ends: dict[int, int]) -> None:
 
 
 if __name__ == "__main__":
-    import discoagent.agent.supervisor  # noqa: F401 - loaded once for all
-    from discoagent.agent import command  # noqa: F401
-
-    sys.argv[1:] = _serve(socket.socket(fileno=int(sys.argv[1])))
-    runpy.run_module("discoagent.agent", run_name="__main__", alter_sys=True)
+    package = sys.argv[1]
+    for module in LOADED[package]:
+        importlib.import_module(f"{package}.{module}")
+    gc.freeze()  # or the first collection in each child would copy all of its memory
+    sys.argv[1:] = _serve(socket.socket(fileno=int(sys.argv[2])))
+    runpy.run_module(package, run_name="__main__", alter_sys=True)

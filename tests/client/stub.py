@@ -41,6 +41,7 @@ class Stub:
         self._last_words_ms = 0
         self._context = zmq.Context()
         self._socket = self._context.socket(zmq.ROUTER)
+        self._socket.set(zmq.LINGER, 1_000)  # else an answer to a client that has gone may block
         self._socket.bind(f"ipc://{path}")
         self._thread = threading.Thread(target=self._serve)
 

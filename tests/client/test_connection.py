@@ -1,8 +1,13 @@
 """One connection to one incarnation of an agent, and the answers left after its end."""
 
-from discoagent.client import calls
+from itertools import islice
+
+from discoagent.api.protocol import STREAMS_MAX
+from discoagent.client import Disco, Spec, calls
 from discoagent.client._sync.connection import Connection, Waker
 from discoagent.errors import AgentUnavailable, TimeoutExpired
+from tests.agent.harness import AgentProcess
+from tests.client.blocking import Connect
 from tests.client.stub import DEADLINE, SHORT, Stub, error_of, friendly, silent
 
 
@@ -55,3 +60,29 @@ def test_a_wake_up_does_not_extend_the_timeout(path: str) -> None:
         assert isinstance(outcome.error, TimeoutExpired)
         connection.close()
     waker.close()
+
+
+def large(service: str, count: int) -> list[Spec]:
+    """Return instances of 10 kB each."""
+    meta = {f"k{number}": "x" * 1_000 for number in range(10)}
+    return [Spec(service, id=str(number), meta=meta) for number in range(count)]
+
+
+def test_more_requests_than_the_kernel_has_room_for(agent: AgentProcess, connect: Connect) -> None:
+    """The agent reads on only when its answers are read, so the client must do both at once."""
+    with connect(agent.socket, timeout=DEADLINE) as disco:
+        disco.register_many(large("large", 300))
+
+        assert len(disco.list("large")) == 300
+
+
+def test_watches_that_are_not_read_delay_no_list(agent: AgentProcess) -> None:
+    """Their changes wait in the agent, which has no need to disconnect them."""
+    with Disco(agent.socket, timeout=DEADLINE) as disco:
+        watches = [disco.watch("unread") for _ in range(STREAMS_MAX + 1)]
+        assert {next(watch).kind for watch in watches} == {"synced"}
+        disco.register_many(large("unread", 200))
+
+        assert len(disco.list("unread")) == 200
+        assert "local.unread" not in disco.status()["counters"]
+        assert {event.kind for event in islice(watches[0], 200)} == {"added"}

@@ -1,9 +1,11 @@
-"""Closing a socket's monitor does not stop the socket."""
+"""Monitors: a link has one only while it needs it, and closing one does not stop its socket."""
+
+import asyncio
 
 import zmq
 
 from discoagent.mesh.sockets import LINK_DOWN, LINK_UP, Monitor, new_context, new_dealer
-from tests.mesh.peers import DEADLINE, run
+from tests.mesh.peers import DEADLINE, Peer, peers, run
 
 
 @run
@@ -20,3 +22,20 @@ async def test_events_after_the_monitor_was_closed() -> None:
             dealer.send(b"still there")
 
             assert router.recv_multipart() == [b"d1", b"still there"]
+
+
+@run
+async def test_an_established_link_needs_no_monitor_of_its_own() -> None:
+    """It still notices the end of its peer, and its return."""
+    with peers(Peer("a")) as (a,):
+        bind = "127.0.0.1:0"
+        for incarnation in (1, 2):
+            with peers(Peer("b", bind=bind, incarnation=incarnation)) as (b,):
+                bind = b.endpoint
+                await a.until_linked(b)
+                async with asyncio.timeout(DEADLINE):
+                    while a.transport._links[bind]._monitor is not None:
+                        await a.heartbeat_waits(0.01)
+            await a.until(lambda: not a.links[-1][1])
+
+        assert [up for _, up in a.links] == [True, False, True, False]

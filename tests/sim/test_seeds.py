@@ -3,18 +3,21 @@
 import os
 import subprocess
 import sys
+from copy import copy
 from dataclasses import replace
 
 import pytest
 
+from discoagent.core.dispatch import Dispatcher
+from discoagent.core.messages import Envelope, Heartbeat
 from discoagent.sim.chaos import run_seed
 from discoagent.sim.profile import CROWDS, Profile
 from tests.sim.worlds import IN_CI
 
-SEEDS = 25 if IN_CI else 10  # thousands more are in test_soak.py
+SEEDS = 25 if IN_CI else 5  # thousands more are in test_soak.py
 AT_ONCE = 5
 FAILED = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_105, 30_224, 40_318)
-FAILED_WITH_CLONES = (499, 902, 1_532)
+FAILED_WITH_CLONES = (499, 902, 1_532, 5_400)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
 print(*[run_seed(seed).digest for seed in (9, 12)])
@@ -60,3 +63,26 @@ def test_a_trace_depends_on_its_seed_alone() -> None:
         digests.add(done.stdout)
 
     assert len(digests) == 1
+
+
+def test_routine_heartbeats_have_the_effect_of_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After each that took the straight way, the peer is as the general way would leave it."""
+    original, compared = Dispatcher.routine, []
+
+    def routine(self: Dispatcher, heartbeat: Heartbeat, via: tuple[str, ...], now: float) -> bool:
+        peers, name = self._members.peers, self._members.by_hash.get(heartbeat.node_hash, "")
+        twin = copy(peers.get(name))
+        if not original(self, heartbeat, via, now):
+            return False
+        assert twin is not None
+        peer, peers[name] = peers[name], twin
+        assert self.receive(Envelope(heartbeat, None, via=via), now) == []
+        assert twin == peer
+        peers[name] = peer
+        compared.append(name)
+        return True
+
+    monkeypatch.setattr(Dispatcher, "routine", routine)
+
+    assert [run_seed(seed).failure for seed in range(SEEDS, SEEDS + 3)] == [None] * 3
+    assert len(compared) > 100

@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from discoagent.core.effects import NodeState
-from discoagent.core.timing import Timing
+from discoagent.core.timing import TICK, Timing
 from discoagent.sim import Knobs, Profile, World
 from discoagent.sim.network import Channel
 from tests.sim.worlds import (
@@ -389,3 +389,31 @@ def test_an_old_report_after_a_pause() -> None:
 
         assert sorted(row[1] for row in told(world, "z")[before:]) == ["a@a", "b@b"]
         world.settle()
+
+
+def test_a_calm_agent_ticks_less_and_its_verdicts_are_on_time() -> None:
+    """A node is down `down_after` after its last heartbeat was read, not at the next tick."""
+    world = three()
+    replica = world.replica("a")
+    world.until(lambda: replica.deadline() > TICK, within=2)
+    world.power_off("c")
+    world.until(lambda: state(world, "a", "c") is NodeState.SUSPECT, within=3)
+    assert replica.deadline() <= TICK
+    world.until(lambda: state(world, "a", "c") is NodeState.DOWN, within=3)
+
+    explanation = replica.why("c", world.hosts["a"].clock())
+    assert explanation is not None
+    assert explanation.changes[-1].evidence.silence == pytest.approx(4.0, abs=0.005)
+
+
+def test_a_paused_peer_reports_no_node_that_has_been_gone_for_long() -> None:
+    """It takes the node for restarting, but a newcomer does not accept that."""
+    world = three()
+    world.pause("a", 40)
+    world.crash("c")
+    world.run(42.5)
+    assert state(world, "a", "c") is NodeState.RESTARTING
+    world.start("d", seeds=("a",))
+    world.run(2)
+
+    assert world.shown("d") == ["web/a@a", "web/b@b"]

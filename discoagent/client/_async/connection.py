@@ -374,6 +374,7 @@ class AsyncConnectionPool:
         while self._connection is None or not self._connection.alive():
             try:
                 self._connection = AsyncConnection(self.path, self._lost)
+                break  # if the agent closes it at once, the caller gets the reason
             except TimeoutExpired as error:
                 if time.monotonic() >= until:
                     raise TimeoutExpired(
