@@ -56,6 +56,7 @@ from discoagent.core.effects import (
 from discoagent.core.entry import Cause, CauseWord, Key, MemberRecord, ReplicaId
 from discoagent.core.messages import DeltaMessage, Envelope, Parting
 from discoagent.core.replica import Replica
+from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
 from discoagent.mesh.curve import KeyRefusal
@@ -392,6 +393,8 @@ class Incarnation:
         self._driver.hear(self._transport.drain_heartbeats())
         self._socket.keep_reachable()
         next_tick = self._driver.tick()
+        if self._transport.heartbeats_left:  # a flood takes memory until it is noticed
+            next_tick = min(next_tick, TICK)
         self._events.look()
         self._store_peers()
         self._later("tick", max(next_tick, TICK_MIN), self._tick)

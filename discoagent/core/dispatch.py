@@ -87,7 +87,7 @@ class Dispatcher:
         self._anti_entropy = anti_entropy
         self._acks = acks
         self._third_party = ThirdPartyReports(members, detector, handshake, sync)
-        self._identities = Identities(members)
+        self._identities = Identities(members, handshake)
         self._goals: dict[str, tuple[ReplicaId, int]] | None = None
         self._claims: dict[str, tuple[Hello, ReplicaId, float]] = {}  # Hellos for a name in use
 
@@ -402,8 +402,9 @@ class Dispatcher:
 class Identities:
     """Decides whether a message is from the node that it names."""
 
-    def __init__(self, members: Membership) -> None:
+    def __init__(self, members: Membership, handshake: Handshake) -> None:
         self._members = members
+        self._handshake = handshake
         self._proved: dict[str, ReplicaId] = {}  # newer incarnations that a node's key has shown
 
     def admits(self, envelope: Envelope) -> bool:
@@ -415,7 +416,7 @@ class Identities:
         else:
             peer = self._members.peers.get(sender.node)
         if peer is None:
-            return True
+            return not self._is_forged_refusal(envelope)
         if not envelope.via:
             return self._has_key(peer, envelope)
         if isinstance(message, Refusal | Notice):  # about this node, which any may send
@@ -423,6 +424,16 @@ class Identities:
         if isinstance(message, Welcome):
             return self._may_welcome(peer, message, sender)
         return peer.endpoint in envelope.via
+
+    def _is_forged_refusal(self, envelope: Envelope) -> bool:
+        """Return whether a refusal in our own name, which may end us, came from elsewhere."""
+        message, sender, _, key, via = envelope
+        if not isinstance(message, Refusal) or sender is None or not (key or via):
+            return False
+        return (
+            sender.node == self._members.id.node
+            and self._handshake.sent_to(message.number) not in via
+        )
 
     def _has_key(self, peer: Peer, envelope: Envelope) -> bool:
         if not envelope.key or not peer.key or peer.key == envelope.key:

@@ -437,6 +437,11 @@ class Handshake:
         """Return whether a Hello to this endpoint is pending."""
         return endpoint in self._said
 
+    def sent_to(self, number: int) -> str | None:
+        """Return the endpoint of our unanswered Hello with this number."""
+        pending = (*self._said.values(), *self._repeated.values())
+        return next((asked.target for asked in pending if asked.number == number), None)
+
     def answered(self, number: int) -> PendingQuestion | None:
         """Return our Hello with this number, and remove it; None if it was answered before.
 

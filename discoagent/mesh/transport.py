@@ -354,6 +354,11 @@ class Transport:
 
     # ---- receiving
 
+    @property
+    def heartbeats_left(self) -> bool:
+        """True if the last `drain_heartbeats` could not read all."""
+        return "sub" in self._unbroken
+
     def drain_heartbeats(self) -> list[Heard]:
         """Return the heartbeats that arrived since the last call."""
         heard: list[Heard] = []

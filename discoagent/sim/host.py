@@ -139,10 +139,12 @@ class Host(Station):
 
     def move(self, endpoint: str) -> None:
         """Get another address. Connections to the former one end; those that it made stay."""
-        former = self.endpoint
+        former, misplaced = self.endpoint, self.misplaced
         self.lives_at(endpoint, *self.endpoints[1:])
         for name in self.world.names:
             other = self.world.hosts[name]
+            if misplaced:  # until now: it may get its advertised address back
+                self.world.network.trouble(self.name, name)
             if other.running and former in other.links.all():
                 delay = self.world.random.uniform(*self.world.profile.latency)
                 other.later(delay, partial(other.lost, former))

@@ -135,8 +135,8 @@ NODE_WORDS: dict[str, Callable[[Step, EntryEvent], bool]] = {
 
 def _grace_is_over(step: Step, node: str) -> bool:
     since = step.observer.unsettled_since.get(node)
-    grace = step.world.profile.timing.restart_grace / step.host.rate
-    return since is not None and step.world.now - since >= grace
+    grace = step.world.profile.timing.restart_grace
+    return since is not None and step.host.clock() - since >= grace
 
 
 def handovers_are_dated(step: Step) -> None:
@@ -147,7 +147,7 @@ def handovers_are_dated(step: Step) -> None:
         if life is None or life.settled(peer.node.chain.clock) or peer.node.hidden:
             since.pop(peer.node.name, None)
         elif peer.node.held is not None:
-            since.setdefault(peer.node.name, step.world.now)
+            since.setdefault(peer.node.name, step.host.clock())
 
 
 def verdicts_have_reasons(step: Step) -> None:

@@ -5,6 +5,7 @@ import pytest
 from discoagent.core.dispatch import Identities
 from discoagent.core.effects import Answer, HelloRefused, KeyReplaced, NodeState
 from discoagent.core.entry import ReplicaId
+from discoagent.core.handshake import Handshake
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
     DeltaMessage,
@@ -40,7 +41,7 @@ def peer(members: Membership) -> Peer:
 
 @pytest.fixture
 def identities(members: Membership) -> Identities:
-    return Identities(members)
+    return Identities(members, Handshake(members))
 
 
 @pytest.mark.parametrize("message", [HELLO, Farewell(Parting.LEAVE), ProbeReply(1, ())])
@@ -102,7 +103,7 @@ def test_a_hello_with_another_key(
 ) -> None:
     """It is refused with both fingerprints and the solution, and reported."""
     members.set_state(peer, state, "", 11.0)
-    identities = Identities(members)
+    identities = Identities(members, Handshake(members))
     hello = Envelope(Hello(1, "home", endpoint, (1, 1)), LATER, key="second")
 
     answer, note = identities.refuse(hello)

@@ -4,7 +4,9 @@ from functools import partial
 
 import pytest
 
-from discoagent.core.effects import NodeState
+from discoagent.core.effects import NameConflict, NodeState, Send
+from discoagent.core.entry import ReplicaId
+from discoagent.core.messages import Envelope, Hello, Refusal, RefusalKind
 from discoagent.sim import Profile, Restore, World
 from tests.sim.worlds import everywhere, state, three, told
 
@@ -167,3 +169,16 @@ def test_a_host_and_its_clone_without_peers_refuse_each_other() -> None:
     world.run(15)
 
     assert (world.hosts["a"].running, clone.name_refused) == (True, True)
+
+
+def test_only_the_advertised_endpoint_can_show_a_namesake_there() -> None:
+    """A member may guess the number of our Hello, and answer it over one of its own connections."""
+    world = three()
+    replica, now = world.replica("a"), world.hosts["a"].clock()
+    (hello,) = (it.message for it in replica.verify_endpoint(now) if isinstance(it, Send))
+    assert isinstance(hello, Hello)
+    refusal = Envelope(Refusal(hello.number, RefusalKind.NAME, "sim", ""), ReplicaId("a", 1))
+
+    assert replica.receive(refusal._replace(key="key of b"), now) == []
+    assert replica.receive(refusal._replace(via=("b:7000",)), now) == []
+    assert isinstance(replica.receive(refusal._replace(via=("a:7000",)), now)[-1], NameConflict)

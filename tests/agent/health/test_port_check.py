@@ -284,7 +284,9 @@ def test_without_a_thread_to_look(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def look(_pid: int, port: int) -> port_check.Listening:
         monkeypatch.setattr(
-            port_check, "find_listening", lambda *_: port_check.Listening(frozenset([port]), frozenset())
+            port_check,
+            "find_listening",
+            lambda *_: port_check.Listening(frozenset([port]), frozenset()),
         )
         raise OSError(errno.EAGAIN, "no thread can be started")
 
