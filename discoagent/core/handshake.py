@@ -120,10 +120,12 @@ class Handshake:
         if hello.cluster != self._members.cluster:
             return []
         higher = sender.incarnation > self._members.id.incarnation
-        if hello.set_digest and self.welcomed:
+        if hello.endpoint == self._members.endpoint:
+            self._clone_stays = {sender: False}  # `greet_own_endpoint` alone decides
+        elif hello.set_digest and self.welcomed:
             self._clone_stays = {sender: higher}
             return self.back(hello.endpoint, now)
-        if not hello.set_digest and (self.welcomed or higher):
+        elif not hello.set_digest and (self.welcomed or higher):
             self._clone_stays = {sender: False}  # our refusal ends it, so its own must not end us
         return []
 
