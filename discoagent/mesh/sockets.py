@@ -279,8 +279,11 @@ class Drain:
     signal. So the socket is read until it is empty, and checked again after each send.
     """
 
-    def __init__(self, socket: "zmq.Socket[bytes]", take: Callable[[], None]) -> None:
-        """`take` processes one message, or raises zmq.Again if there is none."""
+    def __init__(
+        self, socket: "zmq.Socket[bytes]", take: Callable[[], None], turn: float = TURN
+    ) -> None:
+        """`take` processes one message, or raises zmq.Again; `turn` is the limit in seconds."""
+        self._seconds = turn
         self._loop = asyncio.get_running_loop()
         self._socket = socket
         self._take = take
@@ -322,7 +325,7 @@ class Drain:
 
     def _share(self) -> bool:
         """Process messages up to the limit of one turn; return whether there may be more."""
-        until = self._loop.time() + TURN
+        until = self._loop.time() + self._seconds
         while not self._closed:
             try:
                 self._take()
@@ -342,6 +345,7 @@ class Monitor:
         socket: "zmq.Socket[bytes]",
         events: int,
         on_event: Callable[[int, int, str], None],
+        turn: float = TURN,
     ) -> None:
         """`on_event` gets each event of the mask `events` with its value and its endpoint.
 
@@ -359,7 +363,7 @@ class Monitor:
             self._pair.close()
             raise
         self._pair.connect(address)
-        self._drain = Drain(self._pair, self._take)
+        self._drain = Drain(self._pair, self._take, turn)
 
     @property
     def behind(self) -> bool:

@@ -64,6 +64,7 @@ __all__ = ["Transport", "routing_id"]
 
 SHARED_FRAME_BYTES_MIN = 16 * 1024  # frames of this size are shared by the queues of all peers
 HEARTBEATS_PER_DRAIN = 4096  # at least; the rest waits for the next tick
+SUBSCRIPTIONS_TURN = 0.05  # seconds: this monitor has the events of all links, and frees theirs
 PEERS_COUNTED_MAX = 1024
 ASKERS_MAX = 2 * NODES_MAX
 FLOOD_MAX = 50_000  # messages (or units) read from a socket before it was empty once
@@ -178,7 +179,7 @@ class Transport:
         self._publisher_drain = Drain(self._publisher, self._attend_publisher)
         events = CONNECTED | LINK_UP | LINK_DOWN
         self._subscriptions = Monitor(
-            self._context, self._subscriber, events, self._on_subscription
+            self._context, self._subscriber, events, self._on_subscription, SUBSCRIPTIONS_TURN
         )
         self._readers = [
             self._subscriptions,
