@@ -7,13 +7,7 @@ from pathlib import Path
 
 import pytest
 
-SPARED = """
-import sys
-from discoagent import tls
-tls.postpone()
-import discoagent.agent.supervisor
-print(sorted({"_ssl", "_hashlib", "ssl"} & sys.modules.keys()))
-"""
+from tests.agent.harness import scratch_directory, start_agent
 
 SPOKEN = """
 import asyncio, sys
@@ -56,7 +50,11 @@ def ran(code: str, *arguments: str) -> list[str]:
 
 
 def test_an_agent_loads_none() -> None:
-    assert ran(SPARED) == ["[]"]
+    """A whole one, not started by fork: any early import of asyncio would load it."""
+    program = "discoagent.agent.__main__"
+    with scratch_directory() as directory, start_agent(directory, program=program) as agent:
+        assert "/_ssl." not in Path(f"/proc/{agent.pid}/maps").read_text()
+        assert "/_hashlib." not in Path(f"/proc/{agent.pid}/maps").read_text()
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="makes its certificate with openssl")

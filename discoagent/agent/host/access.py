@@ -20,7 +20,6 @@ A host may look up the names of users and groups at a server (LDAP), which takes
 not answer. So the agent looks them up in threads, and a request that depends on them waits.
 """
 
-import asyncio
 import grp
 import os
 import pwd
@@ -53,7 +52,9 @@ RTM_NEWROUTE, RTM_GETROUTE, NLM_F_REQUEST, RTA_DST, RTN_LOCAL = 24, 26, 1, 1, 2
 ANSWER_BYTES = 4_096
 
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # the configuration imports this module before `tls.postpone`
+    import asyncio
+
     from discoagent.agent.host.threads import Workers
 
 KNOWN_SECONDS = 60.0  # after which the names of a user are looked up again
