@@ -124,9 +124,7 @@ def integer(value: object, field: str, low: int, high: int, what: str = "an inte
 
 def port(value: object, field: str) -> int | None:
     """Validate a port; None is an instance without a port."""
-    if value is None or (type(value) is int and 0 < value < 65536):
-        return value
-    return integer(value, field, 1, 65535, "a port")
+    return None if value is None else integer(value, field, 1, 65535, "a port")
 
 
 def pid(value: object, field: str) -> int:

@@ -99,7 +99,7 @@ class Chain:
     def get(self, key: Key) -> Entry | None:
         """Return the live entry with this key."""
         dot = self.dot_of(key)
-        return None if dot is None else self._born[bisect_left(self._dots, dot)]
+        return None if dot is None else self.at(dot)
 
     def dot_of(self, key: Key) -> int | None:
         """Return the dot of the live entry with this key."""
@@ -143,7 +143,7 @@ class Chain:
     def put(self, entry: Entry, cause: Cause) -> Entry | None:
         """Add an entry as the next step; return the entry with the same key that it replaced."""
         before = None
-        old = self.dot_of((entry.kind, entry.name, entry.id))
+        old = self.dot_of(entry.key)
         segment = self._ring.open(self.clock, old)
         self.clock += 1
         if old is not None:
@@ -183,7 +183,7 @@ class Chain:
         if delta.since > self.clock:
             self._keep(delta)
             return None
-        return [self._join(delta), *(self._join_tail() if self._tail else ())]
+        return [self._join(delta), *self._join_tail()]
 
     def extent_with(self, delta: Delta) -> tuple[int, int]:
         """Return the most entries and bytes that the chain has after joining this delta."""

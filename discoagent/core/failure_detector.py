@@ -103,8 +103,7 @@ class FailureDetector:
         if peer.farewell:
             return None  # it announced that it stops: this heartbeat is late
         peer.heard = now
-        if not peer.met:
-            self._members.met(peer)
+        self._members.met(peer)
         peer.spoke = self._members.real
         waited = now - self._void_before < TICK / 2  # it may have arrived early in our pause
         peer.seen = max(peer.seen, self._members.paused_at) if waited else peer.spoke

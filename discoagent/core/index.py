@@ -288,7 +288,7 @@ class VisibleIndex:
                 events += self._applied(node, segment)
         if node.held is not None and (node.settled or node.rebooted):
             events += self.end_held(node, UNKNOWN)
-        if node.handed_over is not None and node.settled:
+        if node.settled:
             node.handed_over = None
         return events
 

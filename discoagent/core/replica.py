@@ -26,7 +26,6 @@ from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, 
 from discoagent.core.member_reports import MemberView, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
-from discoagent.core.node import SHOWN_KINDS
 from discoagent.core.peer import Explanation
 from discoagent.core.removal import MemberRemoval
 from discoagent.core.ring import weight_of_end
@@ -132,10 +131,10 @@ class Replica:
     def put(self, entry: Entry, cause: Cause, now: float) -> list[Effect]:
         """Add an entry, or update the one with its key; no effect if they are equal."""
         self._witness(now)
-        assert entry.kind in SHOWN_KINDS, "member records change by `update_record`"
+        assert entry.shown, "member records change by `update_record`"
         members = self._members
-        before = self.own.get((entry.kind, entry.name, entry.id))
-        if before is not None and before == entry:
+        before = self.own.get(entry.key)
+        if before == entry:
             return []
         self.own.put(entry, cause)
         return emit(members.index.stepped(members.me, before, entry, cause))

@@ -9,6 +9,7 @@ field, and it sends a kind of message that this release does not know. A host ma
 two releases at each start, as in a rollout that is reverted.
 """
 
+from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
@@ -466,7 +467,7 @@ class Hearing:
             self._coming.append((now + profile.latency[1] + HELD_BACK, source, heartbeat))
 
 
-class Station:
+class Station(ABC):
     """A host as the network sees it: its addresses, its connections, and whether its agent runs."""
 
     def __init__(self, network: Network, name: str, node: str) -> None:
@@ -493,6 +494,7 @@ class Station:
         """True if the agent advertises an address that this host has no longer."""
         return self.replica is not None and self.replica.endpoint not in self.endpoints
 
+    @abstractmethod
     def arrived(
         self, frame: bytes, key: str = "", via: tuple[str, ...] = (), route: Route = NO_ROUTE
     ) -> None:
@@ -500,7 +502,6 @@ class Station:
 
         `key` and `via` are those of its connection, as in `Envelope`; answers take the `route`.
         """
-        raise NotImplementedError
 
 
 # ---- a newer release with the same wire version

@@ -79,9 +79,10 @@ def removals_have_reasons(step: Step) -> None:
 
 def _reason(step: Step, event: EntryEvent) -> str | None:
     assert event.before is not None
-    registration = step.world.model.of(event.before)
+    model = step.world.model
+    registration = model.of(event.before)
     word = event.cause.word
-    if registration.rewound or event.node in step.world.model.forked | step.world.model.cloned:
+    if registration.rewound or event.node in model.forked or event.node in model.cloned:
         return "lived twice"
     if word in NODE_WORDS:
         return word if NODE_WORDS[word](step, event) else None
@@ -89,7 +90,7 @@ def _reason(step: Step, event: EntryEvent) -> str | None:
         if registration.late or _grace_is_over(step, event.node):
             return "late"
         return "ended" if registration.ended is not None else None
-    if (event.node, event.before.key, event.cause) not in step.world.model.endings:
+    if (event.node, event.before.key, event.cause) not in model.endings:
         return None
     return "ended" if registration.ended is not None else None
 

@@ -3,6 +3,7 @@
 A frame is never unpacked as a whole: the codec asks for each field in turn, and the unpacker
 refuses any array, map or extension type that the codec did not open itself. So a header that claims
 four billion elements costs nothing, and the memory that a frame can use depends on its actual size.
+The exception is `peek_rows`: it unpacks a bounded number of bytes, which its caller validates.
 """
 
 import sys

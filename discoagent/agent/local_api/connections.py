@@ -389,7 +389,7 @@ class LocalSocket:
         self._put_answer(connection, frame)
         if connection.unsent is not None:
             self._weigh(connection)
-        elif not connection.due:
+        else:
             self._await_turn(connection)
         return connection.open
 
@@ -529,8 +529,7 @@ class LocalSocket:
         user = stream.connection.user
         stream.parked = False
         user.streams.pop(stream, None)
-        if user.waiting:
-            self._begin_next(user)
+        self._begin_next(user)
 
     def _drop_streams(self, connection: LocalConnection) -> None:
         connection.streams.clear()

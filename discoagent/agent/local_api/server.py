@@ -140,10 +140,7 @@ class ApiServer:
 
     def when_ready(self, caller: Caller, wait_ms: int, then: Callable[[], None]) -> None:
         """Run a query once the agent is ready; an exception is its answer."""
-        if self._readiness.ready:
-            self._attempt(caller, then)
-        else:
-            self._readiness.wait(wait_ms, partial(self._attempt, caller, then))
+        self._readiness.wait(wait_ms, partial(self._attempt, caller, then))
 
     def _attempt(self, caller: Caller, then: Callable[..., None], *arguments: object) -> None:
         """Execute a request, or a part of it. It has no effect before it raises an exception."""

@@ -243,7 +243,7 @@ class Entries:
         self._shares.add(wish.owner, size)
         self._driver.put(entry, Cause(word, wish.actor, at_ms))
         self._bind(key, wish)
-        return row_of(self.node, entry)
+        return self.row(entry)
 
     def overwrite(self, before: Entry, body: bytes, wish: Ownership, word: str, at_ms: int) -> Row:
         """Replace the body, the lifetime and the owner of an entry."""
