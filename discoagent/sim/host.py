@@ -289,6 +289,7 @@ class Host(Station):
         world.network.came(self.name)
         self._greet_seeds(self.life)
         self._tick(self.life)
+        self._clients_return()
 
     def pause(self, until: float) -> None:
         """Stop the process, as SIGSTOP does."""
@@ -572,10 +573,14 @@ class Host(Station):
         own = self.replica.own
         entries = [entry for entry in own if entry.shown]
         settled = own.record is not None and own.record.settled
-        kept = {entry.key: entry for entry in entries}
         self.seeds = tuple(dict.fromkeys((*self.seeds, *members_of(self.replica).targets())))
         self.end()
         self.begin(incarnation, entries, settled=settled)
-        for key, registration in list(self.services.items()):
-            if kept.get(key) != registration.entry:  # its client registers it again, as it is now
+        self._clients_return()
+
+    def _clients_return(self) -> None:
+        """Let each client register again whose entry is missing from the chain, or outdated."""
+        assert self.replica is not None
+        for key, registration in self.services.items():
+            if self.replica.own.get(key) != registration.entry:
                 self.comes_back(registration, self.world.random.uniform(0.05, 1.0))

@@ -66,6 +66,21 @@ def test_a_snapshot_that_is_restored_again_and_again() -> None:
     assert world.replica("b").id != former
 
 
+def test_a_snapshot_from_before_the_clients_returned() -> None:
+    """The clients are part of the snapshot, too: each registers again after the restore."""
+    world = three()
+    world.back_up("b")
+    world.register("b", "db", "later")
+    world.crash("b")
+    world.start("b", restore=Restore.OLD)
+    image = world.snapshot("b")
+    world.roll_back("b", image)
+    world.run(1)
+
+    assert "db/later@b" in world.shown("b")
+    show_only(world, "b", "db/later", "web/b")
+
+
 def test_an_older_copy_of_a_store() -> None:
     """The agent does not know that entries are missing: these end until their clients return."""
     world = three()
