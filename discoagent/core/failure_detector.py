@@ -132,6 +132,11 @@ class FailureDetector:
             return self._signed(
                 peer, f"{reported_by} received its heartbeat {age:.1f} s before", now
             )
+        if report.beat == peer.arrived and self._void_before < peer.heard <= peer.arrival:
+            # The heartbeat waited here for a tick, and the witness may have read it sooner.
+            # The bound is all that a false report can take from the peer's time.
+            most = min(TICK, self._members.timing.heartbeat_interval / 4)
+            peer.heard = min(peer.heard, max(now - age, peer.arrival - most))
         return self._judge(peer, now) if peer.state in PRESENT else []
 
     def _signed(self, peer: Peer, evidence: str, now: float) -> list[Effect]:

@@ -2,12 +2,14 @@
 
 from functools import partial
 from itertools import product
+from statistics import mean
 
 import pytest
 
 from discoagent.core.effects import NodeState
 from discoagent.core.timing import TICK, Timing
 from discoagent.sim import Knobs, Profile, World
+from discoagent.sim.model import members_of
 from discoagent.sim.network import Channel
 from tests.sim.worlds import (
     ALWAYS,
@@ -66,6 +68,29 @@ def test_a_host_dies_while_answers_are_slow() -> None:
         world.run(8)
 
         assert all("web/e@e" not in world.shown(name) for name in "abcd")
+
+
+def test_calm_ticks_do_not_delay_a_verdict() -> None:
+    """Each peer reads the last heartbeat at another time. Witnesses report the earliest one."""
+    delays = []
+    for seed in range(8):
+        world = World(seed)
+        for name in "abcde":
+            world.start(name)
+            world.run(world.random.random())
+        world.run(5)
+        beat = members_of(world.replica("e")).beat
+        while members_of(world.replica("e")).beat == beat:
+            world.run(0.01)
+        world.power_off("e")
+        due = world.now + world.profile.timing.down_after
+        world.run(due - world.now - 0.02)
+        assert {state(world, name, "e") for name in "abcd"} == {NodeState.SUSPECT}
+        while any(state(world, name, "e") is not NodeState.DOWN for name in "abcd"):
+            world.run(0.01)
+        delays.append(world.now - due)
+
+    assert mean(delays) < TICK
 
 
 def test_an_agent_is_killed_and_its_host_dies_later() -> None:
