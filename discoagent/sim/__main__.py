@@ -44,12 +44,13 @@ def main(words: Sequence[str]) -> int:
         print(json.dumps({"seeds": len(reports), "failures": failures} | figures))
         return bool(failed)
     for report in failed:
-        print(*report.tail, sep="\n")
+        if not log:
+            print(*report.tail, sep="\n")
         print(f"seed {report.seed} failed: {report.failure}")
         print(f"profile: {report.profile}")
         print(f"replay: {_command(report.seed, given)}")
     print(f"{len(reports)} seeds, {len(failed)} failed")
-    _print_figures(figures)
+    _print_figures(figures, agreed=len(failed) < len(reports))
     if alone:
         print(f"trace {reports[0].digest}")
     return bool(failed)
@@ -119,12 +120,13 @@ def _figures(reports: list[Report]) -> dict[str, float]:
     }
 
 
-def _print_figures(it: dict[str, float]) -> None:
+def _print_figures(it: dict[str, float], *, agreed: bool) -> None:
     print(f"{it['virtual_seconds']:,.0f} virtual s, {it['steps']:,} steps, {it['events']:,} events")
-    print(
-        f"after the faults all agreed within {it['agreed_after_median']:.2f} s (median), "
-        f"{it['agreed_after_most']:.2f} s (maximum)"
-    )
+    if agreed:
+        print(
+            f"after the faults all agreed within {it['agreed_after_median']:.2f} s (median), "
+            f"{it['agreed_after_most']:.2f} s (maximum)"
+        )
     print(
         f"each node sent {it['messages_per_node_second']:.1f} messages and "
         f"{it['bytes_per_node_second'] / 1000:.2f} kB a second; a broadcast counts once for each "

@@ -1,5 +1,7 @@
 """Every deliberate bug, and which random world is the first to notice it."""
 
+from collections.abc import Iterable
+
 import pytest
 
 from discoagent.sim.chaos import run_seed
@@ -24,9 +26,9 @@ EVERY: dict[str, Mutants] = {
 }
 
 
-def noticed(name: str) -> tuple[int, str] | None:
+def noticed(name: str, seeds: Iterable[int] = range(SEEDS)) -> tuple[int, str] | None:
     """Return the first random world that notices this bug, with the failed check; or None."""
-    for seed in range(SEEDS):
+    for seed in seeds:
         with pytest.MonkeyPatch.context() as patch:
             EVERY[name].put(name, patch)
             try:

@@ -53,7 +53,7 @@ def test_a_thousand_nodes() -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(3_600)
-@pytest.mark.parametrize(("nodes", "unheard"), [(61, 29), (121, 59), (621, 300)])
+@pytest.mark.parametrize(("nodes", "unheard"), [(37, 17), (61, 29), (121, 59), (621, 300)])
 def test_a_cut_shared_by_neighbours(nodes: int, unheard: int) -> None:
     """One node is cut off from nearly half of a cluster, and no agent takes another one down."""
     world = many(nodes)
@@ -85,11 +85,12 @@ def test_a_split_of_thirty_days() -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(3_600)
-@pytest.mark.parametrize("name", EVERY)
+@pytest.mark.parametrize("name", [it for it, by in mutants_of_the_table().items() if "seed" in by])
 def test_random_worlds_find_the_bugs_of_the_table(name: str) -> None:
-    """If the table names a random world for a bug, one finds it."""
-    if mutants_of_the_table()[name].startswith("seed"):
-        assert noticed(name) is not None
+    """The world and the check are those of the table. `python -m tests.sim` prints new rows."""
+    seed, check = mutants_of_the_table()[name].removeprefix("seed ").split(": ")
+
+    assert noticed(name, [int(seed)]) == (int(seed), check)
 
 
 def bytes_per_second(nodes: int) -> float:
