@@ -87,7 +87,9 @@ def _parse_host(host: str, text: str, field: str) -> str:
     if ":" in host:
         raise ValueError(f"{field} {text!r}: an IPv6 address must be in brackets, [{host}]:PORT")
     if host == "*":
-        raise ValueError(f"{field} {text!r}: '*' is no host; use 0.0.0.0 or [::] for all addresses")
+        raise ValueError(
+            f"{field} {text!r}: '*' is not a host; use 0.0.0.0 or [::] for all addresses"
+        )
     name = host.removesuffix(".")
     labels = name.split(".")
     if len(name) > _HOST_LENGTH_MAX or not all(_LABEL.fullmatch(label) for label in labels):

@@ -129,7 +129,7 @@ async def _run(
         except (OSError, RuntimeError) as error:  # no file descriptor or task is left
             ending = f"cannot be started ({error})"
         else:
-            ending = f"ended with {code}"
+            ending = f"ended with code {code}"
             if code in FINAL:
                 _log.error("discoagent-%s %s and is not started again", table, ending)
                 return
@@ -244,7 +244,7 @@ class Daemon(click.Command):
 @click.option(
     "--log-format",
     metavar="FORMAT",
-    help="text, json or journal. [default: as stderr is connected]",
+    help="text, json or journal. [default: journal under systemd, else text]",
 )
 @click.option("--check-config", is_flag=True, help="Print all configuration errors and exit.")
 @click.version_option(__version__, prog_name="discoagent", message="%(prog)s %(version)s")
@@ -351,7 +351,10 @@ def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:
         _log.log(logging.ERROR, "%s", error, exc_info=code == INTERNAL)
         return code
     except Exception:  # noqa: BLE001 - the outermost frame: only the exit code remains
-        _log.exception("internal error; peers show the instances of this node for restart_grace")
+        _log.exception(
+            "internal error: the agent exits; its peers list this node's instances until "
+            "timing.restart_grace is over"
+        )
         return INTERNAL
     finally:
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):

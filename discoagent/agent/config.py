@@ -310,7 +310,8 @@ def _read(given: Mapping[str, Given], problems: list[str]) -> tuple[dict[str, An
         row = settings.key_of(key)
         if row is None:  # an invalid label name in DISCOAGENT_LABELS
             problems.append(
-                f"{how.source} must be NAME=VALUE by commas, not {key.removeprefix('labels.')!r}"
+                f"{how.source} must be NAME=VALUE pairs separated by commas, not "
+                f"{key.removeprefix('labels.')!r}"
             )
             continue
         complaint = ""

@@ -47,11 +47,13 @@ _log = logging.getLogger("discoagent")
 BUDGET_INTERVAL = 60.0  # seconds between two lines about one budget
 
 BUDGETS: Mapping[object, str] = {
-    "reported-in-vain": "other nodes report more than {0.reported_nodes} nodes of which no message "
-    "arrives (limits.reported_nodes): dropped %d, and the reports on further ones wait",
-    "quarantined": "a node has more than {0.node_entries} entries or {0.node_bytes} bytes, or too "
-    "many of {0.memory} for all nodes (limits.node_entries, node_bytes, memory): its "
-    "changes are ignored, see `members -o wide` (%d)",
+    "reported-in-vain": "other nodes report more than {0.reported_nodes} nodes that have never "
+    "answered this agent (limits.reported_nodes): dropped %d of them; further reported "
+    "nodes have to wait",
+    "quarantined": "a node has more than {0.node_entries} entries or {0.node_bytes} bytes, or "
+    "too large a share of the {0.memory} bytes for all nodes (limits.node_entries, "
+    "node_bytes, memory): its changes are ignored; see QUARANTINED in `discoctl members -o "
+    "wide` (new cases: %d)",
     ("router", "rate"): "a node sends more than {0.node_messages} messages a second "
     "(limits.node_messages): dropped %d",
 }

@@ -380,7 +380,7 @@ class Incarnation:
         """
         error = context.get("exception")
         if self.ended.done():
-            _log.error("while ending: %s", context.get("message"), exc_info=error)
+            _log.error("error during shutdown: %s", context.get("message"), exc_info=error)
             return
         bug = RuntimeError(context.get("message"))
         bug.__cause__ = error
@@ -426,8 +426,8 @@ class Incarnation:
         if self.ended.done() or not self._may_rise():
             return
         _log.warning(
-            "the cluster knows more of incarnation %d of this node than this agent did: the host's "
-            "clock was set back, or a snapshot was restored; starting a higher incarnation",
+            "the cluster has newer data of this node (incarnation %d) than this agent: the "
+            "host's clock was set back, or a snapshot was restored; starting a higher incarnation",
             why.incarnation,
         )
         self._begin_another(why)

@@ -74,7 +74,8 @@ class Keyring:
         keys = read_key_file(path)
         if keys and not self._valid(keys, self.ring):
             raise Refused(
-                "key_file: all its keys were removed from the cluster: copy that of another host",
+                "key_file: all its keys were removed from the cluster: copy the key file from "
+                "another host",
                 kind="key",
                 field="key_file",
             )
@@ -158,7 +159,7 @@ class Keyring:
         if cluster != self.keys.cluster:
             self.keys = self.keys._replace(cluster=cluster)
             names = [name or "none" for name in self.fingerprints]
-            also = f"; peers with another one are reached, too: {', '.join(names[1:])}"
+            also = f"; this agent also connects to peers that use: {', '.join(names[1:])}"
             _log.info("cluster key: %s%s", names[0], also if names[1:] else "")
         self.on_change(self.keys)
 
@@ -186,7 +187,9 @@ class Keyring:
         except OSError as error:
             if self._stores:  # peers send the keys again every few seconds
                 _log.warning(
-                    "%s: %s: installed keys cannot be used until it is written", path, error
+                    "cannot write %s (%s): installed keys cannot be used until it is written",
+                    path,
+                    error,
                 )
             self._stores = False
             return False
@@ -207,7 +210,11 @@ def _read_ring(directory: Path | None) -> tuple[KeyRing, str, str]:
     except FileNotFoundError:
         pass
     except (OSError, ValueError, KeyError, TypeError) as error:
-        _log.warning("%s: %r: installed keys are fetched again from the other nodes", path, error)
+        _log.warning(
+            "cannot read %s (%r): installed keys are fetched again from the other nodes",
+            path,
+            error,
+        )
     return EMPTY_RING, "", ""
 
 
@@ -262,7 +269,12 @@ def _node_key(directory: Path | None) -> NodeKey:
             file.truncate()
             file.write(new.secret)
     except OSError as error:
-        _log.warning("%s: %s: the next start of this agent has another node key", path, error)
+        _log.warning(
+            "cannot store the node key in %s (%s): the agent gets another node key at its next "
+            "start",
+            path,
+            error,
+        )
     return new
 
 
@@ -311,8 +323,8 @@ class ClusterKeys:
         del force
         if not self._keyring.keys.secure:
             raise Refused(
-                "keys: this agent also accepts peers without a key, and sends no keys meanwhile: "
-                "remove `insecure` on all hosts first",
+                "keys: this agent also accepts peers without a key, so it does not distribute "
+                "keys: remove `insecure` on all hosts first",
                 kind="key",
             )
         keys = parse_keys(text, "the file")

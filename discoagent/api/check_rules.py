@@ -40,7 +40,8 @@ def read(value: object, field: str) -> tuple[Check, ...]:
     checks = tuple(read_one(each, field) for each in value)
     if sum(each.kind == "ttl" for each in checks) > 1:
         raise InvalidRequest(
-            f"{field}: at most one ttl check, because the owner's report names none", field=field
+            f"{field}: at most one ttl check, because `discoctl ttl` cannot choose between several",
+            field=field,
         )
     return checks
 

@@ -43,7 +43,7 @@ def check_path(path: str) -> str:
     """Return `path` if it is valid for a Unix socket. Raises InvalidRequest."""
     size = len(os.fsencode(path))
     if not path or "\0" in path:
-        raise InvalidRequest("socket: an empty path, or one with a NUL", field="socket")
+        raise InvalidRequest("socket: the path is empty or contains a NUL byte", field="socket")
     if size > PATH_BYTES_MAX:
         raise InvalidRequest(
             f"socket: {path} is {size} bytes long, the maximum is {PATH_BYTES_MAX}",

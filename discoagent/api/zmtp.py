@@ -146,7 +146,7 @@ class MessageReader:
             self._keep(len(told) + 1)
             return False
         if told[12:32] != _MECHANISM:
-            raise ProtocolError("a security mechanism; the local socket has none")
+            raise ProtocolError("it asks for a security mechanism; the local socket has none")
         self._greeted = True
         self._at = _GREETING_BYTES
         return True

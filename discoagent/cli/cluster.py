@@ -97,7 +97,7 @@ def _ready(options: GlobalOptions, disco: "Disco", patience: float) -> "tuple[St
     "converged",
     example="discoctl converged\ndiscoctl converged --wait 10s && run-the-tests",
     exits={
-        0: "all other nodes have them",
+        0: "all other nodes have this node's registrations",
         1: "a node is behind; the table lists the number of missing changes by node",
         5: "a node did not answer, and none is behind; or the agent is not ready yet",
     },

@@ -37,7 +37,7 @@ EXITS = {
     7: "internal error, or the output cannot be written",
     124: "the agent did not answer in time, or --timeout ended the wait",
     130: "interrupted",
-    141: "the reader of the output went away",
+    141: "the output pipe was closed, for example by `head`",
 }
 NOT_READY = {5: "the agent is not ready yet: the answer may lack instances of other nodes"}
 F = TypeVar("F", bound=Callable[..., Any])
@@ -395,7 +395,7 @@ def finish(printer: Printer, disco: "Disco", code: int = 0) -> int:
         printer.info(f"the event log of this agent begins later, at {missing.until}")
     else:
         printer.info(
-            f"this agent was not running from {missing.since} until {missing.until}: "
-            "this is its view before"
+            f"this agent was not running from {missing.since} until {missing.until}: this is its "
+            "last view before it stopped"
         )
     return PARTIAL

@@ -99,7 +99,10 @@ def _own_version(disco: Disco) -> list[Diagnosis]:
     text = f"discoctl has version {__version__}, but the running agent has {agent}"
     return [
         Diagnosis(
-            "version", "warning", text, "run `systemctl restart discoagent`; this causes no events"
+            "version",
+            "warning",
+            text,
+            "run `systemctl restart discoagent`; instances stay registered during the restart",
         )
     ]
 

@@ -34,7 +34,7 @@ _AGO = re.compile(r"-\d")
     example="discoctl history --since 1h\ndiscoctl history web/web-8080@a -o wide\n"
     "discoctl history -o json | jq 'map(select(.cause == \"node-down\"))'",
     exits={
-        0: "also if there are no events",
+        0: "success, even if there are no events",
         1: "no instance has, or had, this ID; or ID is a service that has several",
         2: "several instances have, or had, this id",
         5: "the event log begins later than the time asked for",
@@ -120,7 +120,7 @@ PORTS = {
     exits={
         1: "there is no such node or instance, or ID is a service that has several",
         2: "several instances have, or had, this id",
-        5: "the event log begins later than the instance",
+        5: "the instance is older than the event log, so its first events are missing",
     },
 )
 @click.argument("what", metavar="ID|NODE", shell_complete=completes("nodes and instances"))
@@ -243,9 +243,11 @@ def _signs(it: JsonView, then: str) -> Iterator[str]:
     else:
         yield f"last seen directly {span(it['spoke_ms'])} {then}{_number(it['beat'])}"
     if it["answered_ms"] is not None:
-        yield f"it answered a probe of {span(it['answered_ms'])} {then}"
+        yield f"it answered a probe sent {span(it['answered_ms'])} {then}"
     if it["told_by"]:
         yield f"last seen by {it['told_by']} {span(it['told_ms'])} {then}"
     known = [ms for ms in (it["spoke_ms"], it["answered_ms"], it["told_ms"]) if ms is not None]
     if known and it["silence_ms"] is not None and min(known) > it["silence_ms"] + STOOD_STILL:
-        yield f"only {span(it['silence_ms'])} of that count, because this agent was suspended"
+        yield (
+            f"only {span(it['silence_ms'])} of that silence count, because this agent was suspended"
+        )

@@ -148,7 +148,7 @@ NODE_KEYS: TableView[JsonView] = TableView(
     none="no nodes",
 )
 DONE = {
-    "install": "is installed on all nodes that are reached",
+    "install": "is installed on all reachable nodes",
     "use": "is in use",
     "remove": "is removed",
 }
@@ -204,7 +204,9 @@ def keygen(options: GlobalOptions, file: str | None) -> int:
     type=click.Choice(["status", "install", "use", "remove"]),
 )
 @click.argument("key", metavar="[FILE|FINGERPRINT]", required=False, shell_complete=files)
-@click.option("--force", is_flag=True, help="Do it although nodes lag. They are then cut off.")
+@click.option(
+    "--force", is_flag=True, help="Use or remove the key even if nodes lag; this cuts them off."
+)
 def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -> int:
     """Replace the cluster key while the cluster runs.
 
@@ -353,8 +355,8 @@ def dashboard(options: GlobalOptions, out: str) -> int:
     is one file that needs no connection. It contains all data of the instances, including meta
     values.
 
-    The HTTP door serves the same page live at /ui: see `discoagent-http --help`, and `discoctl dev
-    --http` to try it.
+    discoagent-http serves the same page live at /ui: see `discoagent-http --help`, and
+    `discoctl dev --http` to try it.
     """
     from discoagent.cli.watch import replace_file
     from discoagent.doors import page

@@ -113,7 +113,7 @@ def track(
                 "lifetime",
             )
         if require:
-            usage("--require goes with a CMD only", "require")
+            usage("--require needs a CMD: add -- CMD, or leave out --require", "require")
         printer = options.printer()
         with options.disco() as disco:
             made = disco.track(topic, key, dict(meta), pid=pid, ttl=ttl, static=static, hold=False)

@@ -114,7 +114,7 @@ def instance_options(function: F) -> F:
     "discoctl register web --port 8080 --pid $$ --wait-seen all --timeout 5s",
     exits={
         1: "process P is not running",
-        5: "registered, but --wait-seen was not reached within --timeout",
+        5: "registered, but too few nodes confirmed it (--wait-seen) within --timeout",
         6: "a running owner has the id (see --replace), or --verify failed",
     },
     formats=output.INSTANCE,

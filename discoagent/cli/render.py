@@ -89,7 +89,7 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
     "--max-wait",
     type=DURATION_OR_0,
     default=1.0,
-    help="Render DURATION after a change, even if changes go on.  [default: 1s]",
+    help="Render at most DURATION after a change, even if changes continue.  [default: 1s]",
 )
 @click.option(
     "--allow-empty",
@@ -115,7 +115,7 @@ def render(
     max_wait: float,
     **how: Any,
 ) -> int:
-    """Write a file from a template, again when services change.
+    """Write a file from a template whenever services change.
 
     TEMPLATE is a jinja2 template. It has service(NAME, tag=, node=, all=), services(), members(),
     node, and the filters hostport and quote. An instance has the fields of `discoctl list -o json`.

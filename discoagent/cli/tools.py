@@ -58,7 +58,7 @@ def lasting(
     "--seeds",
     type=whole_number(1),
     metavar="N",
-    help="Run N seeds from --seed, or 0, on.  [default: 100]",
+    help="Run N seeds, starting at --seed or at 0.  [default: 100]",
 )
 @click.option("--nodes", type=whole_number(1, 2_000), metavar="N", help="Number of nodes.")
 @click.option("--services", type=whole_number(0), metavar="N", help="Registrations of each node.")
@@ -86,7 +86,7 @@ def sim(
     duplicates messages and splits, while nodes crash, leave, pause and come back.
 
     The seed determines everything that happens, so a run can be repeated. It also chooses the
-    faults, unless an option from --nodes on is given: then only the faults of the options happen.
+    faults, unless --nodes or an option listed below it is given: then only those faults happen.
     """
     printer = options.printer()
     words = [sys.executable, "-m", "discoagent.sim"]

@@ -81,7 +81,7 @@ at_root = click.option(
     default=Path("/"),
     show_default=True,
     shell_complete=files,
-    help="Root directory of the host. Below another root than / only files are changed.",
+    help="Root directory of the host. If it is not /, only files are changed.",
 )
 only_to_see = click.option("--dry-run", is_flag=True, help="Only print the steps.")
 

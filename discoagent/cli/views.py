@@ -345,10 +345,13 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
     isolated = it.get("isolated_since")
     remarks += [f"isolated since {when.ago(isolated)}"] if isolated else []
     remarks += (
-        [f"down to {', '.join(it['reported_down_by'])}"] if it.get("reported_down_by") else []
+        [f"considered down by {', '.join(it['reported_down_by'])}"]
+        if it.get("reported_down_by")
+        else []
     )
     remarks += ["its state cannot be written"] if it.get("state_error") else []
-    remarks += [] if it.get("secure") else ["insecure: no cluster key"]
+    insecure = "accepts peers without a key" if it.get("key") else "no cluster key"
+    remarks += [] if it.get("secure") else [f"insecure: {insecure}"]
     state = "ready" if it["ready"] else "not ready"
     yield "State", state + (f" ({'; '.join(remarks)})" if remarks else "")
     yield "Members", ", ".join(f"{n} {state}" for state, n in it["members"].items()) or "-"

@@ -74,7 +74,9 @@ def packed_checks(value: Any) -> list[Json]:
     lone = isinstance(value, Check) or not isinstance(value, Iterable)
     found = [value] if lone else list(value)
     if not all(isinstance(each, Check) for each in found):
-        raise InvalidRequest("check: a Check, such as Check.tcp(), or several", field="check")
+        raise InvalidRequest(
+            "check: must be a Check, such as Check.tcp(), or a list of them", field="check"
+        )
     return [each.packed() for each in found]
 
 
@@ -490,7 +492,7 @@ def instance_of_node(instance: Instance, node: str) -> Instance:
     """Return the instance if it is of this node; Refused otherwise."""
     if instance.node != node:
         raise Refused(
-            f"{instance.name} is registered on node {instance.node}: only there can it be drained",
+            f"{instance.name} is registered on node {instance.node}: drain it on that node",
             kind="other-node",
             field="id",
         )

@@ -130,7 +130,8 @@ def enough(count: int, *, gone: bool = False) -> Callable[[list[Instance]], bool
     """
     if type(count) is not int or count < 1 or (gone and count != 1):
         raise InvalidRequest(
-            f"count: must be a whole number from 1, and left out with gone, got {count!r}",
+            "count: must be a whole number of at least 1, and cannot be combined with `gone`, "
+            f"got {count!r}",
             field="count",
         )
     return lambda found: not found if gone else sum(it.usable for it in found) >= count

@@ -47,18 +47,20 @@ def exposition(shown: Iterable[Family]) -> str:
 
 def families(status: JsonView) -> Iterator[Family]:
     """Yield the metrics in a `status` answer."""
-    yield _gauge("info", "The agent's identity.", [(_identity(status), 1)])
+    yield _gauge("info", "Always 1; the labels identify the agent.", [(_identity(status), 1)])
     for name, what in (
-        ("ready", "Is the agent ready to answer whole?"),
-        ("alone", "Was no peer reached at the start?"),
-        ("isolated", "Is the agent more likely cut off than most of its peers gone?"),
-        ("secure", "Is the traffic between agents encrypted and authenticated?"),
+        ("ready", "1 if the agent has completed its first sync, or has started alone."),
+        ("alone", "1 if the agent tried to join peers at its start, and has reached none yet."),
+        ("isolated", "1 if most peers are silent, so this agent is probably isolated."),
+        ("secure", "1 if the traffic between agents is encrypted and authenticated."),
     ):
         yield _gauge(name, what, [({}, int(bool(status[name])))])
     if "state_error" in status:  # an earlier version of the agent has none
-        what = "Would a restart lose changes, because the state directory cannot be written?"
+        what = "1 if the state directory cannot be written, so a restart would lose changes."
         yield _gauge("state_error", what, [({}, int(status["state_error"] is not None))])
-    yield _gauge("uptime_seconds", "Since the agent began.", [({}, status["uptime_ms"] / 1000)])
+    yield _gauge(
+        "uptime_seconds", "Seconds since the agent started.", [({}, status["uptime_ms"] / 1000)]
+    )
     yield _gauge(
         "members",
         "Nodes by the state in which this agent sees them.",
@@ -83,7 +85,7 @@ def _counters(counters: Mapping[str, int]) -> Iterator[Family]:
         part, _, what = name.partition(".")
         parts.setdefault(part, []).append(({"what": what}, number))
     for part, samples in parts.items():
-        what = f"What the part `{part}` of the agent has counted."
+        what = f"Counters of the agent's `{part}` component; the label `what` names each."
         yield Family(f"discoagent_{part}_total", "counter", what, samples)
 
 

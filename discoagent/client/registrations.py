@@ -62,7 +62,7 @@ class LifetimeSpec:
     def __post_init__(self) -> None:
         if (self.pid is not None) + (self.ttl is not None) + self.static > 1:
             raise InvalidRequest(
-                "lifetime: only one of pid, ttl and static can be what ends it",
+                "lifetime: give only one of pid, ttl and static",
                 field="lifetime",
             )
 

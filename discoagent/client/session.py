@@ -131,7 +131,7 @@ class Reply(NamedTuple):
         except DiscoError as error:
             return CallOutcome(error=error)
         except Exception as error:  # noqa: BLE001 - a malformed answer may raise anything
-            fault = protocol_error(f"its answer to `{self.call.operation}` has another shape")
+            fault = protocol_error(f"its answer to `{self.call.operation}` is malformed")
             fault.__cause__ = error
             return CallOutcome(error=fault)
         return CallOutcome(value, None, quality)
@@ -203,7 +203,8 @@ class Session:
             ) from None
         if len(frame) > REQUEST_BYTES_MAX:
             raise InvalidRequest(
-                f"{call.operation}: {len(frame)} bytes of arguments, at most {REQUEST_BYTES_MAX}"
+                f"{call.operation}: {len(frame)} bytes of arguments, but the agent accepts at "
+                f"most {REQUEST_BYTES_MAX}"
             )
         return frame
 
@@ -215,7 +216,7 @@ def _gap(since_ms: int | None, until_ms: int) -> RecordGap:
 def error_of(body: Any) -> DiscoError:
     """Return the error in the body of an ERROR answer."""
     if not isinstance(body, dict) or not isinstance(body.get("message"), str):
-        return protocol_error("its error is no map with a message")
+        return protocol_error("its error is not a map with a message")
     kind = BY_CODE.get(body.get("code", 7), DiscoError)
     return kind(body["message"], kind=body.get("kind"), field=body.get("field"))
 
@@ -234,7 +235,7 @@ def _unpack(frame: bytes) -> tuple[int, Status, Any]:
         if number is not None:
             return int(number), status, body
     except Exception as error:  # a malformed frame may raise anything
-        raise protocol_error("a frame that is no answer") from error
+        raise protocol_error("it sent a frame that is not an answer") from error
     raise error_of(body)  # the agent could not even read the request's number
 
 

@@ -79,7 +79,7 @@ class WatchView(Generic[E]):
                 self._take(row, now, shown)
             return [self._read(row) for row in shown]
         except (TypeError, ValueError, IndexError, KeyError) as error:
-            raise protocol_error("an event of another shape") from error
+            raise protocol_error("it sent a malformed event") from error
 
     def deadline(self) -> float | None:
         """Return the time at which `expire` will have an event, or None."""

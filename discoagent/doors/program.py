@@ -47,8 +47,9 @@ _BY_ERRNO = {
     errno.EADDRNOTAVAIL: CONFIGURATION,
 }
 _ADVICE = {
-    TAKEN: "; `ss -lntup` shows by which program",
-    PERMISSION: "; ports below 1024 need CAP_NET_BIND_SERVICE, which 10-port-53.conf gives",
+    TAKEN: "; `ss -lntup` shows which program uses it",
+    PERMISSION: "; ports below 1024 need CAP_NET_BIND_SERVICE; for discoagent-dns run `discoctl "
+    "install-units --drop-in 10-port-53.conf`",
 }
 
 

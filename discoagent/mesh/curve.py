@@ -139,7 +139,11 @@ def refused_inbound(host: str, code: int, own: ClusterKey | None) -> KeyRefusal 
     if code == WRONG_KEY and own is not None:
         text = f"its cluster key is not ours ({own.fingerprint})"
     elif code == OTHER_MECHANISM:
-        text = "it speaks without a key" if own else "it has a cluster key, and this agent has none"
+        text = (
+            "it connects without a cluster key"
+            if own
+            else "it has a cluster key, and this agent has none"
+        )
     else:
         return None
     return KeyRefusal(host, f"{host} was refused: {text}")
@@ -153,7 +157,7 @@ def refused_outbound(
     if not keys:
         text = "accepts only agents with a cluster key, and this agent has none"
     elif code == OTHER_MECHANISM:
-        text = "speaks without a key"
+        text = "runs without a cluster key"
     else:
         text = f"accepts none of our keys ({keys})"
     return KeyRefusal(endpoint, f"{endpoint} {text}")

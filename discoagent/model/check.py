@@ -77,7 +77,7 @@ class Check(NamedTuple):
         """
         if isinstance(command, str):
             raise InvalidRequest(
-                f'check: a list of words such as ["pg_isready", "-q"], not {command!r}',
+                f'check: must be a list of words such as ["pg_isready", "-q"], not {command!r}',
                 field="check",
             )
         return _timed("exec", interval, timeout, rise, fall, command=tuple(command))

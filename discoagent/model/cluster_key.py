@@ -80,7 +80,7 @@ def _parse_key(word: str, where: str) -> ClusterKey:
             secret = base64.b64decode(word.removeprefix(PREFIX), validate=True)
     if len(secret) != KEY_BYTES:
         raise InvalidRequest(
-            f"key_file: {where} is no cluster key; a key begins with {PREFIX} and is made by "
+            f"key_file: {where} is not a cluster key; a key begins with {PREFIX} and is made by "
             "`discoctl keygen`",
             field="key_file",
         )

@@ -138,7 +138,7 @@ class _Parser:
         """Return the test for the whole expression."""
         test = self._either()
         if self._token.kind != "end":
-            raise self._error(f"expected and, or or the end, not {self._token}{self._meant()}")
+            raise self._error(f"expected `and`, `or` or the end, not {self._token}{self._meant()}")
         return test
 
     # -- words
@@ -165,7 +165,8 @@ class _Parser:
             return f"there is no {character} in a filter: use {instead}"
         if character in "-0123456789":
             return (
-                "no number: a number is at most 15 digits, a point and 9 digits; texts are quoted"
+                "invalid number: a number is at most 15 digits, a point and 9 digits; texts are "
+                "quoted"
             )
         return f"{shorten(character)} has no meaning in a filter; texts are quoted"
 
@@ -196,7 +197,7 @@ class _Parser:
     def _deeper(self) -> None:
         self._depth += 1
         if self._depth > DEPTH_MAX:
-            raise self._error(f"more than {DEPTH_MAX} parentheses and nots within each other")
+            raise self._error(f"more than {DEPTH_MAX} nested parentheses and `not`s")
 
     # -- expressions
 
@@ -256,7 +257,7 @@ class _Parser:
     def _container(self) -> _Value:
         value = self._value()
         if value.kind in (NUMBER, NULL):
-            what = f"nothing is in {value.kind}: in asks for a list, the meta or a text"
+            what = f"`in` needs a list, the meta or a text on its right, not {value.kind}"
             raise self._error(what, value.at)
         return value
 
@@ -312,7 +313,7 @@ class _Parser:
         wrong = re.search(r"\\[^\\\"']", body.replace("\\\\", "\0\0"))
         if wrong:
             at = token.at + 1 + wrong.start()
-            raise self._error(f"a backslash stands before {quote} and before itself alone", at)
+            raise self._error(f"a backslash can only escape {quote} or another backslash", at)
         return re.sub(r"\\(.)", r"\1", body)
 
 

@@ -371,7 +371,7 @@ class Store(Reading):
         with self._using:
             self._db = db
         self.trouble, self._retry = None, RETRY_SECONDS
-        _log.info("%s is written again", self._path)
+        _log.info("%s can be written again", self._path)
         self._on_returned()
 
     # ---- the file

@@ -288,7 +288,7 @@ def test_a_file_that_is_not_text(tmp_path: Path) -> None:
         ('join = "127.0.0.1:7800"', "join must be a list of HOST:PORT"),
         ("join = [1]", "join must be a string, not 1"),
         (f'socket = "/{"s" * 107}"', "is 108 bytes long, the maximum is 107"),
-        ('socket = ""', "socket cannot be used: an empty path"),
+        ('socket = ""', "socket cannot be used: the path is empty"),
         ('socket_mode = "0888"', "socket_mode must be a string of octal digits"),
         ("socket_mode = 660", "socket_mode must be a string of octal digits"),
         ('socket_group = ""', "socket_group must be the name of a group"),

@@ -44,7 +44,7 @@ def test_a_state_directory_that_is_removed_in_use() -> None:
             asker.register("s", id="old", **STATIC)
             shutil.rmtree(agent.state)
             agent.logged("was removed or replaced while this agent was using it")
-            agent.logged("is written again")
+            agent.logged("can be written again")
             asker.register("s", id="new", **STATIC)
             wait_until((agent.state / "lock").exists)
         agent.kill()

@@ -59,7 +59,7 @@ def test_agents_with_and_without_the_key(directory: Path) -> None:
         at_a.register("web", id="one")
         wait_until(partial(lists, at_b, "one"))
         a.logged(f"127.0.0.1 was refused: its cluster key is not ours ({first})")
-        a.logged("127.0.0.1 was refused: it speaks without a key")
+        a.logged("127.0.0.1 was refused: it connects without a cluster key")
         x.logged(f"{a.bind} accepts none of our keys ({second})")
         y.logged(f"{a.bind} accepts only agents with a cluster key, and this agent has none")
 
@@ -156,7 +156,7 @@ def test_no_installed_key_is_sent_to_a_peer_without_one(directory: Path, tmp_pat
     ("mode", "text", "code", "problem"),
     [
         (0o644, None, 4, "may be read by other users (mode 0644): chmod 600 it"),
-        (0o600, "discoagent-key-1:AAAA\n", 2, "line 1 is no cluster key"),
+        (0o600, "discoagent-key-1:AAAA\n", 2, "line 1 is not a cluster key"),
         (0o600, "# nothing\n", 2, "has no keys"),
         (None, None, 4, "No such file or directory; `discoctl keygen"),
     ],

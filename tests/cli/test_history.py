@@ -213,7 +213,7 @@ def test_why_a_node_is_down(tmp_path: Path, ask: Ask) -> None:
     known = [
         "last seen directly 6.3s {} (heartbeat 812)",
         "last seen by h2 5.9s {}",
-        "only 4.1s of that count, because this agent was suspended",
+        "only 4.1s of that silence count, because this agent was suspended",
         "h2, asked 400ms {}, had seen it 5.9s {} (heartbeat 811)",
         "its port was tried 500ms {}: no answer",
         "3 of 4 nodes are silent: this agent may be cut off",
@@ -239,7 +239,7 @@ def test_why_with_little_evidence(tmp_path: Path, ask: Ask) -> None:
     assert why(body, tmp_path, ask) == [
         f"\N{BLACK CIRCLE} h3 is restarting since {AT}",
         "Evidence: never seen directly",
-        "Evidence: it answered a probe of 2.0s ago",
+        "Evidence: it answered a probe sent 2.0s ago",
         "Evidence: its port was tried 100ms ago: it answers",
         "Evidence: h2 got `connection refused` from it 900ms ago",
         "Evidence: it announced that it stops",

@@ -272,6 +272,12 @@ STATUS: Json = {
 }
 
 
+def test_status_does_not_deny_the_key_of_an_insecure_agent() -> None:
+    lines = dict(views.status_lines({**STATUS, "key": "3f9a1c2277aa04d1"}, WHEN))
+
+    assert lines["State"] == "ready (insecure: accepts peers without a key)"
+
+
 def test_status_reads_like_systemctl() -> None:
     """The title is followed by the most important lines."""
     assert printed("table", "value", STATUS, views.status_lines(STATUS, WHEN), "ready") == (

@@ -266,7 +266,7 @@ def test_an_id_that_was_taken_meanwhile_is_lost(cluster: Cluster, disco: Disco) 
         said, logged = tenant.communicate(timeout=DEADLINE)
 
     assert said == "Conflict\n"
-    assert "s/x@a is lost" in logged
+    assert "s/x@a is no longer registered" in logged
     assert disco.get("s/x") == mine.instance
 
 

@@ -176,7 +176,7 @@ def test_a_child_of_the_agent() -> None:
             Path(f"/proc/{child}").stat()
             assert ask(first, "/v1/services").json == []
             subprocess.run(["kill", "-9", str(child)], check=True)
-            agent.logged("discoagent-http ended with -9; next start in 0.2 s")
+            agent.logged("discoagent-http ended with code -9; next start in 0.2 s")
             # Once it is ready, the agent knows it: only then does it end with a killed agent.
             wait_until(lambda: sum("ready listen=" in line for line in agent.lines) == 2)
             agent.kill()

@@ -144,7 +144,7 @@ def test_a_door_that_may_do_everything(shared: AgentProcess) -> None:
     with HttpDoor(shared.socket) as door:
         refused = as_user(STRANGER, lambda: ask(door.port, "/v1/instances/x/y", "PUT", LEASE))
         assert refused.status == 403
-        assert "runs as a user that may do everything" in refused.json["error"]["message"]
+        assert "runs as a privileged user" in refused.json["error"]["message"]
         assert door.ask("/v1/instances/x/y", "PUT", LEASE).status == 200
         door.signal(signal.SIGTERM)
         door.code()

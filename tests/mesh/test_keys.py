@@ -63,9 +63,9 @@ def test_an_agent_that_is_busy(key: ClusterKey | None) -> None:
     [
         (OLD, NEW, f"its cluster key is not ours ({NEW.fingerprint})",
          f"accepts none of our keys ({OLD.fingerprint})"),
-        (None, NEW, "it speaks without a key",
+        (None, NEW, "it connects without a cluster key",
          "accepts only agents with a cluster key, and this agent has none"),
-        (OLD, None, "it has a cluster key, and this agent has none", "speaks without a key"),
+        (OLD, None, "it has a cluster key, and this agent has none", "runs without a cluster key"),
     ],
 )  # fmt: skip
 def test_two_agents_with_different_keys(

@@ -304,7 +304,7 @@ class Watches:
                 self._places.give_back(uid)
                 raise InvalidRequest(
                     f"watch: uid {uid} watches {self._names.held(uid)} services and topics by "
-                    "name, too many for further ones: end some watches, or watch all services"
+                    "name, and cannot add these: end some watches, or watch all services"
                 )
             pending_max = min(
                 protocol.WATCH_PENDING_MAX, PENDING_PER_USER // self._places.held(uid)

@@ -262,7 +262,7 @@ def _judged(response: Response, match: str | None) -> CheckOutcome:
     if response.status == TOO_MANY_REQUESTS:
         state = WARNING
     elif state == PASSING and match is not None and match.encode() not in response.body:
-        state, said = CRITICAL, f"{said}, without {match!r}"
-        brief += f", without {match!r}"
+        state, said = CRITICAL, f"{said}, but the body lacks {match!r}"
+        brief += f", but the body lacks {match!r}"
     body = response.body[:OUTPUT_BYTES].decode(errors="replace")
     return CheckOutcome(state, f"{said}\n{body}".rstrip(), brief)

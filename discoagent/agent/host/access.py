@@ -69,7 +69,7 @@ class NamesUnknownError(Exception):
     """The names of a user are being looked up. Repeat the request when `known` is done."""
 
     def __init__(self, known: "asyncio.Future[Names]") -> None:
-        super().__init__("the names of a user are being looked up")
+        super().__init__("the agent is still looking up the user's name and groups")
         self.known = known
 
 
@@ -241,7 +241,7 @@ def barred(address: str, networks: Sequence[str]) -> str | None:
         return None
     return (
         f"{address} is not an address of this host: only root's checks may connect there, unless "
-        "check_networks in the agent's [policy] has it"
+        "check_networks in the agent's [policy] includes it"
     )
 
 

@@ -14,7 +14,7 @@ CAP_KILL, CAP_SETGID, CAP_SETUID, CAP_SYS_PTRACE = 5, 6, 7, 19
 PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL = 47, 4  # <linux/prctl.h>
 OWN_STATUS = Path("/proc/self/status")
 OWNERS_DROP_IN = "10-owners.conf"
-HINT = f"its unit's drop-in {OWNERS_DROP_IN} allows it"
+HINT = f"to allow it, run `discoctl install-units --drop-in {OWNERS_DROP_IN}` and restart the agent"
 
 
 def have(*numbers: int) -> bool:

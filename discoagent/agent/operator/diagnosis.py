@@ -51,7 +51,8 @@ def _readiness(facts: Facts) -> Finding:
             "ready",
             State.PROBLEM,
             "no peer was reached since the start: this agent is alone",
-            "check `join`, and that this host can connect to both ports (that one and the next)",
+            "check `join`, and that this host can connect to each address in it, on the given "
+            "port and the next one",
         )
     if not facts.ready:
         return Finding(
@@ -139,7 +140,7 @@ def _store(store: StateFacts | None) -> Iterator[Finding]:
             "state",
             State.PROBLEM,
             f"{store.directory} cannot be written: {store.trouble}",
-            "give the directory to the agent's user; the agent retries by itself",
+            "make the directory writable for the agent's user; the agent retries by itself",
         )
     elif store.trouble is None:
         yield Finding("state", State.OK, f"{store.directory} is writable")
@@ -176,11 +177,14 @@ _REFUSED = {
     "wire": ("version", "upgrade the older agent"),
     "key": (
         "key",
-        "set the same `key_file` on both hosts; if that host is unknown, close the port for it",
+        (
+            "put the same key into the `key_file` of both hosts; if that host is unknown, block "
+            "it in the firewall"
+        ),
     ),
     "node_key": (
         "name",
-        "see which agent uses the name; if the node was installed again, run `discoctl forget`",
+        "see which agent uses the name; if the node was reinstalled, run `discoctl forget NODE`",
     ),
     "name": ("name", "set another `node` for one of the agents, or stop it"),
 }
@@ -267,7 +271,8 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
             subject,
             State.PROBLEM,
             f"its changes are ignored, because it has too much data: {peer.quarantined}",
-            "find out what registers so much there; `[limits]` has the bounds of one node",
+            "find out what registers so much there; if that is intended, raise `[limits]` in "
+            "this agent's configuration and restart it",
         )
     if peer.state is NodeState.DOWN:
         yield Finding(

@@ -149,7 +149,7 @@ def diagnose_door(facts: DoorFacts) -> list[Finding]:
         advice = f"{log} shows why it ended"
         return [Finding(program, State.PROBLEM, text, advice)] if facts.expected else []
     if not facts.serves:
-        text = f"{program} listens on {place.listen}, but has no data of the agent"
+        text = f"{program} listens on {place.listen}, but has received no data from the agent"
         advice = "its log shows whether it may use the agent's socket"
         return [Finding(program, State.PROBLEM, text, advice)]
     if facts.stale:
@@ -160,7 +160,10 @@ def diagnose_door(facts: DoorFacts) -> list[Finding]:
     if facts.resolved:
         return [Finding(program, State.OK, text)]
     text += f", but the resolver of this host does not find names in {place.domain}"
-    advice = f"forward {place.domain} to it: see examples/dns; `dig` with its address works anyway"
+    advice = (
+        f"forward {place.domain} to it: see `discoctl manual integrations`; direct queries with "
+        "`dig` work without that"
+    )
     return [Finding(program, State.WARNING, text, advice)]
 
 
@@ -252,7 +255,7 @@ class Doctor:
     def nonsense(self, peer: str, error: WireError) -> None:
         """Record a message with another wire version."""
         if error.reason == "version":
-            self._remember("wire", f"{peer} uses another wire {error}")
+            self._remember("wire", f"{peer} uses another wire version: {error}")
 
     def key_refused(self, text: str) -> None:
         """Remember that a connection failed for its keys."""

@@ -211,7 +211,7 @@ class Joins:
         except OSError as error:
             return Result(address, ok=False, error=str(error), code=NOT_REACHED)
         tries = [asyncio.ensure_future(self._ask(each, wait)) for each in found]
-        last = Result("", ok=False, error="it has no address", code=NOT_REACHED)
+        last = Result("", ok=False, error="its name resolves to no address", code=NOT_REACHED)
         try:
             for each in asyncio.as_completed(tries):
                 last = await each

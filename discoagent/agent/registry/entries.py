@@ -133,7 +133,8 @@ class Entries:
             return self._wish_process(wanted, wrapper, asker, mine)
         if wrapper is not None:
             raise InvalidRequest(
-                f"wrapper: only a process has one, not a {wanted.kind} lifetime", field="wrapper"
+                f"wrapper: is allowed only with a process lifetime, not a {wanted.kind} lifetime",
+                field="wrapper",
             )
         exe, unit = (mine.facts.exe, mine.facts.unit) if mine else (None, None)
         owner = credentials.user_owner(wanted.kind, Owner(asker.uid, asker.pid or None, exe, unit))

@@ -334,7 +334,8 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             all: also instances that are not usable.
             filter: an expression, such as 'port > 8000 and meta.zone != "a"'.
 
-        Returns: the instances. `partial` and `stale` show whether they may be incomplete or old.
+        Returns: the instances. Afterwards `disco.partial` is true if they may be incomplete, and
+            `disco.stale` is their possible age in seconds if the agent may be cut off.
 
         Raises:
             FilterError: `filter` is not a valid expression.

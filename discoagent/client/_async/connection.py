@@ -352,7 +352,7 @@ class AsyncConnectionPool:
                 elif stream.lost is not None:
                     raise stream.lost
                 elif until is not None and time.monotonic() >= until:
-                    raise TimeoutExpired(f"the time of {timeout:g} s is over")
+                    raise TimeoutExpired(f"timed out after {timeout:g} s")
                 else:
                     await stream.wait(None if until is None else until - time.monotonic())
         finally:

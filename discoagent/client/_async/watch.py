@@ -58,7 +58,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         if event is None:
             if self.closed:
                 raise StopAsyncIteration
-            raise TimeoutExpired(f"the watch's {self._timeout:g} s are over")
+            raise TimeoutExpired(f"the watch timed out after {self._timeout:g} s")
         return event
 
     def __await__(self) -> Generator[Any, None, Self]:

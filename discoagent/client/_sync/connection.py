@@ -367,7 +367,7 @@ def _items(connection: Connection, timeout: float | None) -> Iterator[Any]:
             elif over:
                 raise connection.gone()
             elif not connection.wait(None if until is None else until - time.monotonic()):
-                raise TimeoutExpired(f"the time of {timeout:g} s is over")
+                raise TimeoutExpired(f"timed out after {timeout:g} s")
     finally:
         connection.close()
 

@@ -223,4 +223,4 @@ class Keeper:
 def log_lost(lost: Iterable[HeldRegistration]) -> None:
     """Log why the agent does not have these registrations any more."""
     for held in lost:
-        _logger.warning("%s is lost: %s", held.name, held.ended)
+        _logger.warning("%s is no longer registered: %s", held.name, held.ended)

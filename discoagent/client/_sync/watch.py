@@ -74,7 +74,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         if event is None:
             if self._closed:
                 raise StopIteration
-            raise TimeoutExpired(f"the watch's {self._timeout:g} s are over")
+            raise TimeoutExpired(f"the watch timed out after {self._timeout:g} s")
         return event
 
     def poll(self, timeout: float) -> E | None:

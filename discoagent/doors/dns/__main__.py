@@ -5,7 +5,7 @@ from discoagent.doors import program
 main = program.command(
     "dns",
     needs="dns",
-    text="""Answer over DNS what the agent on this host shows.
+    text="""Answer DNS queries for the services that the agent on this host knows.
 
     Services are names such as web.service.disco.internal. To try it:
 

@@ -5,7 +5,7 @@ from discoagent.doors import program
 main = program.command(
     "http",
     needs="aiohttp",
-    text="""Answer over HTTP what the agent on this host shows.
+    text="""Answer HTTP requests for the services that the agent on this host knows.
 
     Serves an API of its own, the part of Consul's API that most tools use, targets for Prometheus,
     and a page: http://127.0.0.1:8500/ui

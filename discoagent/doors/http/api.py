@@ -398,18 +398,24 @@ class Metrics:
         codes: list[Sample] = [
             ({**DOOR, "code": str(code)}, count) for code, count in self._codes.items()
         ]
-        yield Family("discoagent_door_requests_total", "counter", "Answers by status.", codes)
+        yield Family(
+            "discoagent_door_requests_total", "counter", "HTTP responses by status code.", codes
+        )
         stale = self._follower.stale_ms / 1000
         for name, text, value in (
-            ("following", "Does the agent answer?", int(not stale)),
-            ("stale_seconds", "Since the agent last answered.", stale),
-            ("index", "The number of the last change.", self._follower.index),
+            ("following", "1 if the agent answers discoagent-http.", int(not stale)),
+            (
+                "stale_seconds",
+                "Seconds without an answer from the agent; 0 while it answers.",
+                stale,
+            ),
+            ("index", "Sequence number of the last change.", self._follower.index),
         ):
             yield Family(f"discoagent_door_{name}", "gauge", text, [(DOOR, value)])
 
     def _histogram(self) -> str:
         name, counts = "discoagent_door_request_seconds", list(accumulate(self._buckets))
-        lines = [f"# HELP {name} Time until an answer.", f"# TYPE {name} histogram"]
+        lines = [f"# HELP {name} Seconds taken to answer a request.", f"# TYPE {name} histogram"]
         for limit, count in zip([*BOUNDS, "+Inf"], counts, strict=True):
             lines.append(f'{name}_bucket{{door="http",le="{limit}"}} {count}')
         lines.append(f'{name}_sum{{door="http"}} {self._seconds!r}')

@@ -49,13 +49,15 @@ class Registrar:
         Raises Refused if this user may not write.
         """
         if not self._write:
-            raise Refused("this door only reads: `write` is false in [http]", kind="read-only")
+            raise Refused(
+                "discoagent-http is read-only: `write` is false in [http]", kind="read-only"
+            )
         user = _user_of(request)
         if user is None:
             raise Refused("the kernel does not report which user sends this request", kind="owner")
         if user not in {TOKEN, ROOT, f"http/{os.geteuid()}"} and self._is_privileged():
             raise Refused(
-                "discoagent-http runs as a user that may do everything, so it writes only for that "
+                "discoagent-http runs as a privileged user, so it accepts changes only from that "
                 "user and root; run it as a user of its own, as its systemd unit does",
                 kind="owner",
             )
@@ -119,8 +121,8 @@ class Registrar:
         checks = list(checks)
         if any(each.kind == "exec" for each in checks):
             raise Refused(
-                "exec checks cannot be registered over HTTP: they would run as the user of the "
-                "door; register with `discoctl`",
+                "exec checks cannot be registered over HTTP: they would run as the user of "
+                "discoagent-http; register with `discoctl`",
                 kind="check",
             )
         async with self._turn(service, instance_id):

@@ -94,7 +94,8 @@ class Access:
         browser = request.method != "POST" or "Origin" in request.headers
         if host and browser and not self._is_ours(host):
             raise Refused(
-                f"Host {host!r} is no name of this host; add it to `hosts` in [http]", kind="host"
+                f"Host {host!r} is not a name of this host; add it to `hosts` in [http]",
+                kind="host",
             )
         if request.path != "/ui" and _is_foreign(request, host):
             raise Refused("pages of other origins may not use this API", kind="origin")
@@ -252,7 +253,8 @@ class _Rules:
         self._access.check(request)
         if not self._follower.current and request.path not in {*OPEN, "/metrics"}:
             raise AgentUnavailable(
-                "the agent has been away for too long"
+                "the agent has been unreachable for too long (http.max_stale); run `discoctl "
+                "doctor` on its host"
                 if self._follower.synced
                 else "the agent has not answered yet"
             )

@@ -95,7 +95,7 @@ def test_a_healthy_agent() -> None:
             "advertise",
         ),
         ({"store": None}, "state", "no state directory", "state_dir"),
-        ({"store": STATE._replace(trouble="it is lost")}, "state", "it is lost", "give"),
+        ({"store": STATE._replace(trouble="it is lost")}, "state", "it is lost", "writable"),
         (
             {"store": STATE._replace(exposed=("eve may write", "chown it"))},
             "state",
@@ -197,7 +197,7 @@ DNS = DoorPlace("dns", "127.0.0.1:8600", "disco.internal")
     [
         (DoorFacts(DNS, expected=False, listens=False), [], ""),
         (DoorFacts(DNS, expected=True, listens=False), [State.PROBLEM], "nothing listens"),
-        (DoorFacts(DNS, expected=True, serves=False), [State.PROBLEM], "no data of the agent"),
+        (DoorFacts(DNS, expected=True, serves=False), [State.PROBLEM], "no data from the agent"),
         (DoorFacts(DNS, expected=True, stale=12.3), [State.WARNING], "12 s old"),
         (DoorFacts(DNS, expected=True, resolved=False), [State.WARNING], "does not find names"),
         (DoorFacts(DNS, expected=False), [State.OK], "answers on 127.0.0.1:8600"),
