@@ -31,6 +31,7 @@ from discoagent.agent.peers import payload_validation
 from discoagent.agent.peers.discovery import AddressChanged, Discovery, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
+from discoagent.agent.persistence import incomplete_until
 from discoagent.agent.registry.local_registry import LocalRegistry, restore
 from discoagent.agent.registry.service_files import Reloads
 from discoagent.api.rules import WAIT_MS_MAX
@@ -308,15 +309,26 @@ class Incarnation:
             lifetimes=self.registry.lifetimes,
             revive=self.registry.revive,
         )
-        self._events.open(restored.kept)
+        seconds, until = self._time_for_clients()
+        self._events.open(restored.kept, until)
         self._driver.run(Emit(event) for event in restored.events)
         removed = self.registry.services.apply().removed
         reason = Cause(CauseWord.RELOAD, b"", self._clock.wall_ms())
         self._ended_before = {**restored.ended, **dict.fromkeys(removed, reason)}
-        if self._former.good:
-            self._settle()
-        else:
-            self._later("settle", self._config.timing.settle_after, self._settle)
+        self._settle_after(seconds)
+
+    def _time_for_clients(self) -> tuple[float, int]:
+        """Return the seconds for clients to register again, and the store's `incomplete_until`.
+
+        If the agent loses its state and then restarts before it has settled, it waits again. But
+        even in a crash loop it settles before its peers end the handover.
+        """
+        timing, now = self._config.timing, self._clock.wall_ms()
+        if not self._former.good:
+            most = max(0.0, timing.restart_grace - timing.settle_after)
+            return timing.settle_after, now + round(most * 1000)
+        until = incomplete_until(self._former.entries)
+        return min(timing.settle_after, (until - now) / 1000), until
 
     def legacy(self) -> Recalled:
         """Return the data for the next incarnation. Call it before `close`."""
@@ -447,9 +459,16 @@ class Incarnation:
 
     # -- the member record
 
-    def _settle(self) -> None:
-        """Declare that all clients had the time to repeat their registrations after the restart."""
+    def _settle_after(self, seconds: float) -> None:
+        """Give the clients so long to repeat their registrations; then declare them complete.
+
+        The time passes in ticks, because no client can register while the agent is paused.
+        """
+        if seconds > 0:
+            self._later("settle", min(seconds, TICK), partial(self._settle_after, seconds - TICK))
+            return
         self.registry.instances.settle()
+        self.persistence.complete()
         cause = Cause(CauseWord.UPDATED, b"", self._clock.wall_ms())
         self._driver.settle(cause, self._ended_before)
 

@@ -49,6 +49,24 @@ class Persistence:
         self._impatience: asyncio.TimerHandle | None = None
         self._writing: asyncio.TimerHandle | None = None
         self._over = False
+        self._marked = 0  # the clock that the stored entries belong to
+        self._incomplete_until = 0
+
+    def begin(self, incomplete_until: int) -> StoredEntry:
+        """Return the first mark of this incarnation; see `mark` for the argument."""
+        self._incomplete_until = incomplete_until
+        return self._mark()
+
+    def complete(self) -> None:
+        """Record that no client is awaited any more: the next start finds all entries."""
+        if self._incomplete_until and not self._over:
+            self._incomplete_until = 0
+            self.secure()
+            self._store.keep({MEMBER_KEY: mark(self._marked)}, len(self._own))
+
+    def _mark(self) -> StoredEntry:
+        self._marked = self._own.clock
+        return mark(self._marked, self._incomplete_until)
 
     def note(self, event: EntryEvent) -> None:
         """Record a change of one of this node's entries."""
@@ -107,7 +125,7 @@ class Persistence:
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
         """Return the rows of these entries for the store, with the clock that they belong to."""
         shown = (self._row(entry) for entry in entries if entry.shown)
-        return [mark(self._own.clock), *shown]
+        return [self._mark(), *shown]
 
     def all_anew(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
@@ -136,7 +154,7 @@ class Persistence:
                 entry = self._find(key)
                 if entry is not None:
                     rows[key] = self._row(entry)
-            rows[MEMBER_KEY] = mark(self._own.clock)
+            rows[MEMBER_KEY] = self._mark()
             self._store.keep(rows, len(self._own))
         number = self._store.secure()
         if self._store.behind and self._writing is None:
@@ -201,9 +219,19 @@ def boot_of(own: Chain) -> int:
     return name_hash(own.record.boot)
 
 
-def mark(clock: int) -> StoredEntry:
-    """Return the row that stands for the member record: the clock that the entries belong to."""
-    return StoredEntry(*MEMBER_KEY, b"", clock.to_bytes(8, "big"))
+def mark(clock: int, incomplete_until: int = 0) -> StoredEntry:
+    """Return the row that stands for the member record: the clock that the entries belong to.
+
+    `incomplete_until`: the state was lost, and clients may still register again until this time,
+    in milliseconds since the epoch. It takes the place of an owner.
+    """
+    until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
+    return StoredEntry(*MEMBER_KEY, until, clock.to_bytes(8, "big"))
+
+
+def incomplete_until(rows: Iterable[StoredEntry]) -> int:
+    """Return the time that was stored with `mark`; 0 if the entries are complete."""
+    return next((int.from_bytes(row.owner, "big") for row in rows if row.kind == Kind.MEMBER), 0)
 
 
 def clock_of(rows: Iterable[StoredEntry]) -> int | None:

@@ -4,8 +4,10 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
+import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -84,6 +86,48 @@ def test_without_its_state_a_passing_instance_stays_passing(cluster: Cluster) ->
         mark(cluster, "a", "end")
 
         assert told(b.until("added", "end")) == []
+
+
+def _restart(cluster: Cluster) -> None:
+    restarted(cluster, "a", signal.SIGKILL)
+
+
+def _pause(cluster: Cluster) -> None:
+    """Stop the agent for longer than `settle_after`."""
+    cluster["a"].process.send_signal(signal.SIGSTOP)
+    since = cluster["b"].status()["uptime_ms"]
+    wait_until(lambda: cluster["b"].status()["uptime_ms"] > since + 3_100)
+    cluster["a"].process.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize("interrupt", [_restart, _pause])
+def test_without_its_state_and_interrupted_before_its_clients_return(
+    cluster: Cluster, interrupt: Callable[[Cluster], None]
+) -> None:
+    """The new store is not complete yet, and a pause gives the clients no time."""
+    argv = [sys.executable, "-m", "discoagent.cli", "--socket", cluster["a"].socket, "run", "idle"]
+    with (
+        Witness(cluster["b"].socket) as b,
+        subprocess.Popen([*argv, "--id", "x", "--", "cat"], stdin=subprocess.PIPE) as client,
+    ):
+        b.until("added", "x")
+        b.events.clear()
+        mark(cluster, "a", "lost")  # no client registers this one again
+        b.until("added", "lost")
+        client.send_signal(signal.SIGSTOP)
+        try:
+            cluster["a"].kill()
+            shutil.rmtree(cluster["a"].state)
+            cluster.start("a")
+            interrupt(cluster)
+            mark(cluster, "a", "back")
+            b.until("added", "back")
+        finally:
+            client.send_signal(signal.SIGCONT)
+        b.until("removed", "lost")  # the agent has settled
+        mark(cluster, "a", "end")
+
+        assert [it for it in told(b.until("added", "end")) if it[1] == "x"] == []
 
 
 def test_the_state_of_an_earlier_version() -> None:

@@ -10,7 +10,7 @@ from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Name, Watches
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.persistence import Persistence, clock_of, mark
+from discoagent.agent.persistence import Persistence, clock_of
 from discoagent.api.protocol import Streams
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica
@@ -20,7 +20,7 @@ STORE_SECONDS = 1.0  # for which a start waits until the store has the new incar
 
 
 class EventStream:
-    """The events of one incarnation. `keeping` persists this node's entries."""
+    """The events of one incarnation. `persistence` stores this node's entries."""
 
     def __init__(
         self,
@@ -78,9 +78,10 @@ class EventStream:
             wall_ms=wall_ms,
         )
 
-    def open(self, kept: list[StoredEntry]) -> None:
+    def open(self, kept: list[StoredEntry], incomplete_until: int) -> None:
         """Begin this incarnation in the store, with the entries restored from the previous one."""
-        self._store.begin(self._life, [mark(self._own.clock), *kept], STORE_SECONDS)
+        mark = self.persistence.begin(incomplete_until)
+        self._store.begin(self._life, [mark, *kept], STORE_SECONDS)
 
     def begin(self) -> None:
         """Begin the event log, with the currently visible entries as its baseline."""
