@@ -37,7 +37,7 @@ from discoagent.store.files import StateDirectory
 
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
 RISES_SECONDS = 60.0
-RIVALS_MAX = 2  # how often another running agent may have a higher incarnation
+RIVALS_MAX = 2  # how often in a row another running agent may have a higher incarnation
 COLLECT_AFTER = (50_000, 4, 500)  # rare, because bulk work creates no cycles; each is short
 
 _log = logging.getLogger("discoagent")
@@ -110,6 +110,7 @@ class Supervisor:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
         while True:
+            began = self._clock.now()
             random = int.from_bytes(os.urandom(8), "big") % RANDOM_BELOW
             number = new_incarnation(former.incarnation, self._clock.wall_us(), random)
             incarnation = self._incarnation = Incarnation(
@@ -144,6 +145,8 @@ class Supervisor:
             if isinstance(why, AddressChanged):
                 host = why.host
                 continue
+            if self._clock.now() - began > RISES_SECONDS:
+                rivals = 0  # a rival answers within seconds; a restored snapshot looks like one
             rivals += why.rival
             if rivals > RIVALS_MAX:
                 raise Conflict(same_address(self.config.node), field="node")

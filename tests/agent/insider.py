@@ -39,6 +39,7 @@ class Insider:
         self.id = ReplicaId(node, 1)
         self._victim = agent.node
         self.told: tuple[MemberReport, ...] = ()  # reports in each answer to the agent
+        self.clock = 1  # in its Welcome; it serves no chain, so only 0 lets an agent become ready
         self.questions = 0  # that were answered with these reports
         self.received: list[type] = []  # the kinds of the agent's messages
         self.refusing: RefusalKind | None = None  # the answer to each Hello
@@ -137,7 +138,7 @@ class Insider:
                     self.questions += 1
                     reply: Message = Refusal(number, self.refusing, "test", "a lie")
                 case Hello(number=number):
-                    reply = Welcome(number, "test", self.endpoint, WIRE, (), 1, self.told)
+                    reply = Welcome(number, "test", self.endpoint, WIRE, (), self.clock, self.told)
                 case Digest(number=number):
                     reply = DigestReply(number, self.told)
                 case Probe(number=number):
