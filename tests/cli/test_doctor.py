@@ -46,13 +46,15 @@ def problems(ask: Ask, socket: str) -> Found:
     return {row["subject"]: (row["text"], row["advice"]) for row in found}
 
 
-def test_a_healthy_agent(ask: Ask, agent: Agent) -> None:
+def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
     """The exit code is 0, and each subject has one line."""
-    ran = ask("doctor", "--socket", agent.socket)
+    no_door = {"http.listen": "127.0.0.1:1"}  # that of another test may have the default port
+    with start_agent(directory, settings=no_door) as agent:
+        ran = ask("doctor", "--socket", agent.socket)
+        subjects = ask("doctor", "-o", "name", "--socket", agent.socket).out.split()
     assert ran.code == 0
     assert ran.out.splitlines()[0].split() == ["STATE", "SUBJECT", "FINDING"]
     assert all(line.startswith("ok ") for line in ran.out.splitlines()[1:])
-    subjects = ask("doctor", "-o", "name", "--socket", agent.socket).out.split()
     assert subjects == [
         *("socket", "ready", "advertise", "key", "limits", "state", "disk", "services", "version")
     ]

@@ -60,7 +60,8 @@ ENABLED = "/etc/systemd/system/multi-user.target.wants/discoagent-{}.service"
 _HTTP_REQUEST = b"GET /v1/status/leader HTTP/1.0\r\nHost: localhost\r\n\r\n"
 _STALE = re.compile(rb"(?im)^x-disco-stale-ms: *(\d+)")
 _UNAVAILABLE = re.compile(rb"HTTP/1[.]. 503")
-_SERVFAIL = 2
+_OURS = re.compile(rb"(?im)^server: *discoagent")
+_NOERROR, _SERVFAIL = 0, 2
 
 
 ESTABLISHED = "01"  # include/net/tcp_states.h
@@ -118,7 +119,7 @@ class DoorFacts(NamedTuple):
 
     `expected`: should it run? `listens`: does it? `serves`: does it have the agent's data, so that
     it answers? `stale`: the age of these data in seconds. `resolved`: does the resolver of this
-    host find a name of its domain?
+    host find a name of its domain? `foreign`: another program answers there, such as Consul.
     """
 
     place: DoorPlace
@@ -127,6 +128,7 @@ class DoorFacts(NamedTuple):
     serves: bool = True
     stale: float = 0.0
     resolved: bool = True
+    foreign: bool = False
 
 
 async def examine_doors(node: str, places: Iterable[DoorPlace]) -> list[Finding]:
@@ -147,6 +149,10 @@ def diagnose_door(facts: DoorFacts) -> list[Finding]:
         text = f"{program} should run, but nothing listens on {place.listen}"
         log = "the agent's log" if place.child else f"`systemctl status {program}`"
         advice = f"{log} shows why it ended"
+        return [Finding(program, State.PROBLEM, text, advice)] if facts.expected else []
+    if facts.foreign:
+        text = f"{program} should run, but another program listens on {place.listen}"
+        advice = f"stop that program, or set another `listen` in [{place.name}]"
         return [Finding(program, State.PROBLEM, text, advice)] if facts.expected else []
     if not facts.serves:
         text = f"{program} listens on {place.listen}, but has received no data from the agent"
@@ -177,7 +183,10 @@ async def _look_at_door(node: str, place: DoorPlace) -> DoorFacts:
     except (OSError, TimeoutError):
         return DoorFacts(place, expected, listens=False)
     if place.domain:
-        serves = len(answer) > 5 and answer[5] & 0xF != _SERVFAIL
+        code = answer[5] & 0xF if len(answer) > 5 else _SERVFAIL
+        if code not in (_NOERROR, _SERVFAIL) and not expected:  # it does not know this node
+            return DoorFacts(place, expected, foreign=True)
+        serves = code != _SERVFAIL
         resolved = serves and (not fits or await _resolves(name))
         return DoorFacts(place, expected, serves=serves, resolved=resolved)
     stale = _STALE.search(answer)
@@ -186,6 +195,7 @@ async def _look_at_door(node: str, place: DoorPlace) -> DoorFacts:
         expected,
         serves=bool(answer) and not _UNAVAILABLE.match(answer),
         stale=int(stale[1]) / 1000 if stale else 0.0,
+        foreign=bool(answer) and not _OURS.search(answer),
     )
 
 

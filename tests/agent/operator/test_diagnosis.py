@@ -231,3 +231,33 @@ def test_a_door_of_a_node_whose_name_is_too_long_for_dns() -> None:
         server.close()
 
     asyncio.run(story())
+
+
+CONSUL = b'HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n"10.0.0.1:8300"'
+
+
+@pytest.mark.parametrize(
+    ("place", "reply", "states"),
+    [
+        (DoorPlace("http", "", ""), CONSUL, []),
+        (DoorPlace("http", "", "", child=True), CONSUL, [State.PROBLEM]),
+        (DoorPlace("http", "", ""), b"HTTP/1.0 200 OK\r\nServer: discoagent\r\n\r\n", [State.OK]),
+        (DNS, b"\0\x0c\0\1\x80\5" + bytes(8), []),  # REFUSED
+    ],
+)
+def test_another_program_on_the_port_of_a_door(
+    place: DoorPlace, reply: bytes, states: list[State]
+) -> None:
+    """During a migration Consul has both ports. That matters only if the door should run."""
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read(1_000)
+        writer.write(reply)
+        writer.close()
+
+    async def found() -> list[State]:
+        async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+            there = place._replace(listen=f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            return [it.state for it in await examine_doors("a", [there])]
+
+    assert asyncio.run(found()) == states
