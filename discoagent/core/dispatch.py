@@ -464,7 +464,7 @@ class Identities:
         text = (
             f"node {sender.node} at {message.endpoint} has another node key "
             f"({fingerprint(envelope.key.encode())}) than the one known at {peer.endpoint} "
-            f"({fingerprint(peer.key.encode())}); if it was installed again: "
+            f"({fingerprint(peer.key.encode())}); if it was reinstalled, run: "
             f"discoctl forget {sender.node}"
         )
         # A node that was installed again waits until its former agent is down; a namesake ends.

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.manual.documents import DOCUMENTS, Shell, alike, shell, steps
+from tests.house.project import ROOT
+from tests.manual.documents import DOCUMENTS, MANUAL, Shell, alike, shell, steps
 
 
 @pytest.fixture(scope="module")
@@ -27,3 +28,11 @@ def test_the_documents_are_true(reader: Shell, path: Path) -> None:
             assert alike(output) == alike(step.output), step.source
         else:
             assert "Traceback" not in output
+
+
+@pytest.mark.parametrize("resolver", ["resolved", "dnsmasq", "unbound"])
+def test_the_manual_has_the_file_of_a_resolver(resolver: str) -> None:
+    """`doctor` refers to it, and an installed package has no examples."""
+    tested = (ROOT / "examples" / "dns" / f"{resolver}.conf").read_text(encoding="utf-8")
+
+    assert tested in (MANUAL / "integrations.md").read_text(encoding="utf-8")
