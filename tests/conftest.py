@@ -21,7 +21,8 @@ settings.register_profile(
 )
 settings.register_profile("ci", settings.get_profile("dev"), derandomize=True)
 settings.register_profile("soak", settings.get_profile("dev"), max_examples=10_000, print_blob=True)
-WORKERS_MAX = 4  # processes that share the tests
+WORKERS_MAX = 6  # processes that share the tests
+LAB_WORKERS_MAX = 4
 
 # Hundreds of processes start during the tests: none should compile a module again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -54,14 +55,14 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """Return the number of processes that share the tests (`-n auto`): none where figures are
     measured.
 
-    Else two more than there are cores, because a test waits for real processes half of its time; in
-    the lab one more, where a host waits longer, but then needs all of a core.
+    Else three for each core, because a test waits for real processes two thirds of its time; in the
+    lab one more than cores, where a host waits longer, but then needs all of a core.
     """
     cores = os.cpu_count() or 1
     if _measures(config) or any("::" in it for it in config.args):
         return 0
     lab = "lab" in str(config.option.markexpr).replace("not lab", "")
-    return min(cores + (1 if lab else 2), WORKERS_MAX)
+    return min(cores + 1, LAB_WORKERS_MAX) if lab else min(3 * cores, WORKERS_MAX)
 
 
 def _measures(config: pytest.Config) -> bool:

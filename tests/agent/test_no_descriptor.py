@@ -47,7 +47,8 @@ def an_http_server() -> Iterator[int]:
 def no_descriptor_left(agent: AgentProcess, *, but_one: bool = False) -> Iterator[None]:
     """Let each attempt of the agent to open a file fail, or each after the first."""
     used = set(map(int, os.listdir(f"/proc/{agent.pid}/fd")))
-    most = min(set(range(len(used) + 1)) - used) + but_one
+    # A check may be about to close any descriptor. Only the standard streams are sure to stay.
+    most = min(set(range(len(used) + 1)) - used) + 1 if but_one else 3
     limits = resource.prlimit(agent.pid, resource.RLIMIT_NOFILE)
     resource.prlimit(agent.pid, resource.RLIMIT_NOFILE, (most, limits[1]))
     try:

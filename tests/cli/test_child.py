@@ -159,20 +159,15 @@ def test_a_killed_wrapper_ends_the_command(no_agent: str) -> None:
 
 
 COUNTS = """
-import os, signal
+import signal
+awaited = {signal.SIGINT, signal.SIGUSR1}
+signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+print("now", flush=True)
 count = 0
-def interrupted(*_):
-    global count
+while signal.sigwait(awaited) == signal.SIGINT:
     count += 1
     print("interrupted", flush=True)
-def asked(*_):
-    print(count, flush=True)
-    os._exit(0)
-signal.signal(signal.SIGINT, interrupted)
-signal.signal(signal.SIGUSR1, asked)
-print("now", flush=True)
-while True:
-    signal.pause()
+print(count, flush=True)
 """
 
 

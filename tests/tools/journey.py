@@ -3,7 +3,8 @@
 `python -m tests.tools.journey [register|list] [--show]`
 
 `register` starts with `Disco.register` at one agent and ends when a watcher at another agent has
-the event; `list` is the whole of `discoctl list`. Both agents and all clients run in this process.
+the event and the call has returned; `list` is the whole of `discoctl list`, until the agent has
+closed its connection. Both agents and all clients run in this process.
 The count is the smallest of several runs, for a tick or a heartbeat may fall into any of them.
 """
 
@@ -114,6 +115,10 @@ class Agents(threading.Thread):
             )
         )
 
+    def end_turn(self) -> None:
+        """Return once the agents have done all that was due: else a trace would be cut short."""
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), self._loop).result(DEADLINE)
+
     def stop(self) -> None:
         """Let both leave, and wait for it."""
         for agent in self._agents:
@@ -132,7 +137,7 @@ def _wait_for(socket: str) -> None:
 
 def register(agents: Agents, trace: Trace) -> None:
     """Register at `a` and wait for the event at `b`."""
-    watching, seen = threading.Event(), threading.Event()
+    watching, seen, over = (threading.Event() for _ in range(3))
 
     def watch() -> None:
         sys.setprofile(trace)
@@ -141,8 +146,9 @@ def register(agents: Agents, trace: Trace) -> None:
                 if event.kind == "synced":
                     watching.set()
                 elif event.kind == "added":
-                    trace.recording = False
+                    sys.setprofile(None)  # the end of the watch is not part of the journey
                     seen.set()
+                    over.wait(DEADLINE)
                     return
 
     watcher = threading.Thread(target=watch)
@@ -151,9 +157,12 @@ def register(agents: Agents, trace: Trace) -> None:
     with Disco(agents.sockets[0]) as disco, Disco(agents.sockets[1]) as remote:
         other = disco.register("other")  # connected, as a running application is
         wait_until(lambda: remote.list("other"))  # its push is complete, so the next need not wait
+        agents.end_turn()
         with trace.record():
             handle = disco.register("web", port=8080)
             assert seen.wait(DEADLINE)
+            agents.end_turn()
+        over.set()
         watcher.join()
         handle.close()
         other.close()
@@ -164,8 +173,10 @@ def list_instances(agents: Agents, trace: Trace) -> None:
     """Run `discoctl list`."""
     with Disco(agents.sockets[0]) as disco:
         disco.ping()  # after it the agent has seen the ends of the run before
+        agents.end_turn()
         with contextlib.redirect_stdout(io.StringIO()), trace.record():
             discoctl.main(["--socket", agents.sockets[0], "list"], standalone_mode=False)
+            agents.end_turn()
 
 
 JOURNEYS: dict[str, Callable[[Agents, Trace], Any]] = {
