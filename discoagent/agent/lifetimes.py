@@ -13,6 +13,7 @@ from discoagent.core.entry import CauseWord, Entry, Key
 WRAPPER_PATIENCE = 0.025  # seconds for a running wrapper to report how its process ended
 LATE = 0.25  # seconds; if an expired lease is found later than this, the agent was paused
 HEAP_SLACK = 64
+TOMBSTONES_MAX = 1_024
 
 
 class Lease:
@@ -127,6 +128,36 @@ class Leases:
             self._on_expired(expired)
 
 
+class Tombstones:
+    """The latest instances that were deregistered, perhaps without their client's knowledge.
+
+    That client registers its instance again after a restart of the agent, which must refuse it.
+    Tombstones are stored, but never replicated.
+    """
+
+    def __init__(self) -> None:
+        self.names: dict[str, None] = {}  # oldest first
+        self.changed: list[str] = []  # added or dropped since they were last persisted
+
+    def add(self, key: Key, ref: tuple[int, int]) -> None:
+        """Record the end of the instance with this key and ref."""
+        name = self._name(key, ref)
+        self.names[name] = None
+        self.changed.append(name)
+        if len(self.names) > TOMBSTONES_MAX:
+            oldest = next(iter(self.names))
+            del self.names[oldest]
+            self.changed.append(oldest)
+
+    def has(self, key: Key, ref: tuple[int, int]) -> bool:
+        """Return whether the instance with this key and ref was deregistered."""
+        return self._name(key, ref) in self.names
+
+    @staticmethod
+    def _name(key: Key, ref: tuple[int, int]) -> str:
+        return f"{key[1]}/{key[2]} {ref[0]}.{ref[1]}"
+
+
 class Lifetimes:
     """Detects the end of each entry's process or lease, and reports it."""
 
@@ -144,6 +175,7 @@ class Lifetimes:
         self._on_process_end = on_process_end
         self.processes = Processes(loop, self._process_ended, boot)
         self.leases = Leases(loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
+        self.tombstones = Tombstones()
         self._wrappers: dict[Key, Process] = {}
         self._waiting: dict[Key, asyncio.TimerHandle] = {}
 

@@ -21,6 +21,7 @@ from discoagent.store.rows import PEERS_KEPT
 
 WRITE_AFTER = 0.1  # seconds from a change to its transaction, which includes later changes
 PATIENCE = 0.25  # seconds; then answers are sent even if the disk has not finished
+TOMBSTONE = (Kind.MEMBER, "tombstone")  # kind and name of such a row, which no entry can have
 
 _log = logging.getLogger("discoagent")
 
@@ -62,7 +63,7 @@ class Persistence:
         if self._incomplete_until and not self._over:
             self._incomplete_until = 0
             self.secure()
-            self._store.keep({MEMBER_KEY: mark(self._marked)}, len(self._own))
+            self._keep({MEMBER_KEY: mark(self._marked)})
 
     def _mark(self) -> StoredEntry:
         self._marked = self._own.clock
@@ -125,7 +126,7 @@ class Persistence:
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
         """Return the rows of these entries for the store, with the clock that they belong to."""
         shown = (self._row(entry) for entry in entries if entry.shown)
-        return [self._mark(), *shown]
+        return [self._mark(), *shown, *map(_tombstone, self._lifetimes.tombstones.names)]
 
     def all_anew(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
@@ -133,10 +134,11 @@ class Persistence:
         self._store.replace_entries(self.rows(entries))
 
     def leave(self, entries: Iterable[Entry]) -> None:
-        """Store only the static entries, for the next start; ignore later changes."""
+        """Store only static entries and tombstones, for the next start; ignore later changes."""
         self._over = True
         self._changed.clear()
-        self._store.replace_entries(row for row in self.rows(entries) if _is_static(row))
+        rows = self.rows(entries)
+        self._store.replace_entries(it for it in rows if _is_static(it) or it[:2] == TOMBSTONE)
 
     def secure(self) -> int:
         """Make the recorded changes survive a kill; return 0, or the number that must be written.
@@ -155,11 +157,19 @@ class Persistence:
                 if entry is not None:
                     rows[key] = self._row(entry)
             rows[MEMBER_KEY] = self._mark()
-            self._store.keep(rows, len(self._own))
+            self._keep(rows)
         number = self._store.secure()
         if self._store.behind and self._writing is None:
             self._writing = self._loop.call_later(WRITE_AFTER, self._hand_over)
         return number
+
+    def _keep(self, rows: dict[Key, StoredEntry | Entry | None]) -> None:
+        """Pass rows to the store, together with the tombstones of their removals."""
+        tombstones = self._lifetimes.tombstones
+        for name in tombstones.changed:
+            rows[*TOMBSTONE, name] = _tombstone(name) if name in tombstones.names else None
+        tombstones.changed.clear()
+        self._store.keep(rows, len(self._own) + len(tombstones.names))
 
     def _hand_over(self) -> None:
         if self._writing is not None:
@@ -208,6 +218,10 @@ class Persistence:
         self.release()
 
 
+def _tombstone(name: str) -> StoredEntry:
+    return StoredEntry(*TOMBSTONE, name, b"", b"")
+
+
 def _is_static(row: StoredEntry) -> bool:
     shown = row.kind != Kind.MEMBER
     return shown and row.ttl_ms is None and credentials.process_of(row.owner) is None
@@ -231,10 +245,10 @@ def mark(clock: int, incomplete_until: int = 0) -> StoredEntry:
 
 def incomplete_until(rows: Iterable[StoredEntry]) -> int:
     """Return the time that was stored with `mark`; 0 if the entries are complete."""
-    return next((int.from_bytes(row.owner, "big") for row in rows if row.kind == Kind.MEMBER), 0)
+    return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
 
 
 def clock_of(rows: Iterable[StoredEntry]) -> int | None:
     """Return the clock that stored entries belong to; None if it was not stored."""
-    marks = (row.body for row in rows if row.kind == Kind.MEMBER)
+    marks = (row.body for row in rows if row.key == MEMBER_KEY)
     return next((int.from_bytes(body, "big") for body in marks), None)

@@ -146,7 +146,8 @@ and has code 2, or 1 for a `SERVICE` that is only to be read.
 and its ref stays the same. A restarted agent may have lost the registration. The client then
 repeats it, with the `ref` (`[incarnation, clock]`, or `NODE.INCARNATION.CLOCK`), `registered_ms`
 and `updated_ms` of the last answer. So nothing differs from before, and there is no event.
-If the agent has a later version of the instance, that one stays.
+If the agent has a later version of the instance, that one stays. If the instance was
+deregistered meanwhile, the request fails with code 1; without `ref` it registers a new one.
 `adopted` is true if this continues an earlier registration. `wrapper` is the pid of the client
 itself, if it started the process. When the process ends, the agent then waits for a moment (25 ms,
 and only while the wrapper is running) for a `deregister` with the exit status, before it uses the

@@ -95,7 +95,7 @@ class LifetimeSpec:
     def restore_call(self, row: Row, *, lapsed: bool) -> Call[Row]:
         """Return the call that registers it again with a restarted agent.
 
-        `lapsed`: the lease has expired, so the call begins a new one.
+        `lapsed`: it has ended, as an expired lease has, so the call begins a new one.
         """
 
     @abstractmethod
@@ -278,11 +278,10 @@ class HeldRegistration:
     lapsed: bool = False
     ended: DiscoError | None = None
     successor: "HeldRegistration | None" = None
+    key: HeldKey = field(init=False)  # its name among the registrations of its node
 
-    @property
-    def key(self) -> HeldKey:
-        """Its name among the registrations of its node."""
-        return key_of(self.row)
+    def __post_init__(self) -> None:
+        self.key = key_of(self.row)
 
     @property
     def name(self) -> str:
@@ -339,7 +338,8 @@ def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
             if former is not None and former is not held:
                 former.successor = held
                 if former.closing and not former.closed:
-                    held.incarnation = 0  # the agent may deregister the former one after this one
+                    # The agent may deregister the former one after this one, which ends both.
+                    held.lapsed, held.incarnation = True, 0
             _newest[place] = held
 
 

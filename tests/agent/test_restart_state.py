@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from discoagent.agent.lifetimes import TOMBSTONES_MAX
 from discoagent.client import Disco
 from discoagent.core.entry import RANDOM_BELOW
 from discoagent.model.check import Check
@@ -311,3 +312,19 @@ def test_former_peers_are_found_without_a_seed(cluster: Cluster) -> None:
 
     with agent.raw() as asker:
         wait_until(lambda: asker.ask("status")["members"] == {"alive": 2})
+
+
+def test_the_latest_tombstones_survive_restarts(cluster: Cluster) -> None:
+    """Their number is limited, in memory and on disk: the oldest one goes first."""
+    refs = []
+    for count in (2, TOMBSTONES_MAX - 1, 0):
+        with cluster["a"].raw() as asker:
+            for _ in range(count):
+                refs.append([int(it) for it in asker.register("s", id="x").ref.split(".")[1:]])
+                asker.ask("deregister", id="s/x")
+        restarted(cluster, "a", signal.SIGKILL)
+
+    with cluster["a"].raw() as asker:
+        for ref in (refs[1], refs[-1]):
+            assert asker.refusal("register", service="s", id="x", ref=ref).field == "ref"
+        assert asker.ask("register", service="s", id="x", ref=refs[0])["adopted"]

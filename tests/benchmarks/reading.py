@@ -80,7 +80,7 @@ def _in_the_agent(rows: Sequence[Row], rounds: int, samples: int) -> None:
     plain = {row[:2]: row for row in rows}
 
     def listed(call: ListCall) -> bytes:
-        return protocol.more(1, queries.rows(call))
+        return protocol.more(1, [row for rows in queries.spread(call) for row in rows])
 
     def plainly() -> bytes:
         return protocol.more(1, [plain[key] for key in sorted(plain)])

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from discoagent.client import Disco, Registration, Spec
-from discoagent.errors import AgentUnavailable, TimeoutExpired
+from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Event
 from tests.agent.harness import DEADLINE, Cluster, wait_until
 from tests.agent.programs.small_batches import ROOM
@@ -305,3 +305,32 @@ def test_agent_restarts_during_the_present_of_a_watch(cluster: Cluster, disco: D
         seen.append(shown(event)[1])
 
     assert len(set(seen)) == total
+
+
+@pytest.mark.parametrize("end", ["kill", "leave"])
+def test_an_instance_that_an_operator_deregistered_does_not_return(
+    cluster: Cluster, connect: Connect, end: str
+) -> None:
+    """Its client does not know of that, and registers it again with each new agent."""
+    with connect(cluster["a"].socket, timeout=DEADLINE) as disco:
+        handles = [
+            disco.register("web", id="process"),
+            disco.register("web", id="lease", ttl="1h"),
+            disco.register("web", id="static", static=True),
+        ]
+        with cluster["a"].raw() as operator:
+            for handle in handles:
+                operator.ask("deregister", id=handle.instance.name)
+            if end == "leave":
+                operator.ask("leave")
+                cluster["a"].wait()
+        for _ in range(2):
+            cluster["a"].kill()
+            cluster.start("a")
+
+        for handle in handles:
+            with pytest.raises(NoInstance, match="was deregistered"):
+                handle.update(port=80)
+        assert disco.list("web") == []
+        ended = handles[0].instance.ref
+        assert disco.register("web", id="process").instance.ref != ended

@@ -247,10 +247,6 @@ class Queries:
         self._own_key = node_key
         self._replica = driver.replica
 
-    def rows(self, call: ListCall) -> list[Row]:
-        """Return the rows for `list`, sorted by service, id and node."""
-        return [row for rows in self.spread(call) for row in rows]
-
     def spread(self, call: ListCall) -> Iterator[list[Row]]:
         """Yield the rows for `list` as they are now, in parts, some of them empty."""
         overlays: dict[str, str] = {}

@@ -91,6 +91,7 @@ class Entries:
         self._driver = driver
         self._replica = driver.replica
         self._lifetimes = lifetimes
+        self.tombstones = lifetimes.tombstones
         self.wall_ms = driver.wall_ms
         self._uid = uid
         self._gone = gone

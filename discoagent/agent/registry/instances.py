@@ -130,6 +130,13 @@ class Instances:
         self._admission.admit(call, wish, asker)
         # Services are few and their names occur often, so they are interned.
         key = (Kind.SERVICE, intern(call.service), call.id or _default_id(call, wish))
+        ref = call.ref
+        if ref and ref[0] != self._entries.incarnation and self._entries.tombstones.has(key, ref):
+            name = f"{key[1]}/{key[2]}"
+            raise NoInstance(
+                f"ref: {name} was deregistered; `discoctl why {name}` shows by which process",
+                field="ref",
+            )
         before = self._entries.get(key)
         ours = before is None or credentials.same_identity(before.owner, wish.owner)
         if before is not None and not ours and self._entries.lives(before):
@@ -383,6 +390,8 @@ class Instances:
         entry = self.own(call.id, asker)
         if call.own and not self._entries.owned(entry, asker):
             raise NoInstance(f"id: {call.id} now belongs to another owner", field="id")
+        if not call.own and call.cause is None:
+            self._entries.tombstones.add(entry.key, Body.unpack(body_of(entry)).ref)
         return self._entries.end(entry, asker, call.cause)
 
     def own(self, target: Target, asker: Asker) -> Entry:

@@ -18,7 +18,7 @@ from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.persistence import boot_of
+from discoagent.agent.persistence import TOMBSTONE, boot_of
 from discoagent.agent.registry.entries import Admission, Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.maintenance import Maintenance
@@ -141,6 +141,9 @@ def restore(
     boot = boot_of(driver.replica.own)
     for row in rows:
         if row.kind == Kind.MEMBER:
+            if row[:2] == TOMBSTONE:
+                lifetimes.tombstones.names[row.id] = None
+                restored.kept.append(row)
             continue
         entry = Entry(Kind(row.kind), row.name, row.id, row.owner, row.body)
         try:

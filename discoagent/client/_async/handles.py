@@ -70,7 +70,7 @@ class AsyncRegistrationRequests:
             incarnation = (await connection.greeting(timeout)).incarnation
             if held.incarnation != incarnation:  # a restarted agent must know it first
                 held.row = (await connection.ask(held.restore_call(), timeout)).result()
-                held.incarnation = incarnation
+                held.incarnation, held.lapsed = incarnation, False
             asked = monotonic()
             row = (await connection.ask(call, timeout)).result()
         held.change(call, row, asked)

@@ -69,7 +69,7 @@ class RegistrationRequests:
             incarnation = connection.greeting(timeout).incarnation
             if held.incarnation != incarnation:  # a restarted agent must know it first
                 held.row = connection.ask(held.restore_call(), timeout).result()
-                held.incarnation = incarnation
+                held.incarnation, held.lapsed = incarnation, False
             asked = monotonic()
             row = connection.ask(call, timeout).result()
         held.change(call, row, asked)

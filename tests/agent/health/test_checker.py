@@ -5,6 +5,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -111,7 +112,7 @@ def test_only_the_usable_are_listed() -> None:
             world.ask("register", service="a", id="good", checks=[tcp(number(listener))], **STATIC)
             world.ask("register", service="a", id="never", checks=[tcp(1)], **STATIC)
             await world.event(3)
-        usable = world.queries.rows(parse_call("list", {"usable": True}))
+        usable = [*chain(*world.queries.spread(parse_call("list", {"usable": True})))]
 
         assert [row[1] for row in usable] == ["good"]
 
@@ -127,7 +128,7 @@ def test_a_check_that_has_never_passed() -> None:
         world.ask("register", service="a", id="owner", checks=[Check.ttl("1h").packed()], **STATIC)
         assert world.ask("ttl", id="owner", word="warn").state == "pending"
         await until(lambda: output(world, "command"))
-        usable = world.queries.rows(parse_call("list", {"usable": True}))
+        usable = [*chain(*world.queries.spread(parse_call("list", {"usable": True})))]
 
         assert output(world, "command") == "exit code 1"
         assert usable == []
