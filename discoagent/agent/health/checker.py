@@ -11,14 +11,14 @@ from discoagent.agent.health.http_check import HttpChecks
 from discoagent.agent.health.port_check import Ports
 from discoagent.agent.health.process_reaper import Orphans, ProcessReaper
 from discoagent.agent.health.schedule import Hurry, Pace, Schedule, Slot
-from discoagent.agent.health.state import CheckOutcome, Health
+from discoagent.agent.health.state import UNKNOWN, CheckOutcome, Health
 from discoagent.agent.health.tcp_check import Connecting
 from discoagent.agent.host.access import Barred
 from discoagent.agent.host.threads import Workers
-from discoagent.agent.lifetimes import Leases
+from discoagent.agent.lifetimes import LATE, Leases
 from discoagent.api.check_rules import split_host_port
 from discoagent.core.entry import Key
-from discoagent.model.check import PASSING, PORT, Check, Json, held, of
+from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, of
 from discoagent.model.instance import Body
 
 LANES = {"tcp": 64, "http": 64, "exec": 8, PORT: 64}  # maximum number at a time
@@ -30,7 +30,7 @@ STARTED_PER_TURN = 32
 class ScheduledCheck:
     """One check of one entry. `cancel` ends the run in progress."""
 
-    __slots__ = ("cancel", "entry", "health", "running", "slot")
+    __slots__ = ("cancel", "entry", "excused", "health", "running", "slot")
 
     def __init__(self, entry: "Checked", health: Health) -> None:
         self.entry = entry
@@ -38,6 +38,7 @@ class ScheduledCheck:
         self.slot: Slot[ScheduledCheck] | None = None
         self.cancel: Callable[[], object] | None = None
         self.running: Running | None = None
+        self.excused = False  # the last run failed during a pause of the agent
 
     @property
     def asked(self) -> bool:
@@ -342,7 +343,15 @@ class Checker:
         """Process the outcome of a check."""
         assert one.slot is not None
         now = self._loop.time()
-        changed = one.health.take(outcome, now, now - one.slot.due)
+        took = now - one.slot.due
+        # Only a pause of the agent makes a run outlast its timeout, and then the service may have
+        # answered in time. Never twice in a row: a starved agent must still detect failures.
+        paused = took > one.health.check.timeout_ms / 1000 + LATE
+        one.excused = paused and outcome.state == CRITICAL and not one.excused
+        if one.excused:
+            outcome = CheckOutcome(UNKNOWN, "the agent was paused during this check")
+            one.slot.due = now  # the interval begins again: a killed command needs a moment to end
+        changed = one.health.take(outcome, now, took)
         if one.health.check.kind == PORT and outcome.state == PASSING:
             self._schedule.drop(one.slot)  # a process that listens once is not checked again
         self._finished(one)

@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -160,3 +161,30 @@ def test_commands_run_as_their_owner(agent: AgentProcess, asker: Raw) -> None:
     asker.ask("update", id="x", checks=[other])
     wait_until(lambda: output().startswith("changed"))
     assert output().split() == ["changed", str(OWNER)]
+
+
+def test_a_pause_of_the_agent_is_no_failure_of_a_check(cluster: Cluster) -> None:
+    """The timeout passes while the agent is stopped. The second time in a row, it counts."""
+    agent, hang = cluster["a"], cluster.directory / "hang"
+    script = f"test ! -e {hang} || {{ kill -STOP {agent.pid}; sleep 60; }}"
+
+    def wait_for_a_long_pause() -> None:
+        wait_until(lambda: "(stopped)" in Path(f"/proc/{agent.pid}/status").read_text())
+        since = cluster["b"].status()["uptime_ms"]
+        wait_until(lambda: cluster["b"].status()["uptime_ms"] > since + 1_300)
+
+    with Disco(agent.socket, timeout=DEADLINE) as disco, Witness(cluster["b"].socket) as witness:
+        check = Check.exec(["sh", "-c", script], interval=1, timeout=1, fall=1)
+        disco.register("web", id="x", check=check)
+        witness.until("updated", "x")
+        witness.events.clear()
+        hang.touch()
+        wait_for_a_long_pause()
+        agent.process.send_signal(signal.SIGCONT)
+        wait_for_a_long_pause()
+        early = told(witness.events)
+        hang.unlink()
+        agent.process.send_signal(signal.SIGCONT)
+
+        assert early == []
+        assert witness.until("updated", "x") == []
