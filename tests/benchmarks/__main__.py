@@ -40,17 +40,24 @@ def descriptions() -> str:
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Also write all figures.")
 @click.option("--minutes", type=float, default=2.0, show_default=True, help="Duration of `soak`.")
 @click.option("--seed", type=int, help="Seed of the faults of `soak`.")
-def main(wanted: tuple[str, ...], file: Path | None, minutes: float, seed: int | None) -> None:
+@click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
+def main(
+    wanted: tuple[str, ...], file: Path | None, minutes: float, seed: int | None, runs: int
+) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""
     for package in (discoagent.__path__[0], Path(__file__).parents[1]):
         compileall.compile_dir(package, quiet=2)  # as an installer does
     signal.signal(signal.SIGALRM, _over)
     for name in wanted:
         machine = report.Machine()
-        signal.alarm(SECONDS_MAX if name != "soak" else 0)
+        signal.alarm(runs * SECONDS_MAX if name != "soak" else 0)
+        first = len(report.figures)
         run = importlib.import_module(f"tests.benchmarks.{name}").main
-        run(**({"minutes": minutes, "seed": seed} if name == "soak" else {}))
+        for _ in range(runs):
+            run(**({"minutes": minutes, "seed": seed} if name == "soak" else {}))
         signal.alarm(0)
+        if runs > 1:
+            report.medians(report.figures[first:])
         print(machine.note(), flush=True)
         if file is not None:
             file.write_text(json.dumps(report.figures, indent=2) + "\n")

@@ -21,7 +21,7 @@ from tests.benchmarks.kit.processes import load_of, resident
 from tests.benchmarks.kit.report import at_most, row, title
 
 AGENTS = 64
-SECONDS = 30.0
+SECONDS = 20.0
 SETTLE_SECONDS = 10.0  # after which no agent greets, syncs or asks any more
 DEADLINE = 120.0
 

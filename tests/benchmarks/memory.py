@@ -13,7 +13,7 @@ from tests.benchmarks.kit.processes import ROOT, load_of, resident
 from tests.benchmarks.kit.report import at_most, row, title
 
 ENTRIES = 100_000
-IDLE_SECONDS = 30.0
+IDLE_SECONDS = 20.0
 SETTLE_SECONDS = 3.0
 HOLDERS = {"a": ("its owner", 650), "b": ("a replica", 480), "c": ("a newcomer", 480)}
 TUPLES = """

@@ -21,7 +21,7 @@ from tests.benchmarks.kit.swarm import peers_possible, swarm
 
 CLUSTER = "scale"
 SIZES = (1_000, 4_000)
-SECONDS = 30.0
+SECONDS = 20.0
 SETTLE_SECONDS = 5.0
 DEADLINE = 120.0
 

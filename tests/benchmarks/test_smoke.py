@@ -22,6 +22,7 @@ from tests.benchmarks import (
     soak,
 )
 from tests.benchmarks.__main__ import main, names
+from tests.benchmarks.kit import report
 
 TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "propagation": (
@@ -94,3 +95,18 @@ def test_the_help_describes_every_benchmark() -> None:
     assert set(TINY) <= set(names())
     assert all(f"\n  {name}\n" in shown.output for name in names())
     assert CliRunner().invoke(main, ["nonsense"]).exit_code == 2
+
+
+def test_the_median_of_several_runs() -> None:
+    """It is a run that was measured, with its own floor and its own verdict."""
+    first = len(report.figures)
+    for seconds, floor in ((9, 9), (1_000, 500), (30, 3)):
+        report.title("a run")
+        report.row("alone", f"p50 {seconds:,} s", "-", report.at_most("time", seconds, 10))
+        report.row("beside", f"{seconds} s", f"{floor} s", ratio=seconds / floor)
+
+    report.medians(report.figures[first:])
+
+    alone, beside = report.figures[-2:]
+    assert (alone["measured"], alone["goals"]) == ("p50 30 s", {"time <= 10": False})
+    assert (beside["measured"], beside["floor"]) == ("1000 s", "500 s")

@@ -5,16 +5,17 @@ the rounds, so a disturbance of the machine spoils one round of both.
 """
 
 import os
+import re
 import statistics
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 CALM = 1.5  # the slowest percent of equal spins takes at most so many times the median
 
 _titles: list[str] = []
-figures: list[dict[str, object]] = []  # everything that was printed, as values
+figures: list[dict[str, Any]] = []  # everything that was printed, as values
 
 Goal = tuple[str, bool]
 """What is wanted, in words, and whether it was reached."""
@@ -122,6 +123,23 @@ def row(
     shown = "-" if ratio is None else f"{ratio:.2f}x"
     wanted = "; ".join(f"{words}: {'met' if met else 'MISSED'}" for words, met in goals) or "-"
     print(f"{shown:>7}  {figure:<46} {measured:<32} {floor:<32} {wanted}", flush=True)
+
+
+def medians(rows: Sequence[dict[str, Any]]) -> None:
+    """Print, for each figure, the run with the median ratio; without a floor, the median value."""
+    parts: dict[str, dict[str, list[dict[str, Any]]]] = {}
+    for it in rows:
+        parts.setdefault(it["title"], {}).setdefault(it["figure"], []).append(it)
+    for text, part in parts.items():
+        title(f"the median run of {text}")
+        for figure, runs in part.items():
+            it = sorted(runs, key=_value)[len(runs) // 2]
+            row(figure, it["measured"], it["floor"], *it["goals"].items(), ratio=it["ratio"])
+
+
+def _value(figure: dict[str, Any]) -> float:
+    number = re.search(r"\b\d[\d.]*", figure["measured"].replace(",", ""))
+    return float(figure["ratio"] or (number[0] if number else 0))
 
 
 def times(figure: str, pair: Pair, *goals: Goal) -> None:
