@@ -323,6 +323,19 @@ class HeldRegistration:
         return self.spec.restore_call(self.row, lapsed=self.lapsed)
 
 
+def held_or_errors(
+    specs: Iterable[LifetimeSpec], outcomes: Iterable[CallOutcome], incarnation: int, asked: float
+) -> tuple[list[HeldRegistration | DiscoError], list[HeldRegistration]]:
+    """Return the registration or the error for each of the specs, and the registrations alone."""
+    results: list[HeldRegistration | DiscoError] = []
+    made = []
+    for spec, (row, error, _) in zip(specs, outcomes, strict=True):
+        if error is None:
+            made.append(HeldRegistration(spec, row, incarnation, asked))
+        results.append(error or made[-1])
+    return results, made
+
+
 # Over all clients of this process: the newest registration of an id, which alone may end it. Agents
 # in two containers can have the same path, so the key includes the node.
 _newest: WeakValueDictionary[tuple[str, str, HeldKey], HeldRegistration] = WeakValueDictionary()
