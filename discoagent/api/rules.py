@@ -37,6 +37,7 @@ WAIT_MS_MAX = 2**31  # about 25 days, as good as no limit
 NAMES_MAX = 1_000
 PID_MAX = 2**22
 
+_is_interface = re.compile(r"[A-Za-z0-9._-]{1,15}").fullmatch
 _is_label = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?").fullmatch
 _is_number = re.compile(r"[0-9]{1,19}").fullmatch
 _is_exit_cause = re.compile(r"exit:([0-9]{1,3}|SIG[A-Z0-9+-]{2,16})").fullmatch
@@ -182,17 +183,19 @@ def utf8_length(value: str, field: str) -> int:
 
 def address(value: object, field: str) -> str:
     """Validate a host name or an IP address without brackets."""
-    if type(value) is not str or len(value) > HOST_BYTES_MAX or not _is_address(value):
+    if type(value) is not str or len(value) > HOST_BYTES_MAX or not is_address(value):
         rule = "a host name or an IP address without brackets and port"
         refuse(field, f"{rule}, at most {HOST_BYTES_MAX} bytes", value)
     return value
 
 
 @lru_cache(maxsize=256)  # many instances have the same address
-def _is_address(value: str) -> bool:
-    if not value or not value.isascii():
+def is_address(value: str) -> bool:
+    """Return whether this is a host name that DNS can hold, or an IP address."""
+    name = value.removesuffix(".")
+    if not 0 < len(name) <= HOST_BYTES_MAX or not value.isascii():
         return False
-    labels = value.removesuffix(".").split(".")
+    labels = name.split(".")
     # A last label of digits means an IPv4 address: "10.0.0.256" is a mistake, not a host name.
     if not labels[-1].isdigit() and ":" not in value:
         return all(map(_is_label, labels))
@@ -200,7 +203,7 @@ def _is_address(value: str) -> bool:
         ip_address(value)
     except ValueError:
         return False
-    return " " not in value and not has_control(value)
+    return "%" not in value or bool(_is_interface(value.partition("%")[2]))
 
 
 def tag(value: object, field: str) -> str:

@@ -193,3 +193,9 @@ def test_entry_size() -> None:
 
     with pytest.raises(InvalidRequest, match=str(ENTRY_BYTES_MAX)):
         rules.entry_size("web", "web-1", bytes(ENTRY_BYTES_MAX - 7))
+
+
+def test_the_zone_of_an_address_is_the_name_of_an_interface() -> None:
+    """`ipaddress` permits any text there, which `discoctl render` would write into a file."""
+    with pytest.raises(InvalidRequest, match="address"):
+        rules.address("::1%];}server{", "address")

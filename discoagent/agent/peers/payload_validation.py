@@ -3,36 +3,51 @@
 To the protocol, bodies, owners and actors are opaque bytes, which clients unpack. So they are
 validated once, when they arrive. A malformed one would break every list that contains it, and a
 control character would reach a terminal. Of most values only the type is checked, because a later
-version may permit longer ones and append fields.
+version may permit longer ones and append fields. Addresses, ports and the endpoints of nodes are
+validated in full: they become DNS records and lines of rendered files.
 """
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
+from math import isfinite
 from operator import itemgetter
 from typing import Any
 
 import msgpack
 
-from discoagent.core.entry import Cause, Entry, Kind
-from discoagent.core.limits import NAME_BYTES_MAX, OWNER_IDENTITY_BYTES, has_control
+from discoagent import endpoints
+from discoagent.api.rules import is_address
+from discoagent.core.dispatch import PLACE_UNKNOWN
+from discoagent.core.entry import Cause, Entry, Kind, MemberRecord
+from discoagent.core.limits import NAME_BYTES_MAX, NODES_MAX, OWNER_IDENTITY_BYTES, has_control
+from discoagent.core.member_reports import AGE_MAX
 from discoagent.core.messages import (
     Delta,
     DeltaMessage,
+    DigestReply,
     Envelope,
     Farewell,
+    Hello,
+    Message,
     Page,
     Part,
+    ProbeReply,
     SyncChunk,
+    Welcome,
 )
 from discoagent.wire import WireError
 
 TIME_MS_MAX = 253_402_300_799_999  # the end of the year 9999: RFC 3339 has no later time
 _ENTRY, _CAUSE = itemgetter(0), itemgetter(1)  # of an addition
-_SCALARS = frozenset({bool, int, float, str})
+_SCALARS = frozenset({bool, int, str})
+_CHECK_FIELDS = {"kind": str, "state": str, "flapping": bool, "interval_ms": int}  # of each check
+_LOCAL_FIELDS = frozenset({"output", "ago_ms", "took_ms", "failures", "penalty"})  # `get` adds them
 
 
 def check(envelope: Envelope) -> None:
-    """Raise WireError (`entry`) if a message has a malformed entry or cause."""
+    """Raise WireError (`entry`) if a message has a malformed entry, cause or endpoint."""
+    if type(envelope.message) is not DeltaMessage:
+        _check_endpoints(envelope.message)
     for part in _parts(envelope):
         if type(part) is Delta:
             _check_entries(map(_ENTRY, part.added.values()))
@@ -43,6 +58,23 @@ def check(envelope: Envelope) -> None:
                 _check_cause(removal.cause)
         elif type(part) is Page:
             _check_entries(part.entries.values())
+
+
+def _check_endpoints(message: Message) -> None:
+    if isinstance(message, Hello | Welcome):
+        _check_endpoint(message.endpoint)
+    if isinstance(message, Welcome | DigestReply | ProbeReply):
+        for report in message.members:
+            if report.endpoint != PLACE_UNKNOWN or report.age_ms < AGE_MAX * 1000:
+                _check_endpoint(report.endpoint)
+
+
+@lru_cache(maxsize=NODES_MAX)
+def _check_endpoint(text: str) -> None:
+    try:
+        endpoints.parse(text)
+    except ValueError as error:
+        raise WireError("entry", str(error)) from None
 
 
 def _parts(envelope: Envelope) -> Iterable[Part]:
@@ -62,6 +94,9 @@ def _check_entries(entries: Iterable[Entry]) -> None:
     for entry in entries:
         is_body = _BODIES.get(entry.kind)
         if is_body is None:
+            if type(entry.body) is MemberRecord:
+                for cause in entry.body.ended.values():
+                    _check_cause(cause)
             continue
         if not _holds(entry.body, is_body):
             raise WireError("entry", f"the body of {entry.name}/{entry.id} cannot be read")
@@ -89,20 +124,30 @@ def _is_service(fields: list[Any]) -> bool:
     state, address, port, tags, meta, lifetime, registered, updated, ref, checks = fields[:10]
     # Optimised, because a new agent checks hundreds of thousands: all texts without control
     # characters are checked together, and a wrong type raises an exception in one of the calls.
-    line = "".join((state, address, *lifetime[:1], *tags, *meta))
+    line = "".join((state, *lifetime[:1], *tags, *meta))
     return (
         (line.isprintable() or has_control(line) is None)
         and type(tags) is type(checks) is type(lifetime) is list
         and type("".join(meta.values())) is str
-        and (port is None or type(port) is int)
+        and is_address(address)
+        and (port is None or (type(port) is int and 0 < port < 2**16))
         and len(lifetime) > 0
         and (len(lifetime) == 1 or lifetime[1] is None or type(lifetime[1]) is int)
         and type(registered) is type(updated) is type(ref[0]) is type(ref[1]) is int
         and 0 <= registered <= TIME_MS_MAX
         and 0 <= updated <= TIME_MS_MAX
         and type(ref) is list
-        and (not checks or all(type(it) is dict and _is_json(it) for it in checks))
+        and (not checks or all(map(_is_check, checks)))
         and (len(fields) == 10 or _is_mode(fields[10]))
+    )
+
+
+def _is_check(value: dict[str, Any]) -> bool:
+    return (
+        all(type(value[name]) is kind for name, kind in _CHECK_FIELDS.items())
+        and all(type(word) is str for word in value.get("command", ()))
+        and _LOCAL_FIELDS.isdisjoint(value)
+        and _is_json(value)
     )
 
 
@@ -161,6 +206,8 @@ def _is_json(value: object) -> bool:
             return all(type(key) is str for key in value) and all(map(_is_json, value.values()))
         case list():
             return all(map(_is_json, value))
+        case float():
+            return isfinite(value)
         case _:
             return value is None or type(value) in _SCALARS
 

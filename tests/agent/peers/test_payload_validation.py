@@ -1,25 +1,42 @@
 """The entries of peers are opaque to the protocol, but users read them: they must be valid."""
 
+import json
 from collections.abc import Callable
+from dataclasses import replace
+from math import nan
 from random import Random
 
 import msgpack
 import pytest
 
 from discoagent.agent.peers.payload_validation import check
+from discoagent.cli.views import check_line
+from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord, ReplicaId
+from discoagent.core.member_reports import later_incarnation
+from discoagent.core.membership import Membership
 from discoagent.core.messages import (
     Delta,
     DeltaMessage,
+    DigestReply,
     Envelope,
     Farewell,
+    Hello,
+    MemberReport,
     Message,
     Page,
     Parting,
+    ProbeReply,
     Removal,
+    Standing,
     SyncChunk,
+    Welcome,
 )
-from discoagent.model.instance import Owner, pack_actor, pack_owner
+from discoagent.core.peer import ForgottenMember
+from discoagent.core.timing import Timing
+from discoagent.endpoints import parse
+from discoagent.model.check import Check, held
+from discoagent.model.instance import Instance, Owner, pack_actor, pack_owner
 from discoagent.wire import WireError
 from tests.agent.harness import AgentProcess
 from tests.agent.peers.hostile import HostilePeer
@@ -27,6 +44,7 @@ from tests.agent.peers.hostile import HostilePeer
 OWNER = pack_owner(Owner(1000, 7, "/bin/web", None), 5, ("it",))
 ACTOR = pack_actor(Owner(1000, 7, "/bin/web", None))
 SERVICE = ["passing", "10.0.0.5", 80, ["t"], {"k": "v"}, ["process", 7], 1, 2, [3, 4], []]
+TCP = held(Check.tcp())
 META = ["alice", {"device": "tv"}, ["lease", 10_000], 1, 2, [3, 4]]
 
 
@@ -62,6 +80,15 @@ SERVICES = {
     "an end of maint that no calendar has": msgpack.packb([*SERVICE, ["maint", None, 2**53]]),
     "half a ref": spoiled(SERVICE, 8, [3]),
     "a check that is a number": spoiled(SERVICE, 9, [1]),
+    "a check without a state": spoiled(SERVICE, 9, [Check.tcp().packed()]),
+    "a check with an interval in words": spoiled(SERVICE, 9, [TCP | {"interval_ms": "long"}]),
+    "a command with a number": spoiled(SERVICE, 9, [TCP | {"kind": "exec", "command": [1]}]),
+    "a check with a number that JSON lacks": spoiled(SERVICE, 9, [TCP | {"later": nan}]),
+    "a port that no SRV record has": spoiled(SERVICE, 2, 65_536),
+    "a negative port": spoiled(SERVICE, 2, -1),
+    "an address that is not ASCII": spoiled(SERVICE, 1, "h\xe9"),
+    "an address that is too long for DNS": spoiled(SERVICE, 1, "a." * 200),
+    "an address that continues a rendered file": spoiled(SERVICE, 1, "::1%];}server{"),
 }
 METAS = {
     "no bytes": b"",
@@ -74,6 +101,7 @@ METAS = {
     "a meta with a ref of its own": spoiled(META, 1, {"ref": "mine"}),
     "a lifetime that is none": spoiled(META, 2, None),
     "a date that no calendar has": spoiled(META, 4, 2**53),
+    "a number that JSON lacks": spoiled(META, 1, {"a": [nan]}),
     "half a ref": spoiled(META, 5, [3]),
 }
 OWNERS = {
@@ -149,12 +177,14 @@ def test_an_entry_that_cannot_be_read_is_refused(name: str) -> None:
 
 @pytest.mark.parametrize("name", ACTORS)
 def test_a_cause_that_cannot_be_read_is_refused(name: str) -> None:
-    """Of an entry that came, and of one that went."""
+    """Of an entry that came, of one that went, and of one that ended during a restart."""
     cause = Cause("registered", ACTORS[name], 1)
     gone = Delta(PEER, 3, 4, {}, {2: Removal(cause, 4)})
 
     assert "the actor of a cause, registered" in refusal(DeltaMessage((delta(WHOLE, cause),)))
     assert "the actor of a cause, registered" in refusal(DeltaMessage((gone,)))
+    settled = Entry(Kind.MEMBER, "", "", b"", replace(RECORD, ended={WHOLE.key: cause}))
+    assert "the actor of a cause, registered" in refusal(DeltaMessage((delta(settled),)))
 
 
 def test_a_cause_at_a_time_that_no_calendar_has() -> None:
@@ -182,6 +212,57 @@ def test_additions_of_a_later_version_are_ignored() -> None:
 
     assert refusal(DeltaMessage((delta(later, Cause("later", actor, 1)),))) == ""
     assert refusal(DeltaMessage((delta(Entry(Kind.MEMBER, "", "", b"", RECORD)),))) == ""
+
+
+@pytest.mark.parametrize("valid", [Check.ttl(1), Check.http("/", match="ok"), Check.exec(["true"])])
+def test_each_check_that_is_accepted_can_be_shown(valid: Check) -> None:
+    """Each field that a reader knows is left out, or gets a value of each type."""
+    whole = held(valid, "critical", reason="it hangs")
+    details = ("output", "ago_ms", "took_ms", "failures", "penalty")
+    values: list[object] = [None, True, -1, 0.5, nan, "", "a", b"a", [], [1], {}]
+    checks = [{key: it for key, it in whole.items() if key != gone} for gone in whole]
+    checks += [whole | {key: it} for key in (*whole, *Check._fields, *details) for it in values]
+    bodies = [msgpack.packb(["critical", *SERVICE[1:9], [it]]) for it in (whole, *checks)]
+
+    accepted = [it for it in bodies if not refusal(DeltaMessage((delta(service(it)),)))]
+
+    assert accepted[0] == bodies[0]
+    for body in accepted:
+        instance = Instance.from_row(["web", "web-80", "peer", "", OWNER, body])
+        assert json.dumps(instance.to_json(), allow_nan=False)
+        assert " every " in check_line(instance.checks[0])
+
+
+@pytest.mark.parametrize("host", ["_a-1.b.", "a." * 127, "[fe80::1%eth0.7]", "[::ffff:10.0.0.1]"])
+def test_each_advertised_host_is_a_valid_address(host: str) -> None:
+    """It is the default address of instances: else peers would refuse all entries of that node."""
+    entry = service(spoiled(SERVICE, 1, parse(f"{host}:1").host))
+
+    assert refusal(DeltaMessage((delta(entry),))) == ""
+
+
+@pytest.mark.parametrize("endpoint", ["10.0.0.1:7800", "nonsense", "h\xe9:1", "a:b"])
+def test_the_endpoints_of_nodes_are_validated(endpoint: str) -> None:
+    """`doctor` and the doors parse the endpoint of each member."""
+    report = MemberReport(PEER, endpoint, 1, Standing.ALIVE, 0)
+    messages = (
+        Hello(1, "test", endpoint, (1, 1)),
+        Welcome(1, "test", endpoint, (1, 1), (), 1, ()),
+        Welcome(1, "test", "a:1", (1, 1), (), 1, (report,)),
+        ProbeReply(1, (report,)),
+    )
+
+    assert {not refusal(it) for it in messages} == {endpoint == "10.0.0.1:7800"}
+
+
+def test_a_report_on_a_former_incarnation_needs_no_endpoint() -> None:
+    """An agent whose clock was set back depends on it. A report on an active node needs one."""
+    members = Membership(ReplicaId("a", 1), "test", "a:1", Timing())
+    members.forgotten["peer"] = ForgottenMember("peer:1", 2, 0, 0, closed=False)
+    (report,) = later_incarnation(members, PEER, PLACE_UNKNOWN)
+
+    assert refusal(DigestReply(1, (report,))) == ""
+    assert refusal(DigestReply(1, (replace(report, age_ms=0),)))
 
 
 def test_an_unreadable_entry_breaks_no_list(agent: AgentProcess) -> None:
