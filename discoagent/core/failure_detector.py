@@ -3,7 +3,8 @@
 A *sign* that a node is alive is a heartbeat of its incarnation with a higher number than all known
 ones. It arrives here, or a peer reports it in the answer to a question, with its age at the time of
 the question; so a repeated report cannot make a dead node look alive. A node that answers a
-question itself was alive when the question was sent; this counts for the asker only.
+question itself was alive when the question was sent; this counts for the asker only. So does the
+latest heartbeat of an alive node, if it arrives here after a report of it.
 
 *Silence* is the time since the last sign. It is measured on a *witnessed* clock, which advances by
 at most two ticks a call, so the time in which this agent did not run is not counted. After a pause
@@ -97,6 +98,8 @@ class FailureDetector:
         """Process a heartbeat of the peer's incarnation; return None if it is not a new sign."""
         if heartbeat.beat > peer.arrived:  # the link works, even if a report was quicker
             peer.arrived, peer.arrival, peer.redials = heartbeat.beat, now, 0
+            if heartbeat.beat == peer.beat and peer.state is NodeState.ALIVE:
+                peer.heard = now  # that report is dated by its question, which may be seconds old
         if heartbeat.beat <= peer.beat or peer.state is NodeState.LEFT:
             return None
         peer.beat = heartbeat.beat
@@ -132,7 +135,8 @@ class FailureDetector:
             return self._signed(
                 peer, f"{reported_by} received its heartbeat {age:.1f} s before", now
             )
-        if report.beat == peer.arrived and self._void_before < peer.heard <= peer.arrival:
+        silent = self._void_before < peer.heard <= peer.arrival < now - self._patience
+        if silent and report.beat == peer.arrived:
             # The heartbeat waited here for a tick, and the witness may have read it sooner.
             # The bound is all that a false report can take from the peer's time.
             most = min(TICK, self._members.timing.heartbeat_interval / 4)

@@ -105,7 +105,7 @@ class TestDials:
             return Redial("b:1") in detector.tick(at)
 
         assert not any(tick(number, 11.0 + number) for number in range(1, 20))
-        assert b.heard == 10.0
+        assert b.heard == 30.0
         assert not any(tick(19, at) for at in (30.5, 32.0))
         assert tick(19, 32.75)
 

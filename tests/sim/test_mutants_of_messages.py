@@ -39,7 +39,7 @@ def a_refusal_outweighs_a_later_sign(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(FailureDetector, "_judge", judge)
 
 
-@mutants.caught_by(test_silence.test_an_old_report_after_a_pause)
+@mutants.caught_by(test_silence.test_a_host_dies_while_answers_are_slow)
 def ages_are_dated_by_arrival(patch: pytest.MonkeyPatch) -> None:
     """The age in a report counts from its arrival, and any heartbeat number counts as new."""
 

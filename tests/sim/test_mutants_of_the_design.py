@@ -123,7 +123,7 @@ def tokens_ignore_a_handover(patch: pytest.MonkeyPatch) -> None:
 # ---- silence
 
 
-@mutants.caught_by(test_silence.test_a_line_of_four)
+@mutants.caught_by(test_silence.test_a_host_dies_while_answers_are_slow)
 def any_beat_is_news(patch: pytest.MonkeyPatch) -> None:
     """A report is a sign that a node is alive, even if its heartbeat number is not new."""
 

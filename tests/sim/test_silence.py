@@ -7,6 +7,7 @@ from statistics import mean
 import pytest
 
 from discoagent.core.effects import NodeState
+from discoagent.core.messages import Probe
 from discoagent.core.timing import TICK, Timing
 from discoagent.sim import Knobs, Profile, World
 from discoagent.sim.model import members_of
@@ -64,9 +65,11 @@ def test_a_host_dies_while_answers_are_slow() -> None:
     """All peers ask all, and answers take long: reports must not revive the node."""
     for slow in (0.2, 0.45, 1.0):
         world = three(2, Profile(latency=(slow / 2, slow)), names="abcde")
+        last = members_of(world.replica("e")).beat
         world.power_off("e")
         world.run(8)
 
+        assert max(members_of(world.replica(name)).peers["e"].beat for name in "abcd") <= last
         assert all("web/e@e" not in world.shown(name) for name in "abcd")
 
 
@@ -91,6 +94,30 @@ def test_calm_ticks_do_not_delay_a_verdict() -> None:
         delays.append(world.now - due)
 
     assert mean(delays) < TICK
+
+
+def test_a_late_answer_does_not_use_up_a_heartbeat() -> None:
+    """It reports a heartbeat that still waits here for its tick, and dates it seconds back."""
+    world = three(profile=Profile(keys=False))
+    rules, a = Interference(world), world.hosts["a"]
+    question = rules.keep("a", "b", lambda message: isinstance(message, Probe))
+    detector, peers = world.replica("a")._detector, members_of(world.replica("a")).peers
+    world.replica("a").members(a.clock())
+    a.done("asks b about c", [detector._ask(peers["b"], ("c",), a.clock())])
+    world.run(2)
+    heartbeats = rules.keep("c", "a", is_heartbeat, ALWAYS)
+    at_b = members_of(world.replica("b")).peers["c"]
+    while not heartbeats.met or at_b.beat < members_of(world.replica("c")).beat:
+        world.run(0.01)
+    rules.keep("a", "b", lambda message: isinstance(message, Probe), ALWAYS)
+    rules.keep("a", "c", lambda message: isinstance(message, Probe), ALWAYS)
+    question.release()
+    world.run(0.02)
+    assert peers["c"].beat > peers["c"].arrived
+    heartbeats.release()
+    world.run(1.9)
+
+    assert state(world, "a", "c") is NodeState.ALIVE
 
 
 def test_an_agent_is_killed_and_its_host_dies_later() -> None:
