@@ -14,7 +14,7 @@ import time
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from discoagent.core.limits import ENDPOINT_BYTES_MAX
+from discoagent.core.limits import ENDPOINT_BYTES_MAX, is_interface
 
 if TYPE_CHECKING:
     import asyncio
@@ -25,7 +25,6 @@ PORT_MAX = 65_534  # the PUB listens on the port after it
 LOOKUP_TIMEOUT = 5.0  # seconds for one DNS lookup
 
 _LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
-_ZONE = re.compile(r"[A-Za-z0-9._-]{1,15}")  # the name of an interface
 _HOST_LENGTH_MAX = 253
 # Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
 _ELSEWHERE = (
@@ -81,7 +80,7 @@ def _parse_host(host: str, text: str, field: str) -> str:
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
         zone = host.partition("%")[2]
-        if _literal(host) is None or ":" not in host or (zone and not _ZONE.fullmatch(zone)):
+        if _literal(host) is None or ":" not in host or (zone and not is_interface(zone)):
             raise ValueError(f"{field} {text!r}: [{host}] is not an IPv6 address")
         return host
     if ":" in host:

@@ -19,6 +19,7 @@ from discoagent.core.limits import (
     NAME_BYTES_MAX,
     NUMBER_MAX,
     has_control,
+    is_interface,
     is_name,
 )
 from discoagent.errors import InvalidRequest, shorten
@@ -37,7 +38,6 @@ WAIT_MS_MAX = 2**31  # about 25 days, as good as no limit
 NAMES_MAX = 1_000
 PID_MAX = 2**22
 
-_is_interface = re.compile(r"[A-Za-z0-9._-]{1,15}").fullmatch
 _is_label = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?").fullmatch
 _is_number = re.compile(r"[0-9]{1,19}").fullmatch
 _is_exit_cause = re.compile(r"exit:([0-9]{1,3}|SIG[A-Z0-9+-]{2,16})").fullmatch
@@ -203,7 +203,7 @@ def is_address(value: str) -> bool:
         ip_address(value)
     except ValueError:
         return False
-    return "%" not in value or bool(_is_interface(value.partition("%")[2]))
+    return "%" not in value or bool(is_interface(value.partition("%")[2]))
 
 
 def tag(value: object, field: str) -> str:

@@ -70,13 +70,12 @@ UNREADABLE = Token(-1, None, None)  # a token of a later version
 class Vector:
     """Positions by node. Unchanged positions are packed only once."""
 
-    __slots__ = ("_packed", "_stale", "large", "positions")
+    __slots__ = ("_packed", "_stale", "positions")
 
     def __init__(self, positions: Mapping[str, Position] | None = None) -> None:
         self.positions: dict[str, Position] = dict(positions or {})
         self._packed: dict[str, bytes] = {}
         self._stale: dict[str, None] = dict.fromkeys(self.positions)
-        self.large = len(self.positions) > NODES_TOLD  # too many nodes for a token with each event
 
     def __len__(self) -> int:
         return len(self.positions)
@@ -89,7 +88,6 @@ class Vector:
         elif self.positions.pop(node, None) is not None:
             self._packed.pop(node, None)
             self._stale.pop(node, None)
-        self.large = len(self.positions) > NODES_TOLD
 
     def pack(self) -> bytes:
         """Return all positions, packed one after the other."""
@@ -107,6 +105,11 @@ class Vector:
             return cls(dict(map(_position, unpacker)))
         except _NONSENSE as error:
             raise ValueError("malformed positions") from error
+
+    @property
+    def large(self) -> bool:
+        """True if there are too many nodes to send a token with each event."""
+        return len(self.positions) > NODES_TOLD
 
 
 def write(cluster: int, giver: Giver | None, vector: Vector | None) -> str:

@@ -100,3 +100,5 @@ DEFAULT_BUDGETS = Budgets()
 # The names of nodes, services, instances and clusters; and a search for control characters.
 is_name = re.compile(rf"[A-Za-z0-9._-]{{1,{NAME_BYTES_MAX}}}").fullmatch
 has_control = re.compile(r"[\x00-\x1f\x7f-\x9f]").search
+
+is_interface = re.compile(r"[A-Za-z0-9._-]{1,15}").fullmatch  # the zone of an IPv6 address
