@@ -265,7 +265,7 @@ class Doctor:
     def nonsense(self, peer: str, error: WireError) -> None:
         """Record a message with another wire version."""
         if error.reason == "version":
-            self._remember("wire", f"{peer} uses another wire version: {error}")
+            self._remember("wire", f"{peer} uses another wire {error}")  # "version: ..."
 
     def key_refused(self, text: str) -> None:
         """Remember that a connection failed for its keys."""
