@@ -278,10 +278,11 @@ class HeldRegistration:
     lapsed: bool = False
     ended: DiscoError | None = None
     successor: "HeldRegistration | None" = None
-    key: HeldKey = field(init=False)  # its name among the registrations of its node
 
-    def __post_init__(self) -> None:
-        self.key = key_of(self.row)
+    @property
+    def key(self) -> HeldKey:
+        """Its name among the registrations of its node."""
+        return key_of(self.row)
 
     @property
     def name(self) -> str:
@@ -321,19 +322,6 @@ class HeldRegistration:
     def restore_call(self) -> Call[Row]:
         """Return the call that registers it again with a restarted agent."""
         return self.spec.restore_call(self.row, lapsed=self.lapsed)
-
-
-def held_or_errors(
-    specs: Iterable[LifetimeSpec], outcomes: Iterable[CallOutcome], incarnation: int, asked: float
-) -> tuple[list[HeldRegistration | DiscoError], list[HeldRegistration]]:
-    """Return the registration or the error for each of the specs, and the registrations alone."""
-    results: list[HeldRegistration | DiscoError] = []
-    made = []
-    for spec, (row, error, _) in zip(specs, outcomes, strict=True):
-        if error is None:
-            made.append(HeldRegistration(spec, row, incarnation, asked))
-        results.append(error or made[-1])
-    return results, made
 
 
 # Over all clients of this process: the newest registration of an id, which alone may end it. Agents

@@ -26,7 +26,6 @@ from discoagent.agent.registry.entries import Admission, Entries, Ownership, Sta
 from discoagent.api import rules
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
-from discoagent.core.limits import NAME_BYTES_MAX
 from discoagent.core.replica import Shown
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import PASSING, PORT, Json, carried, of, worst
@@ -433,8 +432,7 @@ def _port_checks(body: Body) -> tuple[Json, ...]:
 def _default_id(call: RegisterCall, wish: Ownership) -> str:
     suffix = call.port if call.port is not None else wish.lifetime.pid
     instance = call.service if suffix is None else f"{call.service}-{suffix}"
-    # Its characters are valid, so only its length can be refused.
-    return instance if len(instance) <= NAME_BYTES_MAX else rules.name(instance, "id")
+    return rules.name(instance, "id")
 
 
 def _changed_tags(held: tuple[str, ...], call: UpdateCall) -> tuple[str, ...]:

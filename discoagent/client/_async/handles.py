@@ -12,7 +12,6 @@ from discoagent.client.registrations import (
     HeldRegistration,
     LifetimeSpec,
     call_or_error,
-    held_or_errors,
     key_of,
     supersede,
 )
@@ -46,7 +45,11 @@ class AsyncRegistrationRequests:
             asked = monotonic()
             incarnation = (await connection.greeting(timeout)).incarnation
             outcomes, broken = await connection.exchange(map(call_or_error, specs), timeout)
-        results, made = held_or_errors(specs, outcomes, incarnation, asked)
+        results = [
+            outcome.error or HeldRegistration(spec, outcome.value, incarnation, asked)
+            for spec, outcome in zip(specs, outcomes, strict=True)
+        ]
+        made = [it for it in results if isinstance(it, HeldRegistration)]
         supersede(connection.real_path, made)
         if hold and made:
             self.keeper.hold(made)
