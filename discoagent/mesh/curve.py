@@ -9,6 +9,7 @@ message as its `User-Id`, so a name can be bound to the key of its node.
 from these to a key in the same way as from one key to the next.
 """
 
+import asyncio
 import contextlib
 import os
 from dataclasses import dataclass, field
@@ -21,6 +22,7 @@ from zmq.utils import z85
 
 from discoagent.core.digest import hashed
 from discoagent.core.limits import KEY_BYTES
+from discoagent.endpoints import Endpoint
 from discoagent.model.cluster_key import KEYS_MAX, ClusterKey
 
 ZAP_ADDRESS = "inproc://zeromq.zap.01"
@@ -28,6 +30,11 @@ ZAP_DOMAIN = b"discoagent"
 
 # <zmq.h>: ZMQ_PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC, ZMQ_PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH
 WRONG_KEY, OTHER_MECHANISM = 0x11000001, 0x11000002
+
+GREETING_SECONDS = 5.0
+_SIGNATURE_AND_MAJOR = b"\xff\0\0\0\0\0\0\0\1\x7f\3"  # of a greeting (RFC 23/ZMTP)
+_GREETING_BYTES = 64
+_MECHANISM = slice(12, 32)
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,15 +156,36 @@ def refused_inbound(host: str, code: int, own: ClusterKey | None) -> KeyRefusal 
     return KeyRefusal(host, f"{host} was refused: {text}")
 
 
-def refused_outbound(
-    endpoint: str, code: int, offered: tuple[ClusterKey | None, ...]
-) -> KeyRefusal:
-    """Explain why a connection of this agent to a peer failed."""
+async def refused_outbound(
+    endpoint: str, address: Endpoint, offered: tuple[ClusterKey | None, ...]
+) -> KeyRefusal | None:
+    """Find out why this agent's handshakes with a peer failed; None if keys were not the reason."""
     keys = ", ".join(key.fingerprint for key in offered if key is not None)
-    if not keys:
+    try:
+        async with asyncio.timeout(GREETING_SECONDS):
+            mechanism = await _exchange_greetings(address, b"CURVE" if keys else b"NULL")
+    except (OSError, EOFError):
+        return None
+    if mechanism == b"CURVE" and keys:
+        text = f"accepts none of our keys ({keys})"
+    elif mechanism == b"CURVE":
         text = "accepts only agents with a cluster key, and this agent has none"
-    elif code == OTHER_MECHANISM:
+    elif mechanism == b"NULL" and None not in offered:
         text = "runs without a cluster key"
     else:
-        text = f"accepts none of our keys ({keys})"
+        return None
     return KeyRefusal(endpoint, f"{endpoint} {text}")
+
+
+async def _exchange_greetings(address: Endpoint, mechanism: bytes) -> bytes:
+    """Return the peer's security mechanism, and send it ours.
+
+    libzmq hangs up as soon as it reads another mechanism, often before it has sent its own. Then
+    only one end knows the reason, and with a steady latency it is always the same end.
+    """
+    reader, writer = await asyncio.open_connection(*address)
+    with contextlib.closing(writer):
+        writer.write(_SIGNATURE_AND_MAJOR)
+        greeting = await reader.readexactly(_GREETING_BYTES)
+        writer.write((b"\1" + mechanism).ljust(_GREETING_BYTES - len(_SIGNATURE_AND_MAJOR), b"\0"))
+        return greeting[_MECHANISM].rstrip(b"\0")

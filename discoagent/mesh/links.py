@@ -39,6 +39,7 @@ from discoagent.model.cluster_key import ClusterKey
 WAITING_MAX = 64  # waiting messages until the peer has been reached
 LOOKUP_INTERVAL = 2.0  # seconds between two lookups of an unreachable host name
 KEYS_INTERVAL = 0.5  # seconds until all keys are offered again to a peer that accepted none
+REFUSAL_INTERVAL = 1.0  # seconds between two reports of such a peer
 HUNG_UP = (errno.EPIPE, errno.ECONNRESET)
 
 Publishers = defaultdict[tuple[str, int], dict[str, str]]
@@ -89,7 +90,7 @@ class Link:
         self._offered = 0  # which of the keys
         self._failures = 0  # handshakes since the last one that succeeded
         self._failure = 0  # of the last one, if it failed
-        self._refusal = 0  # why the last cluster key was refused
+        self._reporting: asyncio.Task[None] | None = None
         self._again: asyncio.TimerHandle | None = None
         self._publishers = publishers
         self._name = name
@@ -175,8 +176,9 @@ class Link:
         for timer in (self._retry, self._again):
             if timer is not None:
                 timer.cancel()
-        if self._lookup is not None:
-            self._lookup.cancel()
+        for task in (self._lookup, self._reporting):
+            if task is not None:
+                task.cancel()
         self._unwatch()
         self._drain.close()
         self._dealer.close(FAREWELL_LINGER_MS if linger and self.up else 0)
@@ -274,15 +276,19 @@ class Link:
 
         If it hung up, only when it does so again: its agent may just have ended.
         """
-        offered = self._keys.cluster
         self._failures += 1
         self._failure = code
-        if offered[self._offered] is not None or len(offered) == 1:
-            self._refusal = code
-        hung_up = self._refusal in HUNG_UP and offered != (None,)
-        for_its_key = hung_up or self._refusal == OTHER_MECHANISM
-        if for_its_key and self._failures >= len(offered) + hung_up:
-            self._on_refused(refused_outbound(str(self.endpoint), self._refusal, offered))
+        all_tried = self._failures >= len(self._keys.cluster) + (code in HUNG_UP)
+        refused = all_tried and code in (*HUNG_UP, OTHER_MECHANISM)
+        if refused and self._reporting is None and self._current is not None:
+            self._reporting = asyncio.create_task(self._report_refusal(self._current))
+
+    async def _report_refusal(self, address: Endpoint) -> None:
+        refusal = await refused_outbound(str(self.endpoint), address, self._keys.cluster)
+        if refusal is not None and self._failures:  # else a key was accepted meanwhile
+            self._on_refused(refusal)
+        await asyncio.sleep(REFUSAL_INTERVAL)
+        self._reporting = None
 
     def _offer_next(self) -> None:
         """Connect with the next key at once, or a little later if the peer has refused them all.

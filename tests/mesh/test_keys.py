@@ -1,6 +1,8 @@
 """Cluster keys on the mesh: accepted and refused connections, and a change of keys."""
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 import zmq
@@ -58,6 +60,32 @@ def test_an_agent_that_is_busy(key: ClusterKey | None) -> None:
     asyncio.run(story())
 
 
+@asynccontextmanager
+async def relay_to(peer: Peer, late: str) -> AsyncIterator[str]:
+    """Yield an endpoint that leads to a peer, and delays one end's signature until its version.
+
+    So the `late` end has the other's greeting before it has sent its own, as latency can cause it.
+    """
+
+    async def forward(source: asyncio.StreamReader, to: asyncio.StreamWriter, end: str) -> None:
+        with closing(to), suppress(OSError, EOFError):
+            to.write(await source.readexactly(11 if end == late else 10))
+            while data := await source.read(1024):
+                to.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        answers, questions = await asyncio.open_connection(*peer.transport.bound)
+        await asyncio.gather(forward(reader, questions, "here"), forward(answers, writer, "there"))
+
+    def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        relays.create_task(relay(reader, writer))
+
+    async with asyncio.TaskGroup() as relays:
+        with closing(await asyncio.start_server(accept, "127.0.0.2", 0)) as server:
+            yield f"127.0.0.2:{server.sockets[0].getsockname()[1]}"
+
+
+@pytest.mark.parametrize("late", ["here", "there"])
 @pytest.mark.parametrize(
     ("here", "there", "refused", "reason"),
     [
@@ -69,19 +97,21 @@ def test_an_agent_that_is_busy(key: ClusterKey | None) -> None:
     ],
 )  # fmt: skip
 def test_two_agents_with_different_keys(
-    here: ClusterKey | None, there: ClusterKey | None, refused: str, reason: str
+    here: ClusterKey | None, there: ClusterKey | None, refused: str, reason: str, late: str
 ) -> None:
     """Neither gets a message to the other, and both ends report why."""
 
     async def story() -> None:
         with peers(Peer("a", keys=holding(here)), Peer("b", keys=holding(there))) as (a, b):
-            a.transport.connect(b.endpoint)
-            a.transport.send([b.endpoint], hello())
-            await a.until(lambda: f"{b.endpoint} {reason}" in a.key_refusals)
-            await b.until(lambda: f"127.0.0.1 was refused: {refused}" in b.key_refusals)
+            async with relay_to(b, late) as endpoint:
+                a.transport.connect(endpoint)
+                a.transport.send([endpoint], hello())
+                await a.until(lambda: bool(a.key_refusals))
+                await b.until(lambda: f"127.0.0.1 was refused: {refused}" in b.key_refusals)
 
+            assert set(a.key_refusals) == {f"{endpoint} {reason}"}
             assert b.heard == []
-            assert not a.transport.linked(b.endpoint)
+            assert not a.transport.linked(endpoint)
 
     asyncio.run(story())
 
