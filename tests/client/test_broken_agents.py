@@ -414,15 +414,13 @@ def test_an_unanswered_deregistration_is_repeated(path: str, connect: Connect) -
             assert "register" not in [operation for operation, _ in back.seen]
 
 
-@pytest.fixture
-def incarnations() -> Handler:
-    """Return the answers of an agent that is another one to each connection."""
-    numbers = count(1)
+def incarnation(which: int) -> Handler:
+    """Return the answers of this incarnation of an agent."""
 
     def handler(operation: str, number: int, arguments: dict[str, Any]) -> Iterable[Reply]:
         match operation:
             case "hello":
-                return [(number, 0, {**GREETING, "incarnation": next(numbers)})]
+                return [(number, 0, {**GREETING, "incarnation": which})]
             case "update":
                 return [(number, 0, {"row": row(id="w", port=5)})]
             case "register" if arguments.get("ref") and arguments["id"] == "taken":
@@ -433,13 +431,11 @@ def incarnations() -> Handler:
     return handler
 
 
-def test_an_id_that_was_taken_meanwhile_is_lost(
-    path: str, connect: Connect, incarnations: Handler
-) -> None:
+def test_an_id_that_was_taken_meanwhile_is_lost(path: str, connect: Connect) -> None:
     with connect(path) as disco:
-        with Stub(path, incarnations):
+        with Stub(path, incarnation(1)):
             held = disco.register("web", id="taken")
-        with Stub(path, incarnations):
+        with Stub(path, incarnation(2)):
             wait_until(lambda: held.lost is not None)
 
             assert isinstance(held.lost, Conflict)
@@ -447,17 +443,34 @@ def test_an_id_that_was_taken_meanwhile_is_lost(
 
 
 def test_a_change_right_after_a_restart_comes_after_the_registration(
-    path: str, connect: Connect, incarnations: Handler
+    path: str, connect: Connect
 ) -> None:
     """The background or the caller registers it again, the quicker of the two."""
     with connect(path) as disco:
-        with Stub(path, incarnations):
+        with Stub(path, incarnation(1)):
             held = disco.register("web", id="w")
-        with Stub(path, incarnations) as back:
+        with Stub(path, incarnation(2)) as back:
             assert held.update(port=5).port == 5
             operations = [name for name, _ in back.seen if name != "hello"]
             assert operations == ["register", "update"]
             disco.close()
+
+
+def test_close_while_a_call_to_the_former_agent_is_under_way(path: str, connect: Connect) -> None:
+    """That call fails, but the next agent is there: it has the deregistration when `close` ends."""
+    with connect(path) as disco:
+        with Stub(path, incarnation(1)) as former:
+            held = disco.register("web", id="w", ttl="1.5s")
+            disco.register("db", id="d")
+            former.wait_for("renew")  # which it does not answer
+            with Stub(f"{path}2", incarnation(2)) as back:
+                Path(f"{path}2").rename(path)
+                ending = in_thread(lambda: wait_until(lambda: held._held.closing), former.stop)
+                disco.close()
+                operations = [name for name, _ in back.seen]
+                ending.join()
+
+        assert "deregister" in operations
 
 
 def names_of_threads() -> list[str]:

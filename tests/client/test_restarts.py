@@ -41,6 +41,19 @@ def ids(disco: Disco, service: str) -> set[str]:
     return {it.id for it in disco.list(service)}
 
 
+def test_an_address_that_was_set_by_name_survives_a_lost_state(
+    cluster: Cluster, connect: Connect
+) -> None:
+    with connect(cluster["a"].socket, timeout=DEADLINE) as disco:
+        disco.register("web", id="w", address="192.0.2.1")
+        disco.update("web/w", address="192.0.2.2")
+        cluster["a"].kill()
+        shutil.rmtree(cluster["a"].state)
+        cluster.start("a")
+
+        assert [it.address for it in wait_until(disco.list)] == ["192.0.2.2"]
+
+
 def test_a_restart_is_no_event_on_any_agent(connect: Connect) -> None:
     with (
         Cluster("a", "b") as cluster,

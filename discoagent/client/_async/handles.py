@@ -73,7 +73,7 @@ class AsyncRegistrationRequests:
                 held.incarnation, held.lapsed = incarnation, False
             asked = monotonic()
             row = (await connection.ask(call, timeout)).result()
-        held.change(call, row, asked)
+            held.change(call, row, asked)
 
     async def end(self, held: HeldRegistration, cause: str | None = None) -> None:
         """End a registration for its handle: now, or when the agent is back."""
@@ -96,10 +96,11 @@ class AsyncRegistrationRequests:
     @uncancelled
     async def change_by_name(self, call: Call[Row]) -> Row:
         """Change a registration by its name, and update it if this client holds it."""
+        asked = monotonic()
         row = await self._pool.ask(call)
         held = self.keeper.find(key_of(row))
         if held is not None:
-            held.row = row
+            held.change(call, row, asked)
         return row
 
     @uncancelled

@@ -38,6 +38,7 @@ class AsyncKeeper:
         self._changes: set[asyncio.Task[Any]] = set()
         self._wake = asyncio.Event()  # there may be a call to make
         self._moved = asyncio.Event()  # a call has succeeded or failed
+        self._closed = False
         self._helpless = False  # the agent cannot be reached
         pool.on_lost = self._wake.set
 
@@ -141,7 +142,7 @@ class AsyncKeeper:
                 await asyncio.wait(self._changes)
         finally:
             self._held.close_all()
-            self._helpless = False
+            self._closed, self._helpless = True, False
             await self._finish()
 
     async def _finish(self) -> None:
@@ -175,12 +176,13 @@ class AsyncKeeper:
         tries = 0
         while True:
             self._wake.clear()  # before the calls are read, so that none is missed
+            final = self._closed  # else `close` wakes it again: the next agent may be there
             try:
                 connection = await self._pool.connect()
                 await self._serve(connection)
                 tries = 0
-            except DiscoError:
-                self._helpless = True
+            except DiscoError as error:
+                self._helpless = final or isinstance(error, TimeoutExpired)
                 self._move()
                 await self._sleep(pause_before(tries))
                 tries += 1

@@ -72,7 +72,7 @@ class RegistrationRequests:
                 held.incarnation, held.lapsed = incarnation, False
             asked = monotonic()
             row = connection.ask(call, timeout).result()
-        held.change(call, row, asked)
+            held.change(call, row, asked)
 
     def end(self, held: HeldRegistration, cause: str | None = None) -> None:
         """End a registration for its handle: now, or when the agent is back."""
@@ -93,10 +93,11 @@ class RegistrationRequests:
 
     def change_by_name(self, call: Call[Row]) -> Row:
         """Change a registration by its name, and update it if this client holds it."""
+        asked = monotonic()
         row = self._pool.ask(call)
         held = self.keeper.find(key_of(row))
         if held is not None:
-            held.row = row
+            held.change(call, row, asked)
         return row
 
     def end_by_name(self, call: Call[Row], instance: str | None = None) -> Row:

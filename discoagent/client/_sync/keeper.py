@@ -146,15 +146,19 @@ class Keeper:
         tries = 0
         try:
             while not self._done(waker):
+                final = self._closed and connection is None
                 try:
                     connection = connection or self._connect(waker)
                     self._serve(connection)
                     tries = 0
-                except DiscoError:
+                except DiscoError as error:
                     if connection is not None:
                         connection.close()
                     connection = None
-                    self._give_up()
+                    if final or isinstance(error, TimeoutExpired):
+                        self._give_up()
+                    elif self._closed:  # the next agent may be there by now
+                        continue
                     waker.wait(pause_before(tries))
                     tries += 1
         finally:
