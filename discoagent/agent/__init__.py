@@ -4,7 +4,8 @@ command       the program `discoagent`: options, signals, exit codes
 config        files, environment and flags; `settings` has all keys
 supervisor    one incarnation after another, for as long as the process runs
 incarnation   the parts of one incarnation, connected to each other
-keyring       the cluster keys and the node's own; `cluster_keys` distributes changes
+driver        the replica with its clock: runs its effects, and ends each turn
+keyring       the cluster keys and the node's own, and the distribution of changes
 local_api/    the local socket: requests are parsed, executed and answered
 registry/     this node's own entries: registered, changed, expired, persisted
 health/       the health checks of these entries

@@ -97,6 +97,8 @@ class Driver:
         self._at_end: Callable[[], bool] | None = None
         self._persistence: Persistence | None = None
         self._answers: list[Callable[[], object]] = []
+        self._used = False  # the replica, since the last turn ended
+        self._in_turn = False
         self._turn: asyncio.Handle | None = None
         self._next_push: asyncio.TimerHandle | None = None
         self._pushing = False
@@ -185,7 +187,9 @@ class Driver:
     def receive(self, envelope: Envelope, *, observed: bool = True) -> None:
         """Process a message from a peer; see `Replica.receive`."""
         self.received[type(envelope.message).__name__] += 1
-        self._perform(self.replica.receive(envelope, self.now(), observed=observed))
+        self.run(self.replica.receive(envelope, self.now(), observed=observed))
+        if self._at_end is not None:  # no message changes our own chain: nothing is to be pushed
+            self._end_turn_soon()
 
     def hear(self, heartbeats: list[Heard]) -> None:
         """Process heartbeats."""
@@ -253,7 +257,11 @@ class Driver:
 
     def _perform(self, effects: Iterable[Effect]) -> None:
         self.run(effects)
-        if self._turn is None and self._persistence is not None:
+        self._end_turn_soon()
+
+    def _end_turn_soon(self) -> None:
+        self._used = True
+        if not self._in_turn and self._turn is None and self._persistence is not None:
             self._turn = self._loop.call_soon(self.end_turn)
 
     def run(self, effects: Iterable[Effect]) -> None:
@@ -277,18 +285,25 @@ class Driver:
         self._answers.append(answer)
         if len(self._answers) >= ANSWERS_TOGETHER:
             self._answer()
-        self._perform(())
+        self._end_turn_soon()
 
     def store_returned(self) -> None:
         """Persist and push the changes that waited while the store could not be written."""
-        self._perform(())
+        self._end_turn_soon()
+
+    def begin_turn(self) -> None:
+        """Begin a turn that the caller ends; that spares a round of the event loop."""
+        self._in_turn = True
 
     def end_turn(self) -> None:
         """Persist and push the changes so far, without waiting for the event loop."""
-        if self._turn is None or self._persistence is None:
+        self._in_turn = False
+        if not self._used or self._persistence is None:
             return
-        self._turn.cancel()
-        self._turn = None
+        self._used = False
+        if self._turn is not None:
+            self._turn.cancel()
+            self._turn = None
         if self._at_end is not None and self._at_end():
             self._at_end = None
         self._answer()
@@ -329,7 +344,7 @@ class Driver:
         self._pace.took(time.thread_time() - began, self._loop.time(), changes)
         if self._more:
             self._more = False
-            self._perform(())
+            self._end_turn_soon()
 
 
 def _call_all(answers: Iterable[Callable[[], object]]) -> None:

@@ -295,7 +295,12 @@ class Incarnation:
         self._loop.set_exception_handler(self._fail)
         self._restore()
         self._transport.start()
-        self._socket.start(self._server.take, self._drop_watches, self._driver.end_turn)
+        self._socket.start(
+            self._server.take,
+            self._drop_watches,
+            before_requests=self._driver.begin_turn,
+            before_answers=self._driver.end_turn,
+        )
         self._discovery.use(self._config.join)
         self.spawn(self._discovery.run())
         self._look_after_peers()
@@ -487,8 +492,7 @@ class Incarnation:
 
     def _on_envelope(self, envelope: Envelope) -> None:
         if type(envelope.message) is DeltaMessage:
-            self._driver.receive(envelope)
-            self._socket.serve_now()
+            self._socket.serve_after(self._driver.receive, envelope)
         else:
             self._driver.receive(envelope, observed=self._events.observed)
 

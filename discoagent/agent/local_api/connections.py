@@ -24,6 +24,7 @@ import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from functools import partial
+from typing import TypeVar
 
 from discoagent.agent.host.credentials import Asker
 from discoagent.agent.local_api.socket import Listener, LocalConnection, LocalUser, LongAnswer
@@ -46,7 +47,7 @@ REFUSED_MAX = 64  # connections over quota that get an error; further ones are c
 
 _log = logging.getLogger("discoagent")
 
-
+T = TypeVar("T")
 Take = Callable[[bytes, Asker, bytes], None]
 
 
@@ -89,17 +90,19 @@ class LocalSocket:
         self,
         take: Take,
         on_gone: Callable[[bytes], None] = lambda _: None,
+        *,
+        before_requests: Callable[[], None] = lambda: None,
         before_answers: Callable[[], None] = lambda: None,
     ) -> None:
         """Start accepting connections, including those made since the socket was bound.
 
         `take` gets the connection's name, its process and the frame of a request, which is empty
         for a message of several frames. `on_gone` gets the name of a closed connection.
-        `before_answers` is called after the requests of a connection, before it gets the answers.
+        `before_requests` and `before_answers` are called around the requests of each turn.
         """
         self._take = take
         self._on_gone = on_gone
-        self._before_answers = before_answers
+        self._before_requests, self._before_answers = before_requests, before_answers
         self._loop = asyncio.get_running_loop()
         self._start_accepting()
 
@@ -297,15 +300,25 @@ class LocalSocket:
             self._serving = True
             self._loop.call_soon(self._serve)
 
-    def serve_now(self) -> None:
-        """Send waiting events before the event loop polls again; at most half of the time."""
+    def serve_after(self, work: Callable[[T], None], argument: T) -> None:
+        """Call `work`, then send the events that it caused before the event loop polls again.
+
+        Such turns take at most half of the time. Beyond that, the events wait for a regular turn.
+        """
+        scheduled, self._serving = self._serving, True  # so `work` schedules no turn
+        work(argument)
         if self._due and (began := self._now()) >= self._at_once_after:
             self._take_turns()
             ended = self._now()
             self._at_once_after = ended + (ended - began)
+        if not scheduled:
+            self._serve_rest_soon()
 
     def _serve(self) -> None:
         self._take_turns()
+        self._serve_rest_soon()
+
+    def _serve_rest_soon(self) -> None:
         self._serving = bool(self._due)
         if self._serving and self._loop is not None:
             self._loop.call_soon(self._serve)
@@ -329,12 +342,14 @@ class LocalSocket:
             connection.due = False
             return
         asks, until = connection.reader.more, self._now() + TURN
+        if asks:
+            self._before_requests()
         while (more := self._go_on(connection)) and self._now() < until:
             pass
+        if asks:
+            self._before_answers()
         if not (more and connection.reader.more) or self._now() >= connection.answer_by:
             connection.answer_by = until + ANSWER_WITHIN
-            if asks:
-                self._before_answers()
             self._flush(connection)
         connection.due = False
         if connection.open and connection not in connection.user.blocked:

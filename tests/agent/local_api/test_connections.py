@@ -33,7 +33,7 @@ class Door:
         self.answer: Callable[[bytes, bytes], object] = lambda name, frame: None
         self.at_end: list[Callable[[], object]] = []
         self.socket = LocalSocket(str(directory / "s"))
-        self.socket.start(self._take, self._lose, self._end_turn)
+        self.socket.start(self._take, self._lose, before_answers=self._end_turn)
         self._context = zmq.Context()
         self._clients: list[zmq.Socket[bytes]] = []
         self.client = self.connect()
