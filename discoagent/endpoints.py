@@ -7,14 +7,13 @@ PUB.
 import contextlib
 import ipaddress
 import queue
-import re
 import socket
 import threading
 import time
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from discoagent.core.limits import ENDPOINT_BYTES_MAX, is_interface
+from discoagent.core.limits import ENDPOINT_BYTES_MAX, is_dns_name, is_interface
 
 if TYPE_CHECKING:
     import asyncio
@@ -24,8 +23,6 @@ IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 PORT_MAX = 65_534  # the PUB listens on the port after it
 LOOKUP_TIMEOUT = 5.0  # seconds for one DNS lookup
 
-_LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
-_HOST_LENGTH_MAX = 253
 # Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
 _ELSEWHERE = (
     (socket.AF_INET, ("198.51.100.1", 9)),
@@ -89,11 +86,9 @@ def _parse_host(host: str, text: str, field: str) -> str:
         raise ValueError(
             f"{field} {text!r}: '*' is not a host; use 0.0.0.0 or [::] for all addresses"
         )
-    name = host.removesuffix(".")
-    labels = name.split(".")
-    if len(name) > _HOST_LENGTH_MAX or not all(_LABEL.fullmatch(label) for label in labels):
+    if not is_dns_name(host):
         raise ValueError(f"{field} {text!r}: {host!r} is neither a host name nor an IP address")
-    if labels[-1].isdigit() and _literal(host) is None:
+    if host.removesuffix(".").rpartition(".")[2].isdigit() and _literal(host) is None:
         raise ValueError(f"{field} {text!r}: {host!r} is not an IPv4 address")
     return host
 

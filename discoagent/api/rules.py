@@ -16,9 +16,11 @@ from typing import Any, NamedTuple, NoReturn
 from discoagent.core.limits import (
     ENDPOINT_BYTES_MAX,
     ENTRY_BYTES_MAX,
+    HOST_BYTES_MAX,
     NAME_BYTES_MAX,
     NUMBER_MAX,
     has_control,
+    is_dns_name,
     is_interface,
     is_name,
 )
@@ -30,7 +32,6 @@ TAGS_MAX = 64
 TAG_BYTES_MAX = 256
 META_KEYS_MAX = 64
 META_VALUE_BYTES_MAX = 1024
-HOST_BYTES_MAX = 253
 TTL_MS_MIN = 100
 DAY_MS = 24 * 3600 * 1000
 TTL_MS_MAX = 30 * DAY_MS
@@ -38,7 +39,6 @@ WAIT_MS_MAX = 2**31  # about 25 days, as good as no limit
 NAMES_MAX = 1_000
 PID_MAX = 2**22
 
-_is_label = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?").fullmatch
 _is_number = re.compile(r"[0-9]{1,19}").fullmatch
 _is_exit_cause = re.compile(r"exit:([0-9]{1,3}|SIG[A-Z0-9+-]{2,16})").fullmatch
 assert NAME_BYTES_MAX == 128
@@ -192,13 +192,9 @@ def address(value: object, field: str) -> str:
 @lru_cache(maxsize=256)  # many instances have the same address
 def is_address(value: str) -> bool:
     """Return whether this is a host name that DNS can hold, or an IP address."""
-    name = value.removesuffix(".")
-    if not 0 < len(name) <= HOST_BYTES_MAX or not value.isascii():
-        return False
-    labels = name.split(".")
     # A last label of digits means an IPv4 address: "10.0.0.256" is a mistake, not a host name.
-    if not labels[-1].isdigit() and ":" not in value:
-        return all(map(_is_label, labels))
+    if not value.removesuffix(".").rpartition(".")[2].isdigit() and ":" not in value:
+        return is_dns_name(value)
     try:
         ip_address(value)
     except ValueError:

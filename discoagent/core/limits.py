@@ -8,6 +8,7 @@ import re
 from dataclasses import dataclass
 
 NAME_BYTES_MAX = 128
+HOST_BYTES_MAX = 253
 OWNER_IDENTITY_BYTES = 8
 NUMBER_MAX = 2**53  # of counters and times: JSON readers represent integers exactly up to here
 OWNER_BYTES_MAX = 5 * 1024  # packed path of the executable (PATH_MAX) and systemd unit
@@ -102,3 +103,10 @@ is_name = re.compile(rf"[A-Za-z0-9._-]{{1,{NAME_BYTES_MAX}}}").fullmatch
 has_control = re.compile(r"[\x00-\x1f\x7f-\x9f]").search
 
 is_interface = re.compile(r"[A-Za-z0-9._-]{1,15}").fullmatch  # the zone of an IPv6 address
+_is_label = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)").fullmatch
+
+
+def is_dns_name(name: str) -> bool:
+    """Return whether DNS can hold this name (RFC 1123, and underscores); it may end with a dot."""
+    name = name.removesuffix(".")
+    return len(name) <= HOST_BYTES_MAX and all(map(_is_label, name.split(".")))

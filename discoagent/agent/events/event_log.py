@@ -45,7 +45,6 @@ class EventLog:
         self._vector = Vector()
         self._also: dict[str, Position | None] = {}  # changed positions that no event has yet
         self._log: deque[LoggedEvent] = deque()
-        self._sizes: deque[int] = deque()
         self._bytes = 0
 
     def begin(self) -> None:
@@ -152,11 +151,9 @@ class EventLog:
         logged = LoggedEvent(self.number, at, event, position, also, seen)
         self._log.append(logged)
         self.unwritten.append(logged)
-        self._sizes.append(size := bytes_of(event))
-        self._bytes += size
+        self._bytes += bytes_of(event)
         while len(self._log) > EVENTS_KEPT or self._bytes > BYTES_KEPT:
-            self._log.popleft()
-            self._bytes -= self._sizes.popleft()
+            self._bytes -= bytes_of(self._log.popleft().event)
         return logged
 
 
