@@ -22,9 +22,10 @@ DEADLINE = 20.0  # seconds that anything may take before the test fails
 def _started(
     argv: Sequence[str], environ: Mapping[str, str], stdin: int | None
 ) -> "subprocess.Popen[str]":
-    """Start a program; a door by fork, unless it needs an interpreter with other settings."""
-    door = len(argv) > 2 and argv[0] == sys.executable and argv[2].startswith("discoagent.doors.")
-    if preloaded.in_use and door and environ == clean_environment():
+    """Start a program; an agent or a door by fork, unless it needs another interpreter or input."""
+    ours = [*argv[:2]] == [sys.executable, "-m"] and argv[2] in preloaded.LOADED
+    usual = all(name.startswith("DISCO") for name, _ in environ.items() - os.environ.items())
+    if preloaded.in_use and ours and usual and stdin is None:
         return cast("subprocess.Popen[str]", preloaded.Forked(argv[3:], environ, argv[2]))
     return subprocess.Popen(
         argv,

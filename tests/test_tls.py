@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.harness import FRESH, scratch_directory, start_agent
 
 SPOKEN = """
 import asyncio, sys
@@ -51,8 +51,7 @@ def ran(code: str, *arguments: str) -> list[str]:
 
 def test_an_agent_loads_none() -> None:
     """A whole one, not started by fork: any early import of asyncio would load it."""
-    program = "discoagent.agent.__main__"
-    with scratch_directory() as directory, start_agent(directory, program=program) as agent:
+    with scratch_directory() as directory, start_agent(directory, program=FRESH) as agent:
         assert "/_ssl." not in Path(f"/proc/{agent.pid}/maps").read_text()
         assert "/_hashlib." not in Path(f"/proc/{agent.pid}/maps").read_text()
 

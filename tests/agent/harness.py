@@ -36,6 +36,7 @@ from tests.agent.preloaded import Forked
 DEADLINE = 30.0  # seconds: whatever takes longer than this does not happen
 LOOK_AGAIN = 0.02
 DAEMON = "discoagent.agent"
+FRESH = "discoagent.agent.__main__"  # the same program, never started by fork
 
 T = TypeVar("T")
 
@@ -183,8 +184,8 @@ class AgentProcess:
         self.state = directory / f"{node}.state"
         flags = ["--node", node, "--state-dir", str(self.state), "--socket", self.socket]
         self.process: subprocess.Popen[str] | Forked
-        if preloaded.in_use and program == DAEMON:
-            self.process = Forked([*flags, *arguments], _environment())
+        if preloaded.in_use and program != FRESH:
+            self.process = Forked([*flags, *arguments], _environment(), program)
         else:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", program, *flags, *arguments],

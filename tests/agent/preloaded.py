@@ -38,12 +38,15 @@ class Forked:
     def __init__(
         self, argv: Sequence[str], environ: Mapping[str, str], program: str = AGENT
     ) -> None:
-        """`argv`: the arguments of the agent; `environ`: its whole environment."""
+        """`argv`: the arguments of the agent; `environ`: its whole environment.
+
+        A `program` that is not in LOADED is a module of the tests that alters an agent.
+        """
         errors, its_errors = os.pipe()
         self._ended, its_end = os.pipe()
-        request = json.dumps([argv, dict(environ)]).encode()
+        request = json.dumps([[program, *argv], dict(environ)]).encode()
         with _one_by_one:
-            _, channel = _starter(program)
+            _, channel = _starter(program if program in LOADED else AGENT)
             socket.send_fds(channel, [request], [its_errors, its_end])
             self.pid = int(channel.recv(20))
         os.close(its_errors)
@@ -101,7 +104,7 @@ def _starter(program: str) -> tuple[int, socket.socket]:
 
 
 def _serve(channel: socket.socket) -> list[str]:
-    """Fork for each request; return the agent's arguments in the child, and exit with the tests."""
+    """Fork for each request; return module and arguments in the child, and exit with the tests."""
     ends: dict[int, int] = {}  # by pid, where the exit code goes
     awake, wake = os.pipe()
     os.set_blocking(wake, False)
@@ -153,5 +156,5 @@ if __name__ == "__main__":
     for module in LOADED[package]:
         importlib.import_module(f"{package}.{module}")
     gc.freeze()  # or the first collection in each child would copy all of its memory
-    sys.argv[1:] = _serve(socket.socket(fileno=int(sys.argv[2])))
-    runpy.run_module(package, run_name="__main__", alter_sys=True)
+    sys.argv[:] = _serve(socket.socket(fileno=int(sys.argv[2])))
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
