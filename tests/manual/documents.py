@@ -42,7 +42,7 @@ VARIABLE = (
     (re.compile(r"\bdev-[0-9a-f]{8}\b"), "CLUSTER"),
     (re.compile(r"\bdev-(\d)\.\d+\.\d+"), r"REF\1"),
     (re.compile(r"\b\d+(\.\d+)? ?(ms|s|m|h|d)\b( \d+ ?[smh]\b)?"), "SPAN"),
-    (re.compile(r"(?<=\bpid )\d+|(?<=PID: )\d+|(?<=\bworker-)\d+"), "N"),
+    (re.compile(r"(?<=\bpid )\d+|(?<=\bprocess )\d+|(?<=PID: )\d+|(?<=\bworker-)\d+"), "N"),
     (re.compile(r"\b\d{4,}\b"), "N"),
     (re.compile(r"python3?(\.\d+)?\b"), "python"),
     (re.compile(r"[ \t]+"), " "),
