@@ -275,7 +275,7 @@ def entry_size(service: str, instance: str, body: bytes) -> int:
     return size
 
 
-class LifetimeWish(NamedTuple):
+class LifetimeRequest(NamedTuple):
     """The requested lifetime of a registration; a process without a pid is the client itself."""
 
     kind: LifetimeKind
@@ -283,17 +283,17 @@ class LifetimeWish(NamedTuple):
     ttl_ms: int | None = None
 
 
-def lifetime(value: object, field: str) -> LifetimeWish:
+def lifetime(value: object, field: str) -> LifetimeRequest:
     """Parse `["process", pid or nil]`, `["lease", ttl_ms]` or `["static"]`."""
     match value:
         case ["process"] | ["process", None]:
-            return LifetimeWish("process")
+            return LifetimeRequest("process")
         case ["process", process]:
-            return LifetimeWish("process", pid=pid(process, field))
+            return LifetimeRequest("process", pid=pid(process, field))
         case ["lease", ttl]:
-            return LifetimeWish("lease", ttl_ms=ttl_ms(ttl, field))
+            return LifetimeRequest("lease", ttl_ms=ttl_ms(ttl, field))
         case ["static"]:
-            return LifetimeWish("static")
+            return LifetimeRequest("static")
         case _:
             refuse(field, '["process", pid or nil], ["lease", ttl_ms] or ["static"]', value)
 

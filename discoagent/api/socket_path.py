@@ -63,8 +63,8 @@ def daemon_path(path: str | None = None, environ: Mapping[str, str] | None = Non
     """
     if path:
         return check_path(path)
-    *wished, last = candidate_paths(environ)
-    for candidate in wished:
+    *preferred, last = candidate_paths(environ)
+    for candidate in preferred:
         if len(os.fsencode(candidate)) <= PATH_BYTES_MAX and _made(
             os.path.dirname(candidate), 0o755
         ):

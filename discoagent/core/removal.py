@@ -22,7 +22,7 @@ from discoagent.core.peer import PRESENT, Peer
 class PendingRemoval(NamedTuple):
     """A forget request that may still be applied here, and when it arrived."""
 
-    life: ReplicaId
+    replica: ReplicaId
     by: ReplicaId
     actor: bytes
     at: float
@@ -78,9 +78,9 @@ class MemberRemoval:
         return effects
 
     def _take(self, pending: PendingRemoval) -> None:
-        node = pending.life.node
+        node = pending.replica.node
         known = self.pending.get(node)
-        older = known is not None and known.life.incarnation > pending.life.incarnation
+        older = known is not None and known.replica.incarnation > pending.replica.incarnation
         if older or node == self._members.id.node:
             return
         if known is None and len(self.pending) >= FORGOTTEN_MAX:
@@ -113,7 +113,7 @@ class MemberRemoval:
         holder = self._members.peers.get(pending.by.node)
         if holder is None or holder.replica != pending.by or holder.state not in PRESENT:
             return True
-        request = forget_request(pending.life)
+        request = forget_request(pending.replica)
         return holder.node.chain.get(request.key) == request
 
     def _drop(self, node: str) -> None:
@@ -123,7 +123,7 @@ class MemberRemoval:
 
 def _is_obsolete(peer: Peer, pending: PendingRemoval) -> bool:
     """Return whether the node has a newer incarnation, or gave a sign after the request."""
-    return peer.replica.incarnation > pending.life.incarnation or peer.sign > pending.at
+    return peer.replica.incarnation > pending.replica.incarnation or peer.sign > pending.at
 
 
 def _hiding(actor: bytes) -> Cause:
@@ -131,6 +131,6 @@ def _hiding(actor: bytes) -> Cause:
     return Cause(CauseWord.NODE_FORGOTTEN, actor, 0)
 
 
-def forget_request(life: ReplicaId) -> Entry:
+def forget_request(replica: ReplicaId) -> Entry:
     """Return the entry that requests to forget this incarnation."""
-    return Entry(Kind.FORGOTTEN, FORGOTTEN_GROUP[1], life.node, b"", life)
+    return Entry(Kind.FORGOTTEN, FORGOTTEN_GROUP[1], replica.node, b"", replica)

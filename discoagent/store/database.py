@@ -67,6 +67,7 @@ DAY_MS = 86_400_000
 
 _log = logging.getLogger("discoagent")
 
+# The column `life` holds an incarnation; existing files have that name in their schema.
 _TABLES = """
 CREATE TABLE meta (name TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE lives (

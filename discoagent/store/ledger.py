@@ -41,7 +41,7 @@ class Ledger:
         self._last = [0, 0]  # the number of the last change in each half
 
     def append(
-        self, life: int, number: int, after: int, rows: PackedRows, *, committed: int
+        self, incarnation: int, number: int, after: int, rows: PackedRows, *, committed: int
     ) -> bool:
         """Write the change with this number, which follows the one numbered `after`.
 
@@ -53,7 +53,7 @@ class Ledger:
             return False
         packed = pack_rows(rows)
         record = bytearray(_HEADER.size + len(packed))
-        _HEADER.pack_into(record, 0, 0, len(packed), life, number, after)
+        _HEADER.pack_into(record, 0, 0, len(packed), incarnation, number, after)
         record[_HEADER.size :] = packed
         checksum = crc32(memoryview(record)[_CHECKED:])
         record[:_CHECKED] = checksum.to_bytes(_CHECKED, "big")
@@ -81,7 +81,7 @@ class Ledger:
         os.close(self._fd)
 
 
-def read(path: Path, life: int, number: int) -> dict[Key, StoredEntry | None]:
+def read(path: Path, incarnation: int, number: int) -> dict[Key, StoredEntry | None]:
     """Return the changes of an incarnation after this number; a removed entry is None."""
     records: dict[int, tuple[int, bytes]] = {}
     with (
@@ -90,8 +90,8 @@ def read(path: Path, life: int, number: int) -> dict[Key, StoredEntry | None]:
     ):
         raw = file.read(2 * HALF_BYTES)
         for half in (raw[:HALF_BYTES], raw[HALF_BYTES:]):
-            for of_life, at, after, packed in _records(half):
-                if of_life == life:
+            for written_by, at, after, packed in _records(half):
+                if written_by == incarnation:
                     records[at] = after, packed
     changed: dict[Key, StoredEntry | None] = {}
     for at in sorted(records):
@@ -108,9 +108,9 @@ def _records(half: bytes) -> Iterator[tuple[int, int, int, bytes]]:
     """Yield incarnation, number, after and packed rows of all records up to an incomplete one."""
     view, place = memoryview(half), 0
     while place + _HEADER.size <= len(view):
-        checksum, size, life, number, after = _HEADER.unpack_from(view, place)
+        checksum, size, incarnation, number, after = _HEADER.unpack_from(view, place)
         end = place + _HEADER.size + size
         if end > len(view) or crc32(view[place + _CHECKED : end]) != checksum:
             return
-        yield life, number, after, bytes(view[place + _HEADER.size : end])
+        yield incarnation, number, after, bytes(view[place + _HEADER.size : end])
         place = end

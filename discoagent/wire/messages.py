@@ -386,7 +386,7 @@ def read_one_change(frame: bytes | memoryview) -> Envelope | None:
     if len(frame) > _BYTES_MAX:
         return None
     try:
-        _, _, (sender, life), (delta,), extensions = _unpack(
+        _, _, (sender, sender_incarnation), (delta,), extensions = _unpack(
             frame, max_array_len=_WIDEST, max_map_len=0, max_ext_len=0
         )
         node, incarnation, since, until, (cause,), (owner,), (added,), removed = delta
@@ -394,7 +394,17 @@ def read_one_change(frame: bytes | memoryview) -> Envelope | None:
         gap, cause_number, kind, name, identity, owner_number, body = added
     except (ValueError, TypeError, msgpack.UnpackException):
         return None
-    numbers = (life, incarnation, since, until, at, gap, cause_number, kind, owner_number)
+    numbers = (
+        sender_incarnation,
+        incarnation,
+        since,
+        until,
+        at,
+        gap,
+        cause_number,
+        kind,
+        owner_number,
+    )
     if not (
         tuple(map(type, numbers)) == _INTEGERS
         and min(numbers) >= 0
@@ -422,4 +432,6 @@ def read_one_change(frame: bytes | memoryview) -> Envelope | None:
     entry = Entry(Kind.SERVICE, intern(name), identity, owner, body)
     change = {since + gap: (entry, Cause(intern(word), actor, at))}
     made = Delta(ReplicaId(intern(node), incarnation), since, until, change, {})
-    return Envelope(DeltaMessage((made,)), ReplicaId(intern(sender), life), NO_EXTENSIONS)
+    return Envelope(
+        DeltaMessage((made,)), ReplicaId(intern(sender), sender_incarnation), NO_EXTENSIONS
+    )

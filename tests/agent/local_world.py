@@ -71,11 +71,11 @@ class World:
         self.driver = Driver(self.replica, VirtualClock(loop.time, self.tick_ms))
         self.driver.publish_to(self._publish)
         self.queries = Queries(self.driver)
-        self.history = EventLog(self.replica, self.tick_ms)
+        self.event_log = EventLog(self.replica, self.tick_ms)
         self.store = Store(None, Identity("a", "test"), wall_ms=self.tick_ms)
-        self.past = LogStore(
+        self.log_store = LogStore(
             life=StoredIncarnation(incarnation, self.wall_ms),
-            history=self.history,
+            event_log=self.event_log,
             store=self.store,
             former=(),
             shown=self.replica.everything,
@@ -83,15 +83,15 @@ class World:
             wall_ms=self.tick_ms,
             loop=loop,
         )
-        self.past.begin()
+        self.log_store.begin()
         self.watches = Watches(
             loop=loop,
             send=self._send,
             stream=self._stream,
             shown=self.queries.shown,
-            history=self.history,
-            resuming=Resumer(
-                self.replica, self.history, self.past, self.queries.shown, self.tick_ms
+            event_log=self.event_log,
+            resumer=Resumer(
+                self.replica, self.event_log, self.log_store, self.queries.shown, self.tick_ms
             ),
             wall_ms=self.tick_ms,
         )
@@ -118,7 +118,7 @@ class World:
 
     def _publish(self, events: list[EntryEvent]) -> None:
         """Publish events, as the agent does."""
-        for logged in self.history.follow(events):
+        for logged in self.event_log.follow(events):
             self.events.append(logged.event)
             self.watches.publish(logged)
             self.changed.set()
@@ -183,7 +183,7 @@ class World:
 
     def close(self) -> None:
         """Stop watching processes and leases."""
-        self.past.close()
+        self.log_store.close()
         self.watches.close()
         self.registry.close()
         self.store.close()

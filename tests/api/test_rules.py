@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from discoagent.api import rules
-from discoagent.api.rules import LifetimeWish, MetaName, Target
+from discoagent.api.rules import LifetimeRequest, MetaName, Target
 from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest
 
@@ -46,10 +46,10 @@ TAKEN: list[tuple[Rule, Any, Any]] = [
     (rules.tags, [f"t{i % 64}" for i in range(200)], tuple(f"t{i}" for i in range(64))),
     (rules.meta, {"k": "v" * 1024, "e": ""}, {"k": "v" * 1024, "e": ""}),
     (rules.meta, {"k": "é" * 512}, {"k": "é" * 512}),
-    (rules.lifetime, ["process", None], LifetimeWish("process")),
-    (rules.lifetime, ["process", 812], LifetimeWish("process", pid=812)),
-    (rules.lifetime, ["lease", 10_000], LifetimeWish("lease", ttl_ms=10_000)),
-    (rules.lifetime, ["static"], LifetimeWish("static")),
+    (rules.lifetime, ["process", None], LifetimeRequest("process")),
+    (rules.lifetime, ["process", 812], LifetimeRequest("process", pid=812)),
+    (rules.lifetime, ["lease", 10_000], LifetimeRequest("lease", ttl_ms=10_000)),
+    (rules.lifetime, ["static"], LifetimeRequest("static")),
     (rules.exit_cause, "exit:0", "exit:0"),
     (rules.exit_cause, "exit:255", "exit:255"),
     (rules.exit_cause, "exit:SIGKILL", "exit:SIGKILL"),

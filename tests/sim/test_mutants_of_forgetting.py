@@ -53,7 +53,7 @@ def a_sign_of_life_voids_nothing(patch: pytest.MonkeyPatch) -> None:
     """A heartbeat does not cancel a forget request, which then applies at the next silence."""
     patch.setattr(
         "discoagent.core.removal._is_obsolete",
-        lambda peer, pending: peer.replica.incarnation > pending.life.incarnation,
+        lambda peer, pending: peer.replica.incarnation > pending.replica.incarnation,
     )
 
 

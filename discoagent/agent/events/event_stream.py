@@ -48,10 +48,10 @@ class EventStream:
             store=store, lifetimes=lifetimes, own=self._own, loop=loop, wall_ms=wall_ms
         )
         continues = continued(former, self._me, clock_of(former.entries))
-        self._history = EventLog(replica, wall_ms, continues)
-        self._past = LogStore(
+        self._event_log = EventLog(replica, wall_ms, continues)
+        self._log_store = LogStore(
             life=self._life,
-            history=self._history,
+            event_log=self._event_log,
             store=store,
             former=former.lives,
             shown=replica.everything,
@@ -62,8 +62,8 @@ class EventStream:
         self.history = HistoryQueries(
             loop=loop,
             replica=replica,
-            history=self._history,
-            past=self._past,
+            event_log=self._event_log,
+            log_store=self._log_store,
             store=store,
             wall_ms=wall_ms,
             days=days,
@@ -73,8 +73,8 @@ class EventStream:
             send=send,
             stream=stream,
             shown=queries.shown,
-            history=self._history,
-            resuming=Resumer(replica, self._history, self._past, queries.shown, wall_ms),
+            event_log=self._event_log,
+            resumer=Resumer(replica, self._event_log, self._log_store, queries.shown, wall_ms),
             wall_ms=wall_ms,
         )
 
@@ -85,42 +85,42 @@ class EventStream:
 
     def begin(self) -> None:
         """Begin the event log, with the currently visible entries as its baseline."""
-        self._past.begin()
+        self._log_store.begin()
 
     def caught_up(self) -> None:
         """Record that the agent knows everything again that its previous incarnation knew."""
-        self._past.catch_up()
+        self._log_store.catch_up()
         self.watches.caught_up()
 
     def write_anew(self) -> None:
         """Write everything to the store again, after it could not be written."""
         self.persistence.all_anew(self._own)
-        self._past.write_anew()
+        self._log_store.write_anew()
 
     @property
     def observed(self) -> bool:
         """False while entries of peers only become the log's baseline, and there is no watch."""
-        return self._history.begun or bool(self.watches)
+        return self._event_log.begun or bool(self.watches)
 
     def tell(self, events: list[EntryEvent]) -> None:
         """Persist, publish and log the events of one call of the replica."""
-        for logged in self._history.follow(events):
+        for logged in self._event_log.follow(events):
             if logged.event.node == self._me:
                 self.persistence.note(logged.event)
             self.watches.publish(logged)
-        self._past.write_soon()
+        self._log_store.write_soon()
 
     def look(self) -> None:
         """Record the nodes whose position has changed without an event."""
-        if self._history.look():
-            self._past.write_soon()
+        if self._event_log.look():
+            self._log_store.write_soon()
 
     def lives(self) -> list[StoredIncarnation]:
         """Return the stored incarnations, including the current one."""
-        return self._past.lives()
+        return self._log_store.lives()
 
     def close(self) -> None:
         """Write and send everything that is left."""
         self.history.close()
-        self._past.close()
+        self._log_store.close()
         self.watches.close()

@@ -49,8 +49,8 @@ class HistoryQueries:
         *,
         loop: asyncio.AbstractEventLoop,
         replica: Replica,
-        history: EventLog,
-        past: LogStore,
+        event_log: EventLog,
+        log_store: LogStore,
         store: Reading,
         wall_ms: Callable[[], int],
         days: int,
@@ -59,8 +59,8 @@ class HistoryQueries:
         self._loop = loop
         self._replica = replica
         self._me = replica.id.node
-        self._history = history
-        self._past = past
+        self._event_log = event_log
+        self._log_store = log_store
         self._store = store
         self._wall_ms = wall_ms
         self._days = days
@@ -114,9 +114,9 @@ class HistoryQueries:
             replies.fail(caller, error)
 
     async def _read(self, read: Callable[[LogReader], Answer]) -> Answer:
-        lives, shown = self._past.lives(), self._replica.everything()
+        lives, shown = self._log_store.lives(), self._replica.everything()
         since = since_of(self._days, self._wall_ms())
-        tail = self._history.tail
+        tail = self._event_log.tail
         return await asyncio.to_thread(
             lambda: read(LogReader(self._store, Now(lives, list(shown), tail, since)))
         )

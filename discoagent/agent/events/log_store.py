@@ -46,7 +46,7 @@ class LogStore:
         self,
         *,
         life: StoredIncarnation,
-        history: EventLog,
+        event_log: EventLog,
         store: Store,
         former: Iterable[StoredIncarnation],
         shown: Callable[[], Iterable[tuple[str, Entry]]],
@@ -59,7 +59,7 @@ class LogStore:
         `secure` persists this node's entries: an event is never stored without its entry.
         """
         self._life = life
-        self._history = history
+        self._event_log = event_log
         self._store = store
         self._former = list(former)
         self._shown = shown
@@ -73,7 +73,7 @@ class LogStore:
 
     def begin(self) -> None:
         """Begin the log, because the first sync is complete."""
-        self._history.begin()
+        self._event_log.begin()
         self.write_anew()
 
     def write_anew(self) -> None:
@@ -86,14 +86,16 @@ class LogStore:
         """Record that entries that are not known again by now are gone."""
         life = self._life
         if life.caught_up is None:
-            self._life = life._replace(caught_up=self._history.number, caught_up_ms=self._wall_ms())
+            self._life = life._replace(
+                caught_up=self._event_log.number, caught_up_ms=self._wall_ms()
+            )
             self._note_life()
             self.write_soon()
 
     def write_soon(self) -> None:
         """Schedule writing the latest events and positions."""
         if self._writing is None:
-            seconds = WRITE_AFTER + WRITE_AFTER_NODE * len(self._history.positions)
+            seconds = WRITE_AFTER + WRITE_AFTER_NODE * len(self._event_log.positions)
             self._writing = self._loop.call_later(seconds, self._write)
 
     def close(self) -> None:
@@ -105,7 +107,7 @@ class LogStore:
 
     def lives(self) -> list[StoredIncarnation]:
         """Return all incarnations for the next one, including the current one."""
-        self._history.look()
+        self._event_log.look()
         return [*self._former, self._present_life()]
 
     def remembers(self, giver: Giver) -> bool:
@@ -120,7 +122,7 @@ class LogStore:
             events = await self._present(giver.number)
             return None if events is None else [LogSegment(life, events)]
         lives = [it for it in self._former if it.incarnation >= giver.incarnation]
-        if not lives or lives[0].incarnation != giver.incarnation or not self._history.begun:
+        if not lives or lives[0].incarnation != giver.incarnation or not self._event_log.begun:
             return None
         return await self._over(lives, giver.number)
 
@@ -136,24 +138,24 @@ class LogStore:
         events = await self._present(0)
         if events is None:
             return None
-        baseline = self._history.baseline or {}
+        baseline = self._event_log.baseline or {}
         return [*stretches, _next(stretches, ended, baseline, self._life, events)]
 
     async def _present(self, number: int) -> list[LoggedEvent] | None:
-        events = self._history.after(number)
-        if events is not None or number > self._history.number:
+        events = self._event_log.after(number)
+        if events is not None or number > self._event_log.number:
             return events
         life = self._life.incarnation
         stored = await asyncio.to_thread(self._store.events_after, life, number)
         if stored is None:
             return None
-        rest = self._history.after(stored[-1].number if stored else number)
+        rest = self._event_log.after(stored[-1].number if stored else number)
         return None if rest is None else [*stored, *rest]
 
     async def checkpoint(self) -> None:
         """Store all visible entries, from which later incarnations can compute past states."""
         began = self._loop.time()
-        number, seen, shown = self._history.number, self._wall_ms(), self._shown()
+        number, seen, shown = self._event_log.number, self._wall_ms(), self._shown()
         packed = await asyncio.to_thread(pack_checkpoint, shown)
         self._store.keep_checkpoint(Checkpoint(number, seen, packed))
         self._checkpoint_after, self._checkpointing = number, None
@@ -171,17 +173,17 @@ class LogStore:
     def _look_at_checkpoint(self) -> None:
         if self._checkpoint_after is None or self._checkpointing is not None:
             return
-        if self._history.number - self._checkpoint_after >= CHECKPOINT_EVENTS:
+        if self._event_log.number - self._checkpoint_after >= CHECKPOINT_EVENTS:
             self._checkpoint_later(max(self._checkpoint_at - self._loop.time(), 0.0))
 
     def _present_life(self) -> StoredIncarnation:
-        history = self._history
+        event_log = self._event_log
         return self._life._replace(
-            number=history.number,
-            vector=history.packed(),
-            baseline=b"" if history.baseline is None else Vector(history.baseline).pack(),
-            begun=history.begun_after,
-            begun_ms=history.begun_ms,
+            number=event_log.number,
+            vector=event_log.packed(),
+            baseline=b"" if event_log.baseline is None else Vector(event_log.baseline).pack(),
+            begun=event_log.begun_after,
+            begun_ms=event_log.begun_ms,
             seen_ms=self._wall_ms(),
         )
 
@@ -195,10 +197,10 @@ class LogStore:
         if self._writing is not None:
             self._writing.cancel()
             self._writing = None
-        self._history.look()
-        events, self._history.unwritten = self._history.unwritten, []
+        self._event_log.look()
+        events, self._event_log.unwritten = self._event_log.unwritten, []
         self._store.append_events(events)
-        self._store.note(vector=self._history.packed(), seen_ms=self._wall_ms())
+        self._store.note(vector=self._event_log.packed(), seen_ms=self._wall_ms())
         self._secure()
         self._look_at_checkpoint()
 

@@ -52,79 +52,81 @@ class Resumer:
     def __init__(
         self,
         replica: Replica,
-        history: EventLog,
-        past: LogStore,
+        event_log: EventLog,
+        log_store: LogStore,
         shown: Callable[[Scope, str | None], Iterable[Shown | None]],
         wall_ms: Callable[[], int],
     ) -> None:
         """`shown` returns the current entries of a scope, of one node or all."""
         self._replica = replica
-        self._history = history
-        self._past = past
+        self._event_log = event_log
+        self._log_store = log_store
         self._shown = shown
         self._wall_ms = wall_ms
 
     async def prepare(self, token: Token) -> None:
         """Wait briefly until this agent knows what the token's issuer knew, unless it has a log."""
-        if self._logged(token) is None and token.cluster == self._history.cluster:
+        if self._logged(token) is None and token.cluster == self._event_log.cluster:
             await self._reach(token.vector or {})
 
-    async def missed(self, wish: ResumeRequest) -> Iterator[bytes]:
+    async def missed(self, request: ResumeRequest) -> Iterator[bytes]:
         """Return the packed events from the token until now; the last one is `synced`."""
-        token = wish.token
-        if token.vector is None or token.cluster != self._history.cluster:
-            return self._all_anew(wish)
+        token = request.token
+        if token.vector is None or token.cluster != self._event_log.cluster:
+            return self._all_anew(request)
         if (giver := self._logged(token)) is not None:
-            stretches = await self._past.since(giver)
+            stretches = await self._log_store.since(giver)
             if stretches is not None:
-                return self._by_log(wish, stretches)
+                return self._by_log(request, stretches)
             await self._reach(token.vector)
-        return self._by_vector(wish, token.vector)
+        return self._by_vector(request, token.vector)
 
     def _logged(self, token: Token) -> Giver | None:
         """Return the token's issuer if it was a stored incarnation of this agent."""
         giver = token.giver
         if giver is None or giver.node != self._replica.id.node:
             return None
-        return giver if self._past.remembers(giver) else None
+        return giver if self._log_store.remembers(giver) else None
 
-    def _all_anew(self, wish: ResumeRequest) -> Iterator[bytes]:
-        self._history.look()
+    def _all_anew(self, request: ResumeRequest) -> Iterator[bytes]:
+        self._event_log.look()
         return event_rows.present(
-            self._shown(wish.scope, None),
+            self._shown(request.scope, None),
             at=self._wall_ms(),
-            token=self._history.token(),
-            lost=self._history.lost,
+            token=self._event_log.token(),
+            lost=self._event_log.lost,
             reset=True,
         )
 
     # -- by the log
 
-    def _by_log(self, wish: ResumeRequest, stretches: Sequence[LogSegment]) -> Iterator[bytes]:
+    def _by_log(self, request: ResumeRequest, stretches: Sequence[LogSegment]) -> Iterator[bytes]:
         """Return the logged events, then the entries of nodes for which the log does not continue.
 
         With `steps`, such nodes begin with the entries that this incarnation found, followed by its
         events.
         """
-        self._history.look()
-        vector = Vector(wish.token.vector)
+        self._event_log.look()
+        vector = Vector(request.token.vector)
         *former, last = stretches
         anew = sorted(last.lost | last.fresh)
-        parts = [self._follow(wish, stretch, vector) for stretch in former]
-        if wish.steps:
+        parts = [self._follow(request, stretch, vector) for stretch in former]
+        if request.steps:
             parts += [
-                self._found(wish, node, last.events, vector, reset=node in last.lost)
+                self._found(request, node, last.events, vector, reset=node in last.lost)
                 for node in anew
             ]
             last = last._replace(lost=frozenset(), fresh=frozenset())
-        parts.append(self._follow(wish, last, vector))
-        if not wish.steps:
+        parts.append(self._follow(request, last, vector))
+        if not request.steps:
             parts += [
-                self._anew(wish, node, vector, reset=node in stretches[-1].lost) for node in anew
+                self._anew(request, node, vector, reset=node in stretches[-1].lost) for node in anew
             ]
-        return chain(*parts, self._kept(wish, anew), self._synced())
+        return chain(*parts, self._kept(request, anew), self._synced())
 
-    def _follow(self, wish: ResumeRequest, stretch: LogSegment, vector: Vector) -> Iterator[bytes]:
+    def _follow(
+        self, request: ResumeRequest, stretch: LogSegment, vector: Vector
+    ) -> Iterator[bytes]:
         left = stretch.lost | stretch.fresh
         for node, position in stretch.begins.items():
             vector.move(node, position)
@@ -136,15 +138,15 @@ class Resumer:
             for node, after in moved.items():
                 if node not in left:
                     vector.move(node, after)
-            seen = each.number <= wish.seen and stretch.incarnation == wish.incarnation
+            seen = each.number <= request.seen and stretch.incarnation == request.incarnation
             if seen or each.event.node in left:
                 continue
-            if (event := wish.scope.view(each.event)) is not None:
+            if (event := request.scope.view(each.event)) is not None:
                 # A number means that all events of all nodes until then were received.
                 giver = Giver(self._replica.id.node, stretch.incarnation, each.number)
                 token = self._token(vector, None if left else giver)
                 yield event_rows.event(each._replace(event=event), token)
-            elif wish.scope.wanted is not None or each.number % PASSED_PER_TURN == 0:
+            elif request.scope.wanted is not None or each.number % PASSED_PER_TURN == 0:
                 yield event_rows.BREATH
 
     # -- node by node
@@ -158,9 +160,9 @@ class Resumer:
         ):
             await asyncio.sleep(LOOK_AGAIN)
 
-    def _by_vector(self, wish: ResumeRequest, seen: Mapping[str, Position]) -> Iterator[bytes]:
-        self._history.look()
-        now = self._history.positions
+    def _by_vector(self, request: ResumeRequest, seen: Mapping[str, Position]) -> Iterator[bytes]:
+        self._event_log.look()
+        now = self._event_log.positions
         vector = Vector(seen)
         parts: list[Iterator[bytes]] = []
         anew: set[str] = set()
@@ -170,26 +172,26 @@ class Resumer:
                 continue
             steps = None if before is None else self._steps_since(node, before)
             if steps is not None and after is not None:
-                parts.append(self._steps(wish, node, after, steps, vector))
+                parts.append(self._steps(request, node, after, steps, vector))
                 continue
             anew.add(node)
             reset = before is not None
-            logged = self._history.after(0) if wish.steps and self._history.begun else None
+            logged = self._event_log.after(0) if request.steps and self._event_log.begun else None
             if logged is None:
-                parts.append(self._anew(wish, node, vector, reset=reset))
+                parts.append(self._anew(request, node, vector, reset=reset))
             else:
-                parts.append(self._found(wish, node, logged, vector, reset=reset))
+                parts.append(self._found(request, node, logged, vector, reset=reset))
                 changes = [each.event for each in logged if each.event.node == node]
-                parts.append(self._steps(wish, node, after, changes, vector))
-        return chain(*parts, self._kept(wish, anew), self._synced())
+                parts.append(self._steps(request, node, after, changes, vector))
+        return chain(*parts, self._kept(request, anew), self._synced())
 
     def _steps_since(self, node: str, position: Position) -> list[EntryEvent] | None:
         """Return the events of a node since a position, or None.
 
         For this node they may include events from before a restart, if none is lost.
         """
-        if node == self._replica.id.node and position == self._history.continues:
-            logged = self._history.after(0)
+        if node == self._replica.id.node and position == self._event_log.continues:
+            logged = self._event_log.after(0)
             if logged is None:
                 return None
             return [each.event for each in logged if each.event.node == node]
@@ -197,7 +199,7 @@ class Resumer:
 
     def _steps(
         self,
-        wish: ResumeRequest,
+        request: ResumeRequest,
         node: str,
         now: Position | None,
         steps: list[EntryEvent],
@@ -207,25 +209,25 @@ class Resumer:
         for number, step in enumerate(steps, 1):
             position = (now[0], step.clock) if now else (0, 0)
             vector.move(node, position)
-            if (event := wish.scope.view(step)) is not None:
+            if (event := request.scope.view(step)) is not None:
                 logged = LoggedEvent(0, event.cause.at or at, event, position)
                 yield event_rows.event(logged, self._token(vector))
-            elif wish.scope.wanted is not None or number % PASSED_PER_TURN == 0:
+            elif request.scope.wanted is not None or number % PASSED_PER_TURN == 0:
                 yield event_rows.BREATH
         vector.move(node, now)
 
     # -- all entries of a node
 
     def _anew(
-        self, wish: ResumeRequest, node: str, vector: Vector, *, reset: bool
+        self, request: ResumeRequest, node: str, vector: Vector, *, reset: bool
     ) -> Iterator[bytes]:
         """Yield the current entries of a node."""
-        now = self._history.positions.get(node)
-        return self._whole(node, now, self._shown(wish.scope, node), vector, reset=reset)
+        now = self._event_log.positions.get(node)
+        return self._whole(node, now, self._shown(request.scope, node), vector, reset=reset)
 
     def _found(
         self,
-        wish: ResumeRequest,
+        request: ResumeRequest,
         node: str,
         logged: list[LoggedEvent],
         vector: Vector,
@@ -233,7 +235,7 @@ class Resumer:
         reset: bool,
     ) -> Iterator[bytes]:
         """Yield the entries of a node as they were before the first event of this incarnation."""
-        everything = self._shown(wish.scope._replace(wanted=None), node)
+        everything = self._shown(request.scope._replace(wanted=None), node)
         there = {it.entry.key: it.entry for it in everything if it is not None}
         for each in reversed(logged):
             event = each.event
@@ -241,13 +243,13 @@ class Resumer:
                 continue
             if event.entry is not None:
                 there.pop(event.entry.key, None)
-            if event.before is not None and wish.scope.concerns(event.before):
+            if event.before is not None and request.scope.concerns(event.before):
                 there[event.before.key] = event.before
         shown = sifted(
             (Shown(node, it) for it in there.values()),
-            lambda it: wish.scope.shows(it.node, it.entry),
+            lambda it: request.scope.shows(it.node, it.entry),
         )
-        begins = (self._history.baseline or {}).get(node)
+        begins = (self._event_log.baseline or {}).get(node)
         told = event_rows.mark("told", self._wall_ms(), None)
         return chain(self._whole(node, begins, shown, vector, reset=reset), [told])
 
@@ -269,21 +271,21 @@ class Resumer:
 
     # -- the last events
 
-    def _kept(self, wish: ResumeRequest, told: Collection[str]) -> Iterator[bytes]:
+    def _kept(self, request: ResumeRequest, told: Collection[str]) -> Iterator[bytes]:
         """Yield the entries of all nodes that were not sent again."""
-        if not wish.kept:
+        if not request.kept:
             return iter(())
         at = self._wall_ms()
-        shown = self._shown(wish.scope, None)
+        shown = self._shown(request.scope, None)
         kept = (each for each in shown if each is None or each.node not in told)
         return event_rows.entries("kept", at, kept, None)
 
     def _synced(self) -> Iterator[bytes]:
-        self._history.look()
-        return iter([event_rows.mark("synced", self._wall_ms(), self._history.token())])
+        self._event_log.look()
+        return iter([event_rows.mark("synced", self._wall_ms(), self._event_log.token())])
 
     def _token(self, vector: Vector, giver: Giver | None = None) -> str | None:
-        return None if vector.large else write(self._history.cluster, giver, vector)
+        return None if vector.large else write(self._event_log.cluster, giver, vector)
 
 
 def _reached(now: Position | None, seen: Position) -> bool:

@@ -145,9 +145,9 @@ class OpenWatch:
         "number",
         "place",
         "present",
+        "request",
         "reset",
         "resume",
-        "wish",
     )
 
     def __init__(self, name: Name, number: int, feed: Feed) -> None:
@@ -160,7 +160,7 @@ class OpenWatch:
         self.breath = False  # other connections should get a turn
         self.behind = True
         self.reset = False
-        self.wish: ResumeRequest | None = None  # the position from which it resumes
+        self.request: ResumeRequest | None = None  # the position from which it resumes
         self.looking = False  # the missed events are being read
         self.present: Iterator[bytes] | None = None
         self.resume: Callable[[], None] | None = None  # set while an answer is in progress
@@ -182,8 +182,8 @@ class Watches:
         send: Callable[[Name, bytes], bool],
         stream: protocol.Streams,
         shown: event_rows.Present,
-        history: EventLog,
-        resuming: Resumer,
+        event_log: EventLog,
+        resumer: Resumer,
         wall_ms: Callable[[], int],
     ) -> None:
         """`shown` returns the current entries."""
@@ -191,8 +191,8 @@ class Watches:
         self._send = send
         self._stream = stream
         self._shown = shown
-        self._history = history
-        self._resuming = resuming
+        self._event_log = event_log
+        self._resumer = resumer
         self._tasks: set[asyncio.Task[None]] = set()
         self._wall_ms = wall_ms
         self._watches: dict[tuple[Name, int], OpenWatch] = {}
@@ -234,12 +234,12 @@ class Watches:
             watch.begun = True
             self._schedule(watch)
 
-    def go_on(self, watch: OpenWatch, wish: ResumeRequest) -> None:
+    def go_on(self, watch: OpenWatch, request: ResumeRequest) -> None:
         """Send the missed events instead of the current entries, then further events."""
 
         async def prepare() -> None:
-            await self._resuming.prepare(wish.token)
-            watch.wish = wish
+            await self._resumer.prepare(request.token)
+            watch.request = request
             self.begin(watch)
 
         self._spawn(prepare())
@@ -371,9 +371,9 @@ class Watches:
         """Create batches as long as there are events and the client has credit."""
         try:
             while self._open(watch):
-                if watch.wish is not None:
-                    self._spawn(self._look_up(watch, watch.wish))
-                    watch.wish, watch.looking = None, True
+                if watch.request is not None:
+                    self._spawn(self._look_up(watch, watch.request))
+                    watch.request, watch.looking = None, True
                 if watch.looking or (not watch.credit and watch.present is not None):
                     yield None
                 elif watch.credit and (batch := self._batch(watch)):
@@ -391,8 +391,8 @@ class Watches:
         finally:
             watch.resume = None
 
-    async def _look_up(self, watch: OpenWatch, wish: ResumeRequest) -> None:
-        missed = await self._resuming.missed(wish)
+    async def _look_up(self, watch: OpenWatch, request: ResumeRequest) -> None:
+        missed = await self._resumer.missed(request)
         if self._open(watch):
             watch.looking = False
             watch.present = chain(missed, self._caught_up_mark(watch.feed))
@@ -425,12 +425,12 @@ class Watches:
 
     def _present(self, watch: OpenWatch) -> Iterator[bytes]:
         """Return the current entries as events, which are packed as they are sent."""
-        self._history.look()
+        self._event_log.look()
         present = event_rows.present(
             self._shown(watch.feed.scope),
             at=self._wall_ms(),
-            token=self._history.token(),
-            lost=self._history.lost,
+            token=self._event_log.token(),
+            lost=self._event_log.lost,
             reset=watch.reset,
         )
         return chain(present, self._caught_up_mark(watch.feed))
@@ -443,7 +443,7 @@ class Watches:
 
     def _wants_token(self, feed: Feed) -> bool:
         """Return whether the feed's next event has a token; in a large cluster only a few do."""
-        if not self._history.large:
+        if not self._event_log.large:
             return True
         now = self._loop.time()
         due = now - feed.token_at >= TOKEN_EVERY
@@ -453,7 +453,7 @@ class Watches:
 
     def _pack(self, logged: LoggedEvent, *, whole: bool, with_token: bool) -> bytes | Unfiltered:
         """Pack an event for all feeds that need it in this form; `whole`: without a filter."""
-        token: Any = self._history.token() if with_token else logged.number or None
+        token: Any = self._event_log.token() if with_token else logged.number or None
         packed = event_rows.event(logged, token) if whole else (logged, token)
         self._packed_bytes += len(packed) if type(packed) is bytes else bytes_of(logged.event)
         if self._packed_bytes > PACKED_BYTES_MAX:

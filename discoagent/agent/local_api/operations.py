@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from discoagent import __version__
 from discoagent.api import check_rules, rules
 from discoagent.api.protocol import WATCH_CREDIT_MAX
-from discoagent.api.rules import LifetimeWish, MetaName, Target
+from discoagent.api.rules import LifetimeRequest, MetaName, Target
 from discoagent.api.token import Token, read
 from discoagent.core.limits import NODES_MAX
 from discoagent.errors import InvalidRequest, shorten
@@ -81,7 +81,7 @@ class RegisterCall(NamedTuple):
     id: str | None = None
     tags: tuple[str, ...] = ()
     meta: Mapping[str, str] = {}
-    lifetime: LifetimeWish = LifetimeWish("process")
+    lifetime: LifetimeRequest = LifetimeRequest("process")
     replace: bool = False
     wrapper: int | None = None
     checks: tuple[HealthCheck, ...] = ()
@@ -282,7 +282,7 @@ class TrackCall(NamedTuple):
     topic: str
     key: str
     meta: Mapping[str, Any] = {}
-    lifetime: LifetimeWish = LifetimeWish("process")
+    lifetime: LifetimeRequest = LifetimeRequest("process")
     wrapper: int | None = None
     id: tuple[int, int] | None = None
     ref: tuple[int, int] | None = None

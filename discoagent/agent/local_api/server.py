@@ -324,8 +324,8 @@ class ApiServer:
                 self._watches.begin(watch)
             else:
                 steps = call.caught_up and not call.kept  # the client watches across restarts
-                wish = ResumeRequest(call.token, scope, call.seen, call.kept, steps)
-                self._watches.go_on(watch, wish)
+                request = ResumeRequest(call.token, scope, call.seen, call.kept, steps)
+                self._watches.go_on(watch, request)
 
         self.when_ready(caller, call.wait_ms, begin)
 

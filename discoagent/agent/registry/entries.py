@@ -20,7 +20,7 @@ from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.operations import RegisterCall
 from discoagent.agent.local_api.queries import Row, body_of, row_of
 from discoagent.api import rules
-from discoagent.api.rules import LifetimeWish
+from discoagent.api.rules import LifetimeRequest
 from discoagent.core.chain import Chain
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.limits import (
@@ -127,11 +127,11 @@ class Entries:
 
     # -- validation
 
-    def wish(self, wanted: LifetimeWish, wrapper: int | None, asker: Asker) -> Ownership:
+    def ownership(self, wanted: LifetimeRequest, wrapper: int | None, asker: Asker) -> Ownership:
         """Return owner and lifetime for a request. Raises an exception if it is not permitted."""
         mine = self._process_of(asker)
         if wanted.kind == "process":
-            return self._wish_process(wanted, wrapper, asker, mine)
+            return self._process_ownership(wanted, wrapper, asker, mine)
         if wrapper is not None:
             raise InvalidRequest(
                 f"wrapper: is allowed only with a process lifetime, not a {wanted.kind} lifetime",
@@ -143,14 +143,14 @@ class Entries:
         return Ownership(_actor(asker, mine), owner, lifetime, here=_is_ours(mine))
 
     def own_process(self, asker: Asker) -> Ownership:
-        """Return what `wish` does for the client's own process; often the same as the last time."""
+        """Return the `ownership` for the client's own process; often the same as the last time."""
         last, mine = self._last_own, self._process_of(asker)
         if last is None or last[0] is not asker or mine is None or last[1].owner is not mine.owner:
-            last = self._last_own = asker, self.wish(LifetimeWish("process"), None, asker)
+            last = self._last_own = asker, self.ownership(LifetimeRequest("process"), None, asker)
         return last[1]
 
-    def _wish_process(
-        self, wanted: LifetimeWish, wrapping: int | None, asker: Asker, mine: Process | None
+    def _process_ownership(
+        self, wanted: LifetimeRequest, wrapping: int | None, asker: Asker, mine: Process | None
     ) -> Ownership:
         if asker.pid == 0 or (mine is not None and not mine.facts.ours):
             raise InvalidRequest(
@@ -237,23 +237,30 @@ class Entries:
         return Stamp(said.ref, registered_ms, updated_ms, again=True)
 
     def add(
-        self, key: Key, body: bytes, wish: Ownership, at_ms: int, word: str = CauseWord.REGISTERED
+        self,
+        key: Key,
+        body: bytes,
+        ownership: Ownership,
+        at_ms: int,
+        word: str = CauseWord.REGISTERED,
     ) -> Row:
         """Add an entry."""
-        entry = Entry(*key, wish.owner, body)
-        size = rules.entry_size(entry.name, entry.id, body) + len(wish.owner)
-        self._shares.add(wish.owner, size)
-        self._driver.put(entry, Cause(word, wish.actor, at_ms))
-        self._bind(key, wish)
+        entry = Entry(*key, ownership.owner, body)
+        size = rules.entry_size(entry.name, entry.id, body) + len(ownership.owner)
+        self._shares.add(ownership.owner, size)
+        self._driver.put(entry, Cause(word, ownership.actor, at_ms))
+        self._bind(key, ownership)
         return self.row(entry)
 
-    def overwrite(self, before: Entry, body: bytes, wish: Ownership, word: str, at_ms: int) -> Row:
+    def overwrite(
+        self, before: Entry, body: bytes, ownership: Ownership, word: str, at_ms: int
+    ) -> Row:
         """Replace the body, the lifetime and the owner of an entry."""
-        entry = Entry(*before.key, wish.owner, body)
+        entry = Entry(*before.key, ownership.owner, body)
         self.check_size(before, entry)
         self._lifetimes.release(before)
-        self._step(before, entry, Cause(word, wish.actor, at_ms))
-        self._bind(before.key, wish)
+        self._step(before, entry, Cause(word, ownership.actor, at_ms))
+        self._bind(before.key, ownership)
         return self.row(entry)
 
     def change(self, before: Entry, body: bytes, asker: Asker, at_ms: int) -> Row:
@@ -267,9 +274,9 @@ class Entries:
         self._step(before, after, cause)
         return self.row(after)
 
-    def hold(self, before: Entry, wish: Ownership) -> Row:
+    def hold(self, before: Entry, ownership: Ownership) -> Row:
         """Leave an entry as it is, because its owner has repeated the registration."""
-        self._bind(before.key, wish)
+        self._bind(before.key, ownership)
         return self.row(before)
 
     def end(self, entry: Entry, asker: Asker, word: str | None) -> Row:
@@ -314,11 +321,11 @@ class Entries:
         self._gone(entry.key)
         self._driver.withdraw(entry.key, cause)
 
-    def _bind(self, key: Key, wish: Ownership) -> None:
-        if wish.process is not None:
-            self._lifetimes.bind(key, wish.process, wish.wrapper)
-        elif wish.lifetime.ttl_ms is not None:
-            self._lifetimes.leases.grant(key, wish.lifetime.ttl_ms / 1000)
+    def _bind(self, key: Key, ownership: Ownership) -> None:
+        if ownership.process is not None:
+            self._lifetimes.bind(key, ownership.process, ownership.wrapper)
+        elif ownership.lifetime.ttl_ms is not None:
+            self._lifetimes.leases.grant(key, ownership.lifetime.ttl_ms / 1000)
 
     def actor(self, asker: Asker) -> bytes:
         """Pack the client as the actor of a change."""
@@ -424,18 +431,20 @@ class Admission:
         self._uid = uid
         self._privileges = privileges
 
-    def admit(self, call: RegisterCall, wish: Ownership, asker: Asker) -> None:
+    def admit(self, call: RegisterCall, ownership: Ownership, asker: Asker) -> None:
         """Raise an exception if a registration is not permitted. Its port is checked later."""
         self._privileges.check_register(asker, call.service)
-        self.check_checks(call.checks, unpack_owner(wish.owner).uid, call.port, here=wish.here)
+        self.check_checks(
+            call.checks, unpack_owner(ownership.owner).uid, call.port, here=ownership.here
+        )
         if not call.verify:
             return
         if call.port is None:
             raise InvalidRequest("verify: there is no port to verify", field="verify")
-        if wish.process is None:
+        if ownership.process is None:
             raise InvalidRequest(
-                f"verify: needs the lifetime of a process, not a {wish.lifetime.kind} one, to find "
-                "its ports",
+                f"verify: needs the lifetime of a process, not a {ownership.lifetime.kind} one, "
+                "to find its ports",
                 field="verify",
             )
 

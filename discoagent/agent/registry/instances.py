@@ -68,14 +68,14 @@ class Instances:
             return None
         entries = self._entries
         service, port, address, instance, tags, meta = call[:6]
-        wish = entries.own_process(asker)
-        key = (Kind.SERVICE, intern(service), instance or _default_id(call, wish))
+        ownership = entries.own_process(asker)
+        key = (Kind.SERVICE, intern(service), instance or _default_id(call, ownership))
         if key in self._looking or entries.get(key) is not None:
             return None
-        entries.check_room("service", wish.owner)
+        entries.check_room("service", ownership.owner)
         address, at_ms, ref = address or self._address, entries.wall_ms(), entries.next_ref
-        body = Body(address, port, tags, meta, PASSING, wish.lifetime, at_ms, at_ms, ref)
-        return entries.add(key, body.pack(), wish, at_ms)
+        body = Body(address, port, tags, meta, PASSING, ownership.lifetime, at_ms, at_ms, ref)
+        return entries.add(key, body.pack(), ownership, at_ms)
 
     def look(self, call: RegisterCall | UpdateCall, asker: Asker) -> Look | None:
         """Start checking whether a process listens on the port that is to be registered.
@@ -91,9 +91,9 @@ class Instances:
         else:
             if not self._admission.verifies(call):
                 return None
-            _, wish, before = self._admitted(call, asker)
-            known = before and _is_verified(call, wish, Body.unpack(body_of(before)))
-            pid = None if known else wish.lifetime.pid
+            _, ownership, before = self._admitted(call, asker)
+            known = before and _is_verified(call, ownership, Body.unpack(body_of(before)))
+            pid = None if known else ownership.lifetime.pid
         if pid is None:
             return None
         assert type(call.port) is int
@@ -106,16 +106,16 @@ class Instances:
 
         `look` is the completed result of `look`.
         """
-        key, wish, before = self._admitted(call, asker)
-        wish = wish._replace(look=look)
+        key, ownership, before = self._admitted(call, asker)
+        ownership = ownership._replace(look=look)
         if before is None:
-            return self._add(call, key, wish)
-        if credentials.same_identity(before.owner, wish.owner):
-            return self._change(call, before, wish), True
+            return self._add(call, key, ownership)
+        if credentials.same_identity(before.owner, ownership.owner):
+            return self._change(call, before, ownership), True
         if not self._entries.lives(before):
             self._entries.make_way(before)
-            return self._add(call, key, wish)
-        return self._replace(call, before, wish), False
+            return self._add(call, key, ownership)
+        return self._replace(call, before, ownership), False
 
     def rehearse(self, call: RegisterCall, asker: Asker) -> None:
         """Validate a registration without executing it; raise the exception that it would cause.
@@ -126,10 +126,10 @@ class Instances:
 
     def _admitted(self, call: RegisterCall, asker: Asker) -> tuple[Key, Ownership, Entry | None]:
         """Validate a registration; return its key, its owner, and the present entry of the key."""
-        wish = self._entries.wish(call.lifetime, call.wrapper, asker)
-        self._admission.admit(call, wish, asker)
+        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker)
+        self._admission.admit(call, ownership, asker)
         # Services are few and their names occur often, so they are interned.
-        key = (Kind.SERVICE, intern(call.service), call.id or _default_id(call, wish))
+        key = (Kind.SERVICE, intern(call.service), call.id or _default_id(call, ownership))
         ref = call.ref
         if ref and ref[0] != self._entries.incarnation and self._entries.tombstones.has(key, ref):
             name = f"{key[1]}/{key[2]}"
@@ -138,34 +138,40 @@ class Instances:
                 field="ref",
             )
         before = self._entries.get(key)
-        ours = before is None or credentials.same_identity(before.owner, wish.owner)
+        ours = before is None or credentials.same_identity(before.owner, ownership.owner)
         if before is not None and not ours and self._entries.lives(before):
             self._admission.check_replace(call, before, self._entries.kind(before), asker)
-        return key, wish, before
+        return key, ownership, before
 
     def declare(
-        self, call: RegisterCall, key: Key, wish: Ownership, before: Entry | None, *, dry_run: bool
+        self,
+        call: RegisterCall,
+        key: Key,
+        ownership: Ownership,
+        before: Entry | None,
+        *,
+        dry_run: bool,
     ) -> str | None:
         """Create or change an instance of a service file; `before` is its present entry.
 
         Returns `added`, `updated`, or None if nothing differs. With `dry_run` nothing is changed.
         """
-        self._admission.check_checks(call.checks, unpack_owner(wish.owner).uid, call.port)
+        self._admission.check_checks(call.checks, unpack_owner(ownership.owner).uid, call.port)
         if before is None:
             if not dry_run:
-                self._declare(call, key, wish)
+                self._declare(call, key, ownership)
             return "added"
-        body = self._said(call, wish, Body.unpack(body_of(before)))
-        if body.pack() == before.body and credentials.same_identity(before.owner, wish.owner):
+        body = self._said(call, ownership, Body.unpack(body_of(before)))
+        if body.pack() == before.body and credentials.same_identity(before.owner, ownership.owner):
             return None
         if not dry_run:
-            self._overwrite(body, before, wish, CauseWord.RELOAD)
+            self._overwrite(body, before, ownership, CauseWord.RELOAD)
         return "updated"
 
-    def _declare(self, call: RegisterCall, key: Key, wish: Ownership) -> None:
+    def _declare(self, call: RegisterCall, key: Key, ownership: Ownership) -> None:
         def add() -> None:
             if self._entries.get(key) is None:
-                self._add(call, key, wish, CauseWord.RELOAD)
+                self._add(call, key, ownership, CauseWord.RELOAD)
 
         def add_later() -> None:
             try:
@@ -173,7 +179,7 @@ class Instances:
             except DiscoError as error:  # its user has reached a maximum since
                 _log.warning("%s/%s is not registered: %s", key[1], key[2], error)
 
-        if self._entries.settled or not self._looks(call, key, wish, add_later):
+        if self._entries.settled or not self._looks(call, key, ownership, add_later):
             add()
 
     def waits(
@@ -192,13 +198,13 @@ class Instances:
         again = call.ref is not None and call.ref[0] != self._entries.incarnation
         if not again or call.id is None or self._entries.settled:
             return False
-        wish = self._entries.wish(call.lifetime, call.wrapper, asker)._replace(look=look)
-        self._admission.admit(call, wish, asker)
+        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker)._replace(look=look)
+        self._admission.admit(call, ownership, asker)
         key = (Kind.SERVICE, intern(call.service), call.id)
-        return self._entries.get(key) is None and self._looks(call, key, wish, then)
+        return self._entries.get(key) is None and self._looks(call, key, ownership, then)
 
     def _looks(
-        self, call: RegisterCall, key: Key, wish: Ownership, then: Callable[[], object]
+        self, call: RegisterCall, key: Key, ownership: Ownership, then: Callable[[], object]
     ) -> bool:
         """Run the checks of an instance before it is registered, and then call `then`.
 
@@ -208,10 +214,10 @@ class Instances:
         if waiting is not None:
             waiting.append(then)
             return True
-        body = self._new(call, key, wish, self._entries.stamp(call, self._entries.wall_ms()))
-        self._entries.check_room("service", wish.owner)
+        body = self._new(call, key, ownership, self._entries.stamp(call, self._entries.wall_ms()))
+        self._entries.check_room("service", ownership.owner)
         rules.entry_size(key[1], key[2], body.pack())
-        uid = unpack_owner(wish.owner).uid
+        uid = unpack_owner(ownership.owner).uid
         if not body.checks or not self._checking.look(key, uid, body, lambda: self._looked(key)):
             return False
         self._looking[key] = [then]
@@ -229,82 +235,86 @@ class Instances:
             self._looked(key)
 
     def _add(
-        self, call: RegisterCall, key: Key, wish: Ownership, word: str = CauseWord.REGISTERED
+        self, call: RegisterCall, key: Key, ownership: Ownership, word: str = CauseWord.REGISTERED
     ) -> tuple[Row, bool]:
-        self._entries.check_room("service", wish.owner)
+        self._entries.check_room("service", ownership.owner)
         at_ms = self._entries.wall_ms()
         stamp = self._entries.stamp(call, at_ms)
-        body = self._new(call, key, wish, stamp)
-        row = self._entries.add(key, body.pack(), wish, at_ms, word)
-        self._checking.bind(key, unpack_owner(wish.owner).uid, body)
+        body = self._new(call, key, ownership, stamp)
+        row = self._entries.add(key, body.pack(), ownership, at_ms, word)
+        self._checking.bind(key, unpack_owner(ownership.owner).uid, body)
         return row, stamp.again
 
-    def _new(self, call: RegisterCall, key: Key, wish: Ownership, stamp: Stamp) -> Body:
+    def _new(self, call: RegisterCall, key: Key, ownership: Ownership, stamp: Stamp) -> Body:
         body = Body(
             address=call.address or self._address,
             port=call.port,
             tags=call.tags,
             meta=call.meta,
             state=PASSING,
-            lifetime=wish.lifetime,
+            lifetime=ownership.lifetime,
             registered_ms=stamp.registered_ms,
             updated_ms=stamp.updated_ms,
             ref=stamp.ref,
         )
-        checks = self._port_checks(call, wish)
+        checks = self._port_checks(call, ownership)
         if call.checks:
-            found = self._checking.found(key, unpack_owner(wish.owner).uid, body)
+            found = self._checking.found(key, unpack_owner(ownership.owner).uid, body)
             checks = carried(call.checks, found) + checks
         return body._replace(checks=checks, state=worst(checks)) if checks else body
 
-    def _change(self, call: RegisterCall, before: Entry, wish: Ownership) -> Row:
+    def _change(self, call: RegisterCall, before: Entry, ownership: Ownership) -> Row:
         """Repeat a registration of the same owner: nothing happens if nothing differs."""
         held = Body.unpack(body_of(before))
-        body = self._said(call, wish, held)
+        body = self._said(call, ownership, held)
         if call.ref == held.ref and call.updated_ms and call.updated_ms < held.updated_ms:
-            body = held._replace(lifetime=wish.lifetime)  # the client has missed a later change
-        if body.pack() == before.body and (wish.process is None or wish.owner == before.owner):
-            return self._entries.hold(before, wish)
-        return self._overwrite(body, before, wish, CauseWord.UPDATED)
+            body = held._replace(
+                lifetime=ownership.lifetime
+            )  # the client has missed a later change
+        if body.pack() == before.body and (
+            ownership.process is None or ownership.owner == before.owner
+        ):
+            return self._entries.hold(before, ownership)
+        return self._overwrite(body, before, ownership, CauseWord.UPDATED)
 
-    def _replace(self, call: RegisterCall, before: Entry, wish: Ownership) -> Row:
+    def _replace(self, call: RegisterCall, before: Entry, ownership: Ownership) -> Row:
         """Replace the owner of an instance. The checks start again, because the process differs."""
         held = Body.unpack(body_of(before))._replace(checks=())
         if held.mode is not None and held.mode.state == DRAINING:
             held = held._replace(mode=None)  # draining applied to the former process
-        body = self._said(call, wish, held)
-        row = self._overwrite(body, before, wish, CauseWord.REPLACED)
+        body = self._said(call, ownership, held)
+        row = self._overwrite(body, before, ownership, CauseWord.REPLACED)
         self._checking.release(before.key)
-        self._checking.bind(before.key, unpack_owner(wish.owner).uid, body)
+        self._checking.bind(before.key, unpack_owner(ownership.owner).uid, body)
         return row
 
-    def _overwrite(self, body: Body, before: Entry, wish: Ownership, word: str) -> Row:
+    def _overwrite(self, body: Body, before: Entry, ownership: Ownership, word: str) -> Row:
         at_ms = self._entries.wall_ms()
         body = body._replace(updated_ms=max(at_ms, body.registered_ms))
-        row = self._entries.overwrite(before, body.pack(), wish, word, at_ms)
-        self._checking.bind(before.key, unpack_owner(wish.owner).uid, body)
+        row = self._entries.overwrite(before, body.pack(), ownership, word, at_ms)
+        self._checking.bind(before.key, unpack_owner(ownership.owner).uid, body)
         return row
 
-    def _said(self, call: RegisterCall, wish: Ownership, held: Body) -> Body:
+    def _said(self, call: RegisterCall, ownership: Ownership, held: Body) -> Body:
         """Return the requested body; the mode and the states of checks are preserved."""
-        verified = _is_verified(call, wish, held)
-        port_checks = _port_checks(held) if verified else self._port_checks(call, wish)
+        verified = _is_verified(call, ownership, held)
+        port_checks = _port_checks(held) if verified else self._port_checks(call, ownership)
         body = held._replace(
             address=call.address or self._address,
             port=call.port,
             tags=call.tags,
             meta=call.meta,
-            lifetime=wish.lifetime,
+            lifetime=ownership.lifetime,
             checks=carried(call.checks, held.checks) + port_checks,
         )
         return body._replace(state=_state(body))
 
-    def _port_checks(self, call: RegisterCall, wish: Ownership) -> tuple[Json, ...]:
+    def _port_checks(self, call: RegisterCall, ownership: Ownership) -> tuple[Json, ...]:
         """Return the check that the process listens on its port, if that is required."""
-        pid = wish.lifetime.pid
+        pid = ownership.lifetime.pid
         if pid is None or call.port is None or not self._admission.verifies(call):
             return ()
-        return (self._admission.port_check(pid, call.port, wish.look),)
+        return (self._admission.port_check(pid, call.port, ownership.look),)
 
     # -- update, renew, deregister
 
@@ -419,9 +429,9 @@ def _state(body: Body) -> str:
     return body.mode.state if body.mode is not None else worst(body.checks)
 
 
-def _is_verified(call: RegisterCall, wish: Ownership, held: Body) -> bool:
+def _is_verified(call: RegisterCall, ownership: Ownership, held: Body) -> bool:
     """Return whether there is already a check that this process listens on this port."""
-    same = (held.port, held.lifetime) == (call.port, wish.lifetime)
+    same = (held.port, held.lifetime) == (call.port, ownership.lifetime)
     return same and bool(_port_checks(held))
 
 
@@ -429,8 +439,8 @@ def _port_checks(body: Body) -> tuple[Json, ...]:
     return tuple(check for check in body.checks if check["kind"] == PORT)
 
 
-def _default_id(call: RegisterCall, wish: Ownership) -> str:
-    suffix = call.port if call.port is not None else wish.lifetime.pid
+def _default_id(call: RegisterCall, ownership: Ownership) -> str:
+    suffix = call.port if call.port is not None else ownership.lifetime.pid
     instance = call.service if suffix is None else f"{call.service}-{suffix}"
     return rules.name(instance, "id")
 

@@ -31,7 +31,7 @@ from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.registry.entries import Entries, Ownership
 from discoagent.agent.registry.instances import Instances
 from discoagent.api import check_rules, rules
-from discoagent.api.rules import LifetimeWish
+from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, shorten
 from discoagent.model.instance import Json, Lifetime, Owner, unpack_owner
@@ -124,7 +124,7 @@ def _made(file: str, line: int, table: Mapping[str, Any]) -> Service:
     call = RegisterCall(
         values.pop("name"),
         checks=values.pop("check", ()),
-        lifetime=LifetimeWish("static"),
+        lifetime=LifetimeRequest("static"),
         **values,
     )
     if call.port is None and any(check.needs_port for check in call.checks):
@@ -363,8 +363,8 @@ class ServiceFiles:
                 self._entries.make_way(before)
             before = None
         owner_bytes = credentials.user_owner(FILE, Owner(self._user(service)))
-        wish = Ownership(actor, owner_bytes, Lifetime("static"))
-        change = self._instances.declare(service.call, key, wish, before, dry_run=dry_run)
+        ownership = Ownership(actor, owner_bytes, Lifetime("static"))
+        change = self._instances.declare(service.call, key, ownership, before, dry_run=dry_run)
         if not dry_run:
             self._origins[key] = service.file
         return change

@@ -28,16 +28,16 @@ class TrackedMetas:
 
     def track(self, call: TrackCall, asker: Asker) -> tuple[Row, bool]:
         """Add a meta, or repeat its registration; return its row, and whether it existed before."""
-        wish = self._entries.wish(call.lifetime, call.wrapper, asker)
+        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker)
         key = (Kind.PRESENCE, call.topic, meta_id(self._named(call)))
         before = self._entries.get(key)
         if before is None:
-            return self._add(call, key, wish)
-        if credentials.same_identity(before.owner, wish.owner):
-            return self._change(call, before, wish), True
+            return self._add(call, key, ownership)
+        if credentials.same_identity(before.owner, ownership.owner):
+            return self._change(call, before, ownership), True
         if not self._entries.lives(before):
             self._entries.make_way(before)
-            return self._add(call, key, wish)
+            return self._add(call, key, ownership)
         owner = credentials.describe(unpack_owner(before.owner))
         kind = self._entries.kind(before)
         raise Conflict(
@@ -55,25 +55,25 @@ class TrackedMetas:
             raise InvalidRequest(f"id: there is no meta {meta_id(call.id)} yet", field="id")
         return call.id
 
-    def _add(self, call: TrackCall, key: Key, wish: Ownership) -> tuple[Row, bool]:
-        self._entries.check_room("topic", wish.owner)
+    def _add(self, call: TrackCall, key: Key, ownership: Ownership) -> tuple[Row, bool]:
+        self._entries.check_room("topic", ownership.owner)
         at_ms = self._entries.wall_ms()
         stamp = self._entries.stamp(call, at_ms)
-        return self._entries.add(key, _pack(call, wish, stamp), wish, at_ms), stamp.again
+        return self._entries.add(key, _pack(call, ownership, stamp), ownership, at_ms), stamp.again
 
-    def _change(self, call: TrackCall, before: Entry, wish: Ownership) -> Row:
+    def _change(self, call: TrackCall, before: Entry, ownership: Ownership) -> Row:
         """Repeat the registration of the same owner: nothing happens if nothing differs."""
         held = MetaBody.unpack(body_of(before))
         if call.key != held.key:
             raise InvalidRequest(f"key: this meta belongs to the key {held.key!r}", field="key")
         stamp = Stamp(held.ref, held.tracked_ms, held.updated_ms)
-        alike = _pack(call, wish, stamp) == before.body
-        if alike and (wish.process is None or wish.owner == before.owner):
-            return self._entries.hold(before, wish)
+        alike = _pack(call, ownership, stamp) == before.body
+        if alike and (ownership.process is None or ownership.owner == before.owner):
+            return self._entries.hold(before, ownership)
         at_ms = self._entries.wall_ms()
         changed = Stamp(self._entries.next_ref, held.tracked_ms, max(at_ms, held.tracked_ms))
-        body = _pack(call, wish, changed)
-        return self._entries.overwrite(before, body, wish, CauseWord.UPDATED, at_ms)
+        body = _pack(call, ownership, changed)
+        return self._entries.overwrite(before, body, ownership, CauseWord.UPDATED, at_ms)
 
     def retrack(self, call: RetrackCall, asker: Asker) -> Row:
         """Replace a meta, which gives it a new ref, and renew its lease."""
@@ -124,7 +124,7 @@ def _ref(entry: Entry) -> tuple[int, int]:
     return MetaBody.unpack(body_of(entry)).ref
 
 
-def _pack(call: TrackCall, wish: Ownership, stamp: Stamp) -> bytes:
+def _pack(call: TrackCall, ownership: Ownership, stamp: Stamp) -> bytes:
     return MetaBody(
-        call.key, call.meta, wish.lifetime, stamp.registered_ms, stamp.updated_ms, stamp.ref
+        call.key, call.meta, ownership.lifetime, stamp.registered_ms, stamp.updated_ms, stamp.ref
     ).pack()

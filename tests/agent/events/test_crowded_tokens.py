@@ -80,8 +80,8 @@ def test_a_watcher_that_has_seen_more_than_its_token() -> None:
         await watching(world)
         await registered(world, "one", "two", "three")
         synced, _, two, _ = rows(world)
-        wish = ResumeRequest(read(synced[6]), Scope(), seen=two[6])
-        world.watches.go_on(world.watches.open(b"v", 1, Scope()), wish)
+        request = ResumeRequest(read(synced[6]), Scope(), seen=two[6])
+        world.watches.go_on(world.watches.open(b"v", 1, Scope()), request)
         await turn()
         await turn()
 

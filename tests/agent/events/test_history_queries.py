@@ -19,11 +19,11 @@ def test_a_move_without_an_event_is_looked_at_once() -> None:
     """An agent at peace has nothing to write."""
 
     async def story(world: World) -> None:
-        world.history.look()
+        world.event_log.look()
         record = MemberRecord("10.0.0.5:7800", "1", labels={"zone": "b"})
         world.replica.update_record(record, Cause(CauseWord.UPDATED, b"", 1), 0.0)
 
-        assert [world.history.look() for _ in range(3)] == [True, False, False]
+        assert [world.event_log.look() for _ in range(3)] == [True, False, False]
 
     in_world(story)
 
@@ -70,8 +70,8 @@ def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatc
         history = HistoryQueries(
             loop=asyncio.get_running_loop(),
             replica=world.replica,
-            history=world.history,
-            past=world.past,
+            event_log=world.event_log,
+            log_store=world.log_store,
             store=world.store,
             wall_ms=world.tick_ms,
             days=1,

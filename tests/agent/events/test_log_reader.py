@@ -30,9 +30,9 @@ DAY = 86_400.0
 
 def record(world: World, node: str, since_ms: int = 0) -> LogReader:
     """Return the record of a running agent; what is on disk is read from there."""
-    history, past = world.histories[node], world.pasts[node]
+    history, log_store = world.histories[node], world.pasts[node]
     shown = list(world.running[node].everything())
-    return LogReader(world.stores[node], Now(past.lives(), shown, history.tail, since_ms))
+    return LogReader(world.stores[node], Now(log_store.lives(), shown, history.tail, since_ms))
 
 
 def shown(world: World, node: str) -> State:

@@ -151,10 +151,10 @@ class World(Cluster):
         store, life = self.stores[node], StoredIncarnation(replica.id.incarnation, self.wall_ms())
         store.begin(life, [mark(0)], 5.0)
         continues = continued(former, node, clock_of(former.entries))
-        history = self.histories[node] = EventLog(replica, self.wall_ms, continues)
+        event_log = self.histories[node] = EventLog(replica, self.wall_ms, continues)
         self.pasts[node] = LogStore(
             life=life,
-            history=history,
+            event_log=event_log,
             store=store,
             former=former.lives,
             shown=replica.everything,
@@ -207,17 +207,17 @@ class World(Cluster):
     def go_on(self, watcher: Watcher, node: str) -> None:
         """Go on from the watcher's token at an agent."""
         replica = self.running[node]
-        resuming = Resumer(
+        resumer = Resumer(
             replica,
             self.histories[node],
             self.pasts[node],
             lambda scope, of: self._present(replica, scope, of),
             lambda: WALL_MS,
         )
-        wish = ResumeRequest(token.read(watcher.token), watcher.scope, steps=watcher.steps)
+        request = ResumeRequest(token.read(watcher.token), watcher.scope, steps=watcher.steps)
         watcher.resets.clear()
         watcher.told.clear()
-        self._tell(watcher, self._loop.run_until_complete(resuming.missed(wish)))
+        self._tell(watcher, self._loop.run_until_complete(resumer.missed(request)))
         if watcher.enough is None:
             watcher.at = node
             assert watcher.view == self.seen(node, watcher.scope)
@@ -244,9 +244,9 @@ class World(Cluster):
     def _carry_out(self, node: str, effects: list[Effect]) -> None:
         super()._carry_out(node, effects)
         events = [effect.event for effect in effects if isinstance(effect, Emit)]
-        history = self.histories[node]
-        for logged in history.follow(events) if events else ():
-            row = msgpack.unpackb(event_rows.event(logged, history.token()))
+        event_log = self.histories[node]
+        for logged in event_log.follow(events) if events else ():
+            row = msgpack.unpackb(event_rows.event(logged, event_log.token()))
             entry = logged.event.entry or logged.event.before
             assert entry is not None
             for watcher in self.watchers:

@@ -17,7 +17,7 @@ from discoagent.agent.host.access import NamesUnknownError, Policy, Privileges, 
 from discoagent.agent.host.credentials import Asker
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.local_api.operations import RegisterCall
-from discoagent.api.rules import LifetimeWish
+from discoagent.api.rules import LifetimeRequest
 from discoagent.errors import AgentUnavailable, DiscoError, Refused
 from tests.agent.harness import DEADLINE, Raw, scratch_directory, start_agent
 from tests.agent.local_world import STRANGER, World, in_world, refusal
@@ -178,7 +178,7 @@ def test_a_registration_that_the_policy_forbids() -> None:
     async def story(world: World) -> None:
         asker = Asker(4_001, 4_001, 0)
         what = {"service": "web", "lifetime": ["lease", 60_000]}
-        call = RegisterCall("web", lifetime=LifetimeWish("static"))
+        call = RegisterCall("web", lifetime=LifetimeRequest("static"))
         world.privileges.policy = Policy(register=(("web", ("alice",)),))
         assert not await permitted(lambda: world.instances.rehearse(call, asker))
         assert refusal(world, "register", asker, **what).kind == "policy"

@@ -9,7 +9,7 @@ from discoagent import __version__
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.operations import KEEP, OPERATIONS, parse_call
 from discoagent.api import protocol
-from discoagent.api.rules import LifetimeWish, Target
+from discoagent.api.rules import LifetimeRequest, Target
 from discoagent.errors import InvalidRequest
 
 MALFORMED: list[tuple[Any, str, int | None]] = [
@@ -88,7 +88,7 @@ def test_register_has_defaults() -> None:
     """Only the service is required."""
     call = parse_call("register", {"service": "web"})
 
-    assert call == operations.RegisterCall("web", lifetime=LifetimeWish("process"))
+    assert call == operations.RegisterCall("web", lifetime=LifetimeRequest("process"))
 
 
 def test_update_distinguishes_nil_from_absent() -> None:
