@@ -121,7 +121,7 @@ class AckTracker:
         moved, self._members.advanced = self._members.advanced, set()
         moved.add(self._members.id.node)
         effects: list[Effect] = []
-        for node in moved & self._waits.keys():
+        for node in sorted(moved & self._waits.keys()):
             for pending in list(self._waits[node]):
                 if self._behind((pending.goals[node],)):
                     continue

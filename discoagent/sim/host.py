@@ -523,7 +523,7 @@ class Host(Station):
         cut = network.is_cut(other.name, self.name) or network.is_cut(self.name, other.name)
         if other is not self and self.running and self.links.to(other.name) and not cut:
             delay = self.world.random.uniform(*self.world.profile.latency)
-            for endpoint in set(self.links.all()) & set(other.endpoints):
+            for endpoint in sorted(set(self.links.all()) & set(other.endpoints)):
                 self.later(delay, partial(self.lost, endpoint))
 
     def lost(self, endpoint: str) -> None:

@@ -20,7 +20,7 @@ FAILED = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_
 FAILED_WITH_CLONES = (499, 902, 1_532, 2_515, 5_400, 9_775)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
-print(*[run_seed(seed).digest for seed in (9, 12)])
+print(*[run_seed(seed).digest for seed in (9, 66)])
 """
 
 
@@ -50,7 +50,7 @@ def test_seeds_that_once_failed(seed: int) -> None:
 
 
 def test_a_trace_depends_on_its_seed_alone() -> None:
-    """Not on how this process hashes strings."""
+    """Not on how this process hashes strings. In world 66 a host has two connections to a peer."""
     digests = set()
     for hash_seed in ("1", "2"):
         done = subprocess.run(
