@@ -97,7 +97,7 @@ class Driver:
         self._at_end: Callable[[], bool] | None = None
         self._persistence: Persistence | None = None
         self._answers: list[Callable[[], object]] = []
-        self._used = False  # the replica, since the last turn ended
+        self._used = False  # the replica was used since the last turn ended
         self._in_turn = False
         self._turn: asyncio.Handle | None = None
         self._next_push: asyncio.TimerHandle | None = None

@@ -146,7 +146,7 @@ class Keeper:
         tries = 0
         try:
             while not self._done(waker):
-                final = self._closed and connection is None
+                final = self._closed and connection is None  # `close` waits for a new connection
                 try:
                     connection = connection or self._connect(waker)
                     self._serve(connection)
