@@ -16,18 +16,15 @@ LOST_AT_ONCE = ("--set", "timing.isolation_grace=0s", "--set", "timing.restart_g
 def demand_dialled(cluster: Cluster, host: int, lost: list[int]) -> None:
     """Demand that each of the lost is dialled every second from there, and all within bounds."""
     lab = cluster.lab
+    begin_to_count(lab, host)
+    begin = now()
+    watched(lambda: False, SECONDS)
+    dials = counted(lab, host)
+    seconds = now() - begin
 
-    def fewest_dials() -> int:
-        begin_to_count(lab, host)
-        begin = now()
-        watched(lambda: False, SECONDS)
-        dials = counted(lab, host)
-        assert dials.keys() == {NetLab.ipv4(number) for number in lost}
-        assert dials.total() <= DIALS_MAX * (now() - begin)
-        return min(dials.values())
-
-    # An agent does not make up for the dials that it missed while the machine paused it.
-    until(lambda: fewest_dials() >= SECONDS - 1, "a dial a second to each", within=2 * SECONDS)
+    assert dials.keys() == {NetLab.ipv4(number) for number in lost}
+    assert min(dials.values()) >= SECONDS - 1
+    assert dials.total() <= DIALS_MAX * seconds
 
 
 @pytest.mark.timeout(180)

@@ -20,7 +20,7 @@ FAILED = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_
 FAILED_WITH_CLONES = (499, 902, 1_532, 2_515, 5_400, 9_775)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
-print(*[run_seed(seed).digest for seed in (9, 66)])
+print(*[run_seed(seed).digest for seed in (9, 12, 66)])
 """
 
 
