@@ -350,7 +350,7 @@ class Incarnation:
 
     def store_returned(self) -> None:
         """Write all entries to the store, which could not be written for a while."""
-        self._events.write_anew()
+        self._events.rewrite()
         self._driver.store_returned()
 
     def close(self) -> None:

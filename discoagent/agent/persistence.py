@@ -128,7 +128,7 @@ class Persistence:
         shown = (self._row(entry) for entry in entries if entry.shown)
         return [self._mark(), *shown, *map(_tombstone, self._lifetimes.tombstones.names)]
 
-    def all_anew(self, entries: Iterable[Entry]) -> None:
+    def rewrite(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
         self._changed.clear()
         self._store.replace_entries(self.rows(entries))

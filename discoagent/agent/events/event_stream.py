@@ -92,10 +92,10 @@ class EventStream:
         self._log_store.catch_up()
         self.watches.caught_up()
 
-    def write_anew(self) -> None:
+    def rewrite(self) -> None:
         """Write everything to the store again, after it could not be written."""
-        self.persistence.all_anew(self._own)
-        self._log_store.write_anew()
+        self.persistence.rewrite(self._own)
+        self._log_store.rewrite()
 
     @property
     def observed(self) -> bool:

@@ -74,9 +74,9 @@ class LogStore:
     def begin(self) -> None:
         """Begin the log, because the first sync is complete."""
         self._event_log.begin()
-        self.write_anew()
+        self.rewrite()
 
-    def write_anew(self) -> None:
+    def rewrite(self) -> None:
         """Write the beginning of the log again; events that the store missed are lost."""
         self._note_life()
         self._write()
@@ -127,19 +127,19 @@ class LogStore:
         return await self._over(lives, giver.number)
 
     async def _over(self, lives: list[StoredIncarnation], number: int) -> list[LogSegment] | None:
-        stretches: list[LogSegment] = []
+        segments: list[LogSegment] = []
         ended: Positions | None = None
         for life in lives:
             events = await asyncio.to_thread(self._store.events_after, life.incarnation, number)
             if events is None:
                 return None
-            stretches.append(_next(stretches, ended, _positions(life.baseline), life, events))
+            segments.append(_next(segments, ended, _positions(life.baseline), life, events))
             ended, number = _positions(life.vector), 0
         events = await self._present(0)
         if events is None:
             return None
         baseline = self._event_log.baseline or {}
-        return [*stretches, _next(stretches, ended, baseline, self._life, events)]
+        return [*segments, _next(segments, ended, baseline, self._life, events)]
 
     async def _present(self, number: int) -> list[LoggedEvent] | None:
         events = self._event_log.after(number)

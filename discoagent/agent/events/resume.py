@@ -73,11 +73,11 @@ class Resumer:
         """Return the packed events from the token until now; the last one is `synced`."""
         token = request.token
         if token.vector is None or token.cluster != self._event_log.cluster:
-            return self._all_anew(request)
+            return self._resend_all(request)
         if (giver := self._logged(token)) is not None:
-            stretches = await self._log_store.since(giver)
-            if stretches is not None:
-                return self._by_log(request, stretches)
+            segments = await self._log_store.since(giver)
+            if segments is not None:
+                return self._by_log(request, segments)
             await self._reach(token.vector)
         return self._by_vector(request, token.vector)
 
@@ -88,7 +88,7 @@ class Resumer:
             return None
         return giver if self._log_store.remembers(giver) else None
 
-    def _all_anew(self, request: ResumeRequest) -> Iterator[bytes]:
+    def _resend_all(self, request: ResumeRequest) -> Iterator[bytes]:
         self._event_log.look()
         return event_rows.present(
             self._shown(request.scope, None),
@@ -100,7 +100,7 @@ class Resumer:
 
     # -- by the log
 
-    def _by_log(self, request: ResumeRequest, stretches: Sequence[LogSegment]) -> Iterator[bytes]:
+    def _by_log(self, request: ResumeRequest, segments: Sequence[LogSegment]) -> Iterator[bytes]:
         """Return the logged events, then the entries of nodes for which the log does not continue.
 
         With `steps`, such nodes begin with the entries that this incarnation found, followed by its
@@ -108,29 +108,29 @@ class Resumer:
         """
         self._event_log.look()
         vector = Vector(request.token.vector)
-        *former, last = stretches
-        anew = sorted(last.lost | last.fresh)
-        parts = [self._follow(request, stretch, vector) for stretch in former]
+        *former, last = segments
+        resent = sorted(last.lost | last.fresh)
+        parts = [self._follow(request, segment, vector) for segment in former]
         if request.steps:
             parts += [
                 self._found(request, node, last.events, vector, reset=node in last.lost)
-                for node in anew
+                for node in resent
             ]
             last = last._replace(lost=frozenset(), fresh=frozenset())
         parts.append(self._follow(request, last, vector))
         if not request.steps:
             parts += [
-                self._anew(request, node, vector, reset=node in stretches[-1].lost) for node in anew
+                self._resend(request, node, vector, reset=node in last.lost) for node in resent
             ]
-        return chain(*parts, self._kept(request, anew), self._synced())
+        return chain(*parts, self._kept(request, resent), self._synced())
 
     def _follow(
-        self, request: ResumeRequest, stretch: LogSegment, vector: Vector
+        self, request: ResumeRequest, segment: LogSegment, vector: Vector
     ) -> Iterator[bytes]:
-        left = stretch.lost | stretch.fresh
-        for node, position in stretch.begins.items():
+        left = segment.lost | segment.fresh
+        for node, position in segment.begins.items():
             vector.move(node, position)
-        for each in stretch.events:
+        for each in segment.events:
             moved: dict[str, Position | None] = {
                 **(each.also or {}),
                 each.event.node: each.position,
@@ -138,12 +138,12 @@ class Resumer:
             for node, after in moved.items():
                 if node not in left:
                     vector.move(node, after)
-            seen = each.number <= request.seen and stretch.incarnation == request.incarnation
+            seen = each.number <= request.seen and segment.incarnation == request.incarnation
             if seen or each.event.node in left:
                 continue
             if (event := request.scope.view(each.event)) is not None:
                 # A number means that all events of all nodes until then were received.
-                giver = Giver(self._replica.id.node, stretch.incarnation, each.number)
+                giver = Giver(self._replica.id.node, segment.incarnation, each.number)
                 token = self._token(vector, None if left else giver)
                 yield event_rows.event(each._replace(event=event), token)
             elif request.scope.wanted is not None or each.number % PASSED_PER_TURN == 0:
@@ -165,7 +165,7 @@ class Resumer:
         now = self._event_log.positions
         vector = Vector(seen)
         parts: list[Iterator[bytes]] = []
-        anew: set[str] = set()
+        resent: set[str] = set()
         for node in sorted(now.keys() | seen.keys()):
             before, after = seen.get(node), now.get(node)
             if before == after and after is not None and after[1]:
@@ -174,16 +174,16 @@ class Resumer:
             if steps is not None and after is not None:
                 parts.append(self._steps(request, node, after, steps, vector))
                 continue
-            anew.add(node)
+            resent.add(node)
             reset = before is not None
             logged = self._event_log.after(0) if request.steps and self._event_log.begun else None
             if logged is None:
-                parts.append(self._anew(request, node, vector, reset=reset))
+                parts.append(self._resend(request, node, vector, reset=reset))
             else:
                 parts.append(self._found(request, node, logged, vector, reset=reset))
                 changes = [each.event for each in logged if each.event.node == node]
                 parts.append(self._steps(request, node, after, changes, vector))
-        return chain(*parts, self._kept(request, anew), self._synced())
+        return chain(*parts, self._kept(request, resent), self._synced())
 
     def _steps_since(self, node: str, position: Position) -> list[EntryEvent] | None:
         """Return the events of a node since a position, or None.
@@ -218,7 +218,7 @@ class Resumer:
 
     # -- all entries of a node
 
-    def _anew(
+    def _resend(
         self, request: ResumeRequest, node: str, vector: Vector, *, reset: bool
     ) -> Iterator[bytes]:
         """Yield the current entries of a node."""
@@ -271,13 +271,13 @@ class Resumer:
 
     # -- the last events
 
-    def _kept(self, request: ResumeRequest, told: Collection[str]) -> Iterator[bytes]:
+    def _kept(self, request: ResumeRequest, resent: Collection[str]) -> Iterator[bytes]:
         """Yield the entries of all nodes that were not sent again."""
         if not request.kept:
             return iter(())
         at = self._wall_ms()
         shown = self._shown(request.scope, None)
-        kept = (each for each in shown if each is None or each.node not in told)
+        kept = (each for each in shown if each is None or each.node not in resent)
         return event_rows.entries("kept", at, kept, None)
 
     def _synced(self) -> Iterator[bytes]:

@@ -268,9 +268,8 @@ class Instances:
         held = Body.unpack(body_of(before))
         body = self._said(call, ownership, held)
         if call.ref == held.ref and call.updated_ms and call.updated_ms < held.updated_ms:
-            body = held._replace(
-                lifetime=ownership.lifetime
-            )  # the client has missed a later change
+            # The client has missed a later change.
+            body = held._replace(lifetime=ownership.lifetime)
         if body.pack() == before.body and (
             ownership.process is None or ownership.owner == before.owner
         ):
