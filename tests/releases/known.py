@@ -29,6 +29,7 @@ class Release:
 RELEASES = (  # oldest first
     Release("76a7ac1", "0.1.0", keys=False, rollback=False),
     Release("6551417", "0.1.0"),
+    Release("6a156f4", "0.2.0"),
 )
 
 
