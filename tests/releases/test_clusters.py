@@ -11,14 +11,18 @@ from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
 
-each_release_and_key = pytest.mark.parametrize(
-    ("release", "keyed"),
-    [
-        pytest.param(release, keyed, id=f"{release}-{'key' if keyed else 'no-key'}")
-        for release in RELEASES
-        for keyed in (False, True)[: 1 + release.keys]
-    ],
-)
+
+def each_release(*, in_both_modes):
+    """Run each release with a key if it has keys, and those of `in_both_modes` also without."""
+    return pytest.mark.parametrize(
+        ("release", "keyed"),
+        [
+            pytest.param(release, keyed, id=f"{release}-{'key' if keyed else 'no-key'}")
+            for release in RELEASES
+            for keyed in (False, True)
+            if keyed == release.keys or (release.keys and release in in_both_modes)
+        ],
+    )
 
 
 def fill(host, code):
@@ -43,7 +47,7 @@ def exchange(hosts, name):
     return names
 
 
-@each_release_and_key
+@each_release(in_both_modes=RELEASES)
 @pytest.mark.parametrize("seed", ["earlier", "today"])
 def test_changes_travel_both_ways(code_of, release, keyed, seed):
     """Those from before the two met, which a sync brings, and those that are pushed."""
@@ -79,7 +83,7 @@ def test_all_releases_beside_today(code_of):
         assert today.dropped() == {}
 
 
-@each_release_and_key
+@each_release(in_both_modes=RELEASES[-1:])  # slow, so a new release adds only one run
 def test_an_upgrade_host_by_host(code_of, release, keyed):
     """The applications go on with the library of the release. No agent is given a seed again."""
     code = code_of(release)
