@@ -63,7 +63,13 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     ),
     "scale": (
         partial(scale.main, sizes=(20,), seconds=0.5, settle=0.5),
-        ["start until all are alive", "idle, share of a core", "memory", "file descriptors"],
+        [
+            "start until all are alive",
+            "idle, share of a core",
+            "memory",
+            "file descriptors",
+            "would set it down",
+        ],
     ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
     "soak": (
