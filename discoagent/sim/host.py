@@ -10,6 +10,7 @@ from discoagent.core.effects import (
     Broadcast,
     Connect,
     Dial,
+    DialOutcome,
     Disconnect,
     Effect,
     Emit,
@@ -559,13 +560,11 @@ class Host(Station):
     def _dial(self, endpoint: str) -> None:
         """Pass the outcome of a connection attempt to the replica, with a realistic delay."""
         outcome, delay = self.world.network.dial(self.name, endpoint)
+        self.later(delay, partial(self._dialled, endpoint, outcome))
 
-        def pass_on() -> None:
-            assert self.replica is not None
-            label = f"dialled {endpoint}: {outcome.value}"
-            self._turn(label, self.replica.dialled, endpoint, outcome)
-
-        self.later(delay, pass_on)
+    def _dialled(self, endpoint: str, outcome: DialOutcome) -> None:
+        assert self.replica is not None
+        self._turn(f"dialled {endpoint}: {outcome.value}", self.replica.dialled, endpoint, outcome)
 
     def _rise_above(self, incarnation: int) -> None:
         """Start an incarnation above the one that the cluster remembers: the clock was set back."""

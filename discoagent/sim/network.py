@@ -126,7 +126,8 @@ class Network:
         hosts = self.hosts
         if hosts[source].misplaced or hosts[target].misplaced:
             return self.timeline.now
-        return self._troubled.get((source, target), NEVER)
+        lost = self._troubled.get((source, target), NEVER)
+        return max(lost, hosts[source].held_up, hosts[target].held_up)
 
     def trouble(self, source: str, target: str) -> None:
         """Record a lost or delayed frame."""
@@ -481,6 +482,7 @@ class Station(ABC):
         self.life: ModelReplica | None = None
         self.newer = False  # runs the newer release
         self.paused = False
+        self.held_up = NEVER  # when it last had waited long for a processor
         self.dark = False  # the power is off, so even the kernel does not answer
         self.links = Links(self, network)
         self.hearing = Hearing(network, name)

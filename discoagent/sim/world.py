@@ -4,9 +4,10 @@ Tests and random worlds drive it by the methods of `World`.
 """
 
 from bisect import insort
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from enum import Enum
+from functools import partial
 from random import Random
 
 from discoagent.core.effects import EntryEvent
@@ -14,9 +15,11 @@ from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.messages import Parting
 from discoagent.core.replica import Replica
 from discoagent.sim.checks import Checks, demand_silence, settle
+from discoagent.sim.costs import START, ChargedHost
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import ModelEntry, Snapshot, StoreCopy, versions
 from discoagent.sim.network import PORT
+from discoagent.sim.processor import Processor
 from discoagent.sim.profile import Profile
 from discoagent.sim.timeline import Progress
 
@@ -92,7 +95,7 @@ class World(Cluster):
             host.comes_back(registration, self.random.uniform(0.05, back_within))
 
     def _add_host(self, name: str, node: str) -> Host:
-        host = self.hosts[name] = Host(self, name, node)
+        host = self.hosts[name] = (ChargedHost if self.profile.charged else Host)(self, name, node)
         host.verify = Checks(self, host).after
         insort(self.names, name)
         return host
@@ -222,6 +225,23 @@ class World(Cluster):
                 host.resume()
 
         self.at(seconds, go_on)
+
+    # ---- processor time, if the profile is `charged`
+
+    def share(self, processor: Processor, names: Iterable[str]) -> None:
+        """Let these hosts run on one processor from now on."""
+        for name in names:
+            self._charged(name).run_on(processor)
+
+    def launch(self, name: str, cost: float = START) -> None:
+        """Start an agent again, once its process has had `cost` seconds of processor time."""
+        self.say(name, "is launched")
+        self._charged(name).main.run(cost, partial(self.start, name))
+
+    def _charged(self, name: str) -> ChargedHost:
+        host = self.hosts[name]
+        assert isinstance(host, ChargedHost), "it needs a profile that is `charged`"
+        return host
 
     # ---- registrations
 
