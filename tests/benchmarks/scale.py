@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from discoagent.model.cluster_key import write_new
-from tests.agent.harness import AgentProcess, scratch_directory, start_agent
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
 from tests.agent.keyed import KEY
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import ROOT, load_of, ran, resident
@@ -89,6 +89,7 @@ def _measure(peers: int, goals: Goals | None, seconds: float, settle: float) -> 
         with start(bind=f"{HOST}:0") as agent:
             if not _start(agent, peers, goals):
                 return False
+            wait_until(lambda: others.outcome().subscribed == peers, START_SECONDS_MAX)
             pause(settle)
             began, before = time.monotonic(), ran(others.pid)
             cost = _cost(agent.pid, seconds)

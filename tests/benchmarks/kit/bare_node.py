@@ -46,6 +46,12 @@ def _bind(router: "zmq.Socket[bytes]", publisher: "zmq.Socket[bytes]") -> int:
             return bound
 
 
+def _drain(subscriber: "zmq.Socket[bytes]") -> None:
+    """Read the waiting heartbeats, also during the start: they would count as memory."""
+    while subscriber.poll(0):
+        subscriber.recv(zmq.NOBLOCK)
+
+
 def main(cluster: str, port: int, peers: int) -> None:
     """Connect to all peers, and serve until the process is killed."""
     context = new_context()
@@ -69,8 +75,10 @@ def main(cluster: str, port: int, peers: int) -> None:
         dealers.append(dealer)
         if number % GREETINGS_IN_FLIGHT == 0:  # more handshakes at once would time out
             dealer.poll()
+            _drain(subscriber)
     for _ in range(peers):
         router.recv_multipart()
+        _drain(subscriber)
     heartbeat = topic(cluster) + encode(Heartbeat(1, 1, 1, 1, 1, 1, 1), None)
     publish_at = 0.0
     print("ready", flush=True)
@@ -79,8 +87,7 @@ def main(cluster: str, port: int, peers: int) -> None:
         if now >= publish_at:
             publisher.send(heartbeat, zmq.NOBLOCK)
             publish_at = now + 1
-        while subscriber.poll(0):
-            subscriber.recv(zmq.NOBLOCK)
+        _drain(subscriber)
         while router.poll(0):
             router.recv_multipart(zmq.NOBLOCK)
         router.poll(int(TICK * 1000))

@@ -17,6 +17,7 @@ class View:
 
     def __init__(self) -> None:
         self.incarnation = 0
+        self.subscribed = False  # a heartbeat of any incarnation has arrived
         self.left: float | None = None  # when the first incarnation stopped
         self.returned: float | None = None  # the first Hello or Welcome of the next one
         self.heard: float | None = None  # the last heartbeat of that one
@@ -39,6 +40,7 @@ class View:
 
     def beat(self, incarnation: int, now: float) -> None:
         """Note a heartbeat."""
+        self.subscribed = True
         if self.returned is not None and incarnation == self.incarnation:
             self._silence, self.heard = self.silence(now), now
 
@@ -56,6 +58,7 @@ class View:
 class Outcome(NamedTuple):
     """The views of all peers. `down` counts those that are `late`, or found a long silence."""
 
+    subscribed: int
     returned: int
     heard: int
     last_return: float
@@ -68,6 +71,7 @@ class Outcome(NamedTuple):
         """Sum up the views."""
         returns = [it.returned for it in views if it.returned is not None]
         return cls(
+            sum(it.subscribed for it in views),
             len(returns),
             sum(it.heard is not None for it in views),
             max(returns, default=0.0),
