@@ -240,9 +240,9 @@ class Driver:
 
     # ---- time
 
-    def tick(self) -> float:
+    def tick(self, lag: float = 0.0) -> float:
         """Do everything that is due; return the seconds until the next call."""
-        if (effects := self.replica.tick(self.now())) or self.replica.unpushed:
+        if (effects := self.replica.tick(self.now(), lag)) or self.replica.unpushed:
             self._perform(effects)
         return self.replica.deadline()
 

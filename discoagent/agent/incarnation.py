@@ -30,6 +30,7 @@ from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
 from discoagent.agent.peers.discovery import Discovery
+from discoagent.agent.peers.known_peers import KnownPeers
 from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
@@ -64,7 +65,6 @@ from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
 from discoagent.mesh.curve import KeyRefusal
-from discoagent.mesh.dialling import dial
 from discoagent.mesh.transport import Transport
 from discoagent.store.store import Recalled, Store
 from discoagent.wire.fields import WireError
@@ -108,7 +108,6 @@ class Incarnation:
         self.ended = self._loop.create_future()
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._peers_changed = False
         self._chunks_at_trim = 0
         self._id = ReplicaId(config.node, incarnation)
         self._socket = LocalSocket(
@@ -151,8 +150,10 @@ class Incarnation:
             former=former.peers,
             ready_line=f"ready node={config.node} socket={self._socket.path} bind={self.bound}",
             caught_up=self._events.caught_up,
+            accepted=self._transport.accepted,
         )
         self._discovery.readiness.wait(WAIT_MS_MAX, self._events.begin)  # before any query
+        self._known_peers = KnownPeers(self._driver, self.persistence, self._discovery.awaited)
         self._reachability = Reachability(
             driver=self._driver,
             bound=self.bound,
@@ -205,7 +206,7 @@ class Incarnation:
         driver.on(HelloRefused, self._operator.doctor.refused)
         driver.on(Probed, self._operator.doctor.probed)
         driver.on(SeenBy, self._replication.answered)
-        driver.on(StateChanged, self._peers_moved)
+        driver.on(StateChanged, self._known_peers.changed)
         driver.on(NameConflict, self._end_for_namesake)
         driver.on(IncarnationTooLow, self._rise)
         driver.on(ReportedDown, self._reachability.reported)
@@ -375,7 +376,7 @@ class Incarnation:
             return
         word = CauseWord.NODE_LEFT if parting is Parting.LEAVE else CauseWord.UPDATED
         cause = Cause(word, b"", self._clock.wall_ms())
-        self._store_peers()
+        self._known_peers.store()
         self.persistence.release()
         if parting is Parting.LEAVE:
             self.persistence.leave(self._replica.own)
@@ -404,13 +405,16 @@ class Incarnation:
 
     def _tick(self) -> None:
         """Process the heartbeats that arrived, then everything that is due."""
+        lag = self._transport.lag.read()
         self._driver.hear(self._transport.drain_heartbeats())
         self._socket.keep_reachable()
-        next_tick = self._driver.tick()
+        next_tick = self._driver.tick(lag)
+        if not self._replica.calm:  # else heartbeats arrive, and an idle agent saves the time
+            self._transport.lag.mark()
         if self._transport.heartbeats_left:  # a flood takes memory until it is noticed
             next_tick = min(next_tick, TICK)
         self._events.record_positions()
-        self._store_peers()
+        self._known_peers.store()
         self._later("tick", max(next_tick, TICK_MIN), self._tick)
 
     def _look_after_peers(self) -> None:
@@ -422,15 +426,6 @@ class Incarnation:
             self._chunks_at_trim = chunks
             _return_free_memory()
         self._later("peers", SEND_AGAIN, self._look_after_peers)
-
-    def _peers_moved(self, _: StateChanged) -> None:
-        self._peers_changed = True
-
-    def _store_peers(self) -> None:
-        """Store the peers for the next start, if any has come, moved or gone."""
-        if self._peers_changed:
-            self._peers_changed = False
-            self.persistence.know(self._driver.members(), self._id.node, self._discovery.awaited())
 
     def _end_for_namesake(self, effect: NameConflict) -> None:
         if not self.ended.done():
@@ -501,7 +496,7 @@ class Incarnation:
             self._driver.link_down(endpoint)
 
     async def _dial(self, endpoint: str) -> None:
-        outcome = await dial(endpoint)
+        outcome = await self._transport.dial(endpoint)
         if not self.ended.done():
             self._driver.dialled(endpoint, outcome)
 

@@ -7,15 +7,17 @@ would exchange them all the time.) The node that disagrees with the majority ask
 exchanges with a peer bring nothing new, the interval between them grows.
 """
 
+from discoagent.core.digest import mix
 from discoagent.core.effects import Answer, Effect, Send
 from discoagent.core.entry import ReplicaId
-from discoagent.core.member_reports import member_reports
+from discoagent.core.member_reports import ReportBudget, member_reports
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Digest, DigestReply, Heartbeat
 from discoagent.core.peer import PRESENT, Peer, PendingQuestion
 
 DUE_AFTER = 3  # heartbeats
 MAJORITY_PATIENCE = 2  # further heartbeats for which the majority waits for the other node to ask
+ASKERS_AT_ONCE = 8  # nodes of the majority that ask one node within a heartbeat
 ANSWER_TIMEOUT = 1.5
 BACK_OFF_MIN = 2.0
 BACK_OFF_MAX = 30.0
@@ -28,6 +30,7 @@ class AntiEntropy:
         self._members = members
         self._question: PendingQuestion | None = None
         self._number = 0
+        self._lists_read = ReportBudget()
 
     def heard(self, peer: Peer, heartbeat: Heartbeat, now: float) -> list[Effect]:
         """Compare the digests of a heartbeat with ours; start an exchange if it is due."""
@@ -45,19 +48,20 @@ class AntiEntropy:
             peer.back_off = 0.0
             return []
         waited = max(peer.set_differs, peer.still)
-        if waited < DUE_AFTER * self._members.slowdown or now < peer.ask_after or self._asking(now):
+        if waited < DUE_AFTER or now < peer.ask_after or self._asking(now):
             return []
-        if waited < DUE_AFTER + MAJORITY_PATIENCE and self._in_majority(theirs):
+        if not self._lists_read.allows(now):
             return []
+        votes = [it.last_digests for it in self._members.peers.values() if it.state in PRESENT]
+        with_us, with_it = 1 + votes.count(ours), max(1, votes.count(theirs))
+        # Heartbeats over which the majority spreads its questions: the other node may be slow.
+        spread = with_us // (with_it * ASKERS_AT_ONCE)
+        turn = mix(self._members.me.hash ^ mix(peer.node.hash)) % (1 + spread)
+        if with_us > with_it and waited < DUE_AFTER + MAJORITY_PATIENCE + turn:
+            return []
+        peer.back_off = min(BACK_OFF_MAX, max(BACK_OFF_MIN, 2 * peer.back_off))
+        peer.ask_after = now + peer.back_off + spread * self._members.timing.heartbeat_interval
         return self._ask(peer, now)
-
-    def _in_majority(self, theirs: tuple[int, int]) -> bool:
-        """Return whether more nodes have our digests than have theirs."""
-        ours = (self._members.digests.set, self._members.digests.vector)
-        votes = [
-            peer.last_digests for peer in self._members.peers.values() if peer.state in PRESENT
-        ]
-        return 1 + votes.count(ours) > votes.count(theirs)
 
     def _asking(self, now: float) -> bool:
         """Return whether an exchange is pending; there is one at a time."""
@@ -68,14 +72,13 @@ class AntiEntropy:
         members.count_own()
         self._number += 1
         self._question = PendingQuestion(self._number, now, members.real, peer.replica.node)
-        peer.back_off = min(BACK_OFF_MAX, max(BACK_OFF_MIN, 2 * peer.back_off))
-        peer.ask_after = now + peer.back_off
         known = [(members.id, members.own.clock)]
         known += [
             (other.replica, other.node.chain.clock)
             for other in members.peers.values()
             if other.state in PRESENT
         ]
+        self._lists_read.spend(len(known), now)
         members.counters["digest-asked"] += 1
         return [Send((peer.endpoint,), Digest(self._number, tuple(known)))]
 

@@ -50,7 +50,10 @@ class DialOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Try a plain TCP connection to this endpoint, and pass the outcome to `Replica.dialled`."""
+    """Try a plain TCP connection to this endpoint, and pass the outcome to `Replica.dialled`.
+
+    If the host acknowledges a message that was just sent, the shell may repeat a recent outcome.
+    """
 
     endpoint: str
 

@@ -6,15 +6,19 @@ the question; so a repeated report cannot make a dead node look alive. A node th
 question itself was alive when the question was sent; this counts for the asker only. So does the
 latest heartbeat of an alive node, if it arrives here after a report of it.
 
-*Silence* is the time since the last sign. It is measured on a *witnessed* clock, which advances by
-at most two ticks a call, so the time in which this agent did not run is not counted. After a pause
-longer than a heartbeat, reports from before it are void, and the silence of a present peer restarts
-at zero if the peer gave a sign since the previous pause. (Compare local health in Lifeguard:
-Dadgar, Phillips, Currey, DSN 2018; and indirect probes in SWIM: Das, Gupta, Motivala, DSN 2002.)
+*Silence* is the time since the last sign. It is measured on a *witnessed* clock, which leaves out
+the time in which this agent did not run or was behind (`local_health.py`). After a pause longer
+than a heartbeat, reports from before it are void, and the silence of a present peer restarts at
+zero if the peer gave a sign since the previous pause. (Compare indirect probes in SWIM: Das, Gupta,
+Motivala, DSN 2002.)
+
+A silence is *explained* while the peer's host answers dials: its agent is gone or slow. Nothing is
+urgent then, so all such peers together get few dials and probes.
 
     alive       silent for less than suspect_after
     suspect     silent for longer. Entries stay visible with this state, and watchers get no event.
-                For much longer, if most other nodes are silent as well (`isolation.py`)
+                For much longer, if most other nodes are silent as well (`isolation.py`); and for
+                restart_grace, if its port answers and our connection holds: it may be overloaded
     restarting  the agent is gone or hangs, but its host is up: after the last sign its port refused
                 a connection, or accepted one and sent nothing; or the agent announced a restart.
                 No event either
@@ -38,14 +42,17 @@ from discoagent.core.member_reports import member_report
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, MemberReport, Probe, ProbeReply
 from discoagent.core.peer import NEVER, PRESENT, IndirectReport, Peer, PendingQuestion
-from discoagent.core.timing import TICK
+from discoagent.core.timing import CONNECT_TIMEOUT, TICK
 
 PROBE_INTERVAL = 0.5
 TURNS_MAX = 2  # rounds of probes within which each silent peer is probed itself
 DIAL_INTERVAL = 0.5
 DIALS_PER_SECOND = 32  # to silent peers; if there are many, each is dialled less often, at least:
 DIAL_INTERVAL_MAX = 2.0
-MUTE_DIAL_INTERVAL = 2.0  # longer, for each attempt takes a place in a stopped process's backlog
+ACCEPTED_DIAL_INTERVAL = 2.0  # longer, for each is work for a slow process, or fills its backlog
+EXPLAINED_DIALS_PER_SECOND = 1  # to all peers whose silence is explained
+EXPLAINED_PROBE_INTERVAL_MAX = 6.0  # between two rounds of probes about them, at the same pace
+SLOW_SECONDS = 10.0  # for which a peer counts as slow although it gives signs again
 DIAL_TIMEOUT = 2.5  # the shell reports the outcome of a dial within this time
 REDIAL_INTERVAL = 2.5
 REDIALS_DOUBLED_MAX = 4  # to 40 s
@@ -68,10 +75,11 @@ class FailureDetector:
         self._questions: dict[int, PendingQuestion] = {}
         self._endpoint_probes: dict[int, None] = {}  # pending probes of operators, oldest first
         self._number = 0
-        self._next_probe = NEVER
+        self._next_probe = self._next_explained_probe = NEVER
         self._turns = 0
         self._next_down_dial = NEVER
         self._unheard = 0  # silent peers at the last tick
+        self._explained = 0  # those of them whose silence is explained
         self.calm = False  # no peer was silent or down at the last tick
         self.due = inf  # when a silence will next be long enough for a probe or a verdict
         self._dial_interval = DIAL_INTERVAL
@@ -181,6 +189,7 @@ class FailureDetector:
         peer = self._members.peer_at(endpoint)
         if peer is None or peer.state not in PRESENT:
             return []
+        peer.lost = now
         return self._dial(peer, now)
 
     def dialled(self, endpoint: str, outcome: DialOutcome, now: float) -> tuple[bool, list[Effect]]:
@@ -190,14 +199,20 @@ class FailureDetector:
             return False, []
         began, peer.dialling = peer.dialling, NEVER
         peer.port, peer.ported = outcome, self._members.real
-        if outcome is DialOutcome.OPEN:
-            return peer.state is NodeState.DOWN, []
         if peer.state not in PRESENT:
-            peer.mute = outcome is DialOutcome.MUTE
-            return False, []
-        if outcome is DialOutcome.SILENT:
-            return False, []
-        if began == NEVER:  # its time is unknown: it took too long, or we paused meanwhile
+            if peer.kept and not peer.accepts:
+                peer.kept = False
+                return False, self._members.disconnect(endpoint)
+            return outcome is DialOutcome.OPEN and peer.state is NodeState.DOWN, []
+        if outcome is not DialOutcome.SILENT:
+            peer.unreachable = NEVER
+        elif peer.unreachable == NEVER:
+            peer.unreachable = now - CONNECT_TIMEOUT
+        if peer.accepts and peer.dialled > peer.sign and self._members.timing.restart_grace:
+            peer.accepted = peer.dialled
+        # The time of a refusal is unknown if the dial took too long, or if we paused meanwhile. And
+        # a node that is known only by reports may never have run there.
+        if outcome in (DialOutcome.SILENT, DialOutcome.OPEN) or began == NEVER or not peer.met:
             return False, []
         _refused(peer, began, mute=outcome is DialOutcome.MUTE, by="")
         return False, self._judge(peer, now)
@@ -205,6 +220,8 @@ class FailureDetector:
     def _dial(self, peer: Peer, now: float) -> list[Effect]:
         if now - peer.dialling < DIAL_TIMEOUT:
             return []
+        if peer.dialled < peer.sign:  # failures in a former silence prove nothing now
+            peer.unreachable = NEVER
         peer.dialling = peer.dialled = now
         return [Dial(peer.endpoint)]
 
@@ -239,7 +256,7 @@ class FailureDetector:
                     effects += self._test_connection(peer, now)
             elif self._forgettable(peer, now):
                 effects += self._forget(peer, now)
-        self._unheard = len(silent)
+        self._unheard, self._explained = len(silent), sum(map(_is_explained, silent))
         self._plan(doubtful, now)
         return effects + self._probe(silent, now) + self._dial_down(now)
 
@@ -272,20 +289,47 @@ class FailureDetector:
     def _test_connection(self, peer: Peer, now: float) -> list[Effect]:
         """Dial a silent peer; replace its connections if its heartbeats reach other nodes."""
         effects: list[Effect] = []
-        interval = MUTE_DIAL_INTERVAL if peer.mute else self._dial_interval
-        # If it answers, its port is open. If no message of it ever arrived, this host may be busy.
-        known = peer.met and now - peer.answered > self._patience
-        if now - peer.dialled >= interval * self._members.slowdown and known:
+        answers = now - peer.answered <= self._patience  # then its port is open
+        if not answers and now - peer.dialled >= self._dial_pause(peer):
             effects += self._dial(peer, now)
+            if effects and _is_slow(peer):  # see `Dial`
+                effects.insert(0, self.ask_itself(peer, now))
         came = max(peer.heard, peer.arrival)
         deaf = peer.state is NodeState.ALIVE and now - came > REDIAL_INTERVAL
         # Less and less often: a blocked port stays blocked, and a redial loses queued messages.
-        pause = REDIAL_INTERVAL * 2**peer.redials * self._members.slowdown
+        pause = REDIAL_INTERVAL * 2**peer.redials
         if deaf and now - peer.redialled >= pause:
             peer.redialled = now
             peer.redials = min(peer.redials + 1, REDIALS_DOUBLED_MAX)
             effects.append(Redial(peer.endpoint))
         return effects
+
+    def _dial_pause(self, peer: Peer) -> float:
+        """Return the seconds between two dials of a silent peer."""
+        if not _is_explained(peer):
+            return self._dial_interval
+        least = ACCEPTED_DIAL_INTERVAL if peer.accepts else DIAL_INTERVAL
+        return max(least, self._explained / EXPLAINED_DIALS_PER_SECOND)
+
+    def _host_gone_at(self, peer: Peer) -> float:
+        """Return when a host that has answered dials counts as failed; never before a dial fails.
+
+        The first failure may come long after the last answer, so it alone proves little.
+        """
+        if peer.unreachable == NEVER or peer.dialled < peer.sign:
+            return inf
+        return self._members.timing.down_after + max(
+            peer.host_seen, peer.unreachable - CONNECT_TIMEOUT
+        )
+
+    def _silence_ends(self, peer: Peer) -> float:
+        """Return when a peer is down that neither gives a sign nor refuses a connection."""
+        timing = self._members.timing
+        end = peer.sign + timing.down_after
+        if not _is_slow(peer):
+            return end
+        grace = peer.sign + timing.heartbeat_interval + timing.restart_grace
+        return max(end, min(grace, self._host_gone_at(peer)))
 
     def _judge(self, peer: Peer, now: float) -> list[Effect]:
         timing = self._members.timing
@@ -297,6 +341,9 @@ class FailureDetector:
         if gone:
             return self._judge_gone(peer, silence, now)
         if silence > timing.down_after:
+            if now <= self._silence_ends(peer):
+                evidence = f"silent for {silence:.1f} s, but its port answers: it may be overloaded"
+                return self._members.set_state(peer, NodeState.SUSPECT, evidence, now)
             return self._down(
                 peer, f"silent for {silence:.1f} s, here and at all peers that were asked", now
             )
@@ -310,7 +357,7 @@ class FailureDetector:
         timing = self._members.timing
         if now - peer.since > timing.restart_grace:
             return self._down(peer, "it announced a restart, and did not return", now)
-        if peer.refused > peer.since and now - peer.refused > timing.down_after:
+        if peer.refused > peer.since and now > self._host_gone_at(peer):
             return self._down(peer, HOST_GONE, now)
         return []
 
@@ -320,7 +367,7 @@ class FailureDetector:
         late = silence - timing.heartbeat_interval if peer.mute else now - peer.gone
         if late > timing.restart_grace:
             return self._down(peer, f"its port {how}, silent for {silence:.1f} s", now)
-        if now - peer.refused > timing.down_after:
+        if now > self._host_gone_at(peer):
             return self._down(peer, HOST_GONE, now)
         return self._members.set_state(peer, NodeState.RESTARTING, f"its port {how}", now)
 
@@ -339,21 +386,17 @@ class FailureDetector:
     def _probe(self, silent: list[Peer], now: float) -> list[Effect]:
         if not silent or now < self._next_probe:
             return []
-        self._next_probe = now + PROBE_INTERVAL * self._members.slowdown
+        self._next_probe = now + PROBE_INTERVAL
         self._turns += 1
         for number, question in list(self._questions.items()):
             if now - question.at > QUESTION_LIFE:
                 del self._questions[number]
-        effects: list[Effect] = []
-        parts = range(0, len(silent), PROBED_MAX)
-        number = -(-WITNESSES // len(parts))
-        able = self._possible_witnesses(silent)
-        turn = cycle(self._in_turn(list(able.values()), 2 * number * len(parts)))
-        for first in parts:
-            part = silent[first : first + PROBED_MAX]
-            names = tuple(peer.replica.node for peer in part)
-            witnesses = self._witnesses(part, able, turn, number)
-            effects += [self._ask(witness, names, now) for witness in witnesses]
+        asked_about = [peer for peer in silent if not _is_explained(peer)]
+        if now >= self._next_explained_probe:
+            pause = min(self._explained / EXPLAINED_DIALS_PER_SECOND, EXPLAINED_PROBE_INTERVAL_MAX)
+            self._next_explained_probe = now + pause
+            asked_about = silent
+        effects = self._ask_witnesses(asked_about, silent, now) if asked_about else []
         mute = [
             peer
             for peer in silent
@@ -361,7 +404,22 @@ class FailureDetector:
             and not (peer.farewell or peer.refused > peer.sign)
         ]
         number = max(WITNESSES, -(-len(mute) // TURNS_MAX))
+        mute = [peer for peer in mute if _worth_asking(peer) or not _is_explained(peer)]
         return effects + [self._ask(peer, (), now) for peer in self._in_turn(mute, number)]
+
+    def _ask_witnesses(self, about: list[Peer], silent: list[Peer], now: float) -> list[Effect]:
+        """Ask other peers about some of the silent ones."""
+        effects: list[Effect] = []
+        parts = range(0, len(about), PROBED_MAX)
+        number = -(-WITNESSES // len(parts))
+        able = self._possible_witnesses(silent)
+        turn = cycle(self._in_turn(list(able.values()), 2 * number * len(parts)))
+        for first in parts:
+            part = about[first : first + PROBED_MAX]
+            names = tuple(peer.replica.node for peer in part)
+            chosen = self._witnesses(part, able, turn, number)
+            effects += [self._ask(witness, names, now) for witness in chosen]
+        return effects
 
     def _possible_witnesses(self, silent: list[Peer]) -> dict[str, Peer]:
         """Return the peers with recent heartbeats, by name: the possible witnesses."""
@@ -464,7 +522,7 @@ class FailureDetector:
         down = (peer for peer in self._members.down.values() if peer.endpoint not in taken)
         effects: list[Effect] = []
         for peer in heapq.nsmallest(DOWN_DIALS_PER_SECOND, down, key=attrgetter("dialled")):
-            interval = MUTE_DIAL_INTERVAL if peer.mute else DOWN_DIAL_INTERVAL
+            interval = ACCEPTED_DIAL_INTERVAL if peer.accepts else DOWN_DIAL_INTERVAL
             if self._next_down_dial <= now and now - peer.dialled >= interval:
                 self._next_down_dial += 1 / DOWN_DIALS_PER_SECOND
                 peer.dialled = now
@@ -501,10 +559,32 @@ class FailureDetector:
             began = peer.sign + timing.heartbeat_interval if peer.mute else peer.gone
             end = began + timing.restart_grace
         else:
-            end = peer.sign + timing.down_after
-        if gone and now - peer.refused > (timing.down_after if peer.mute else timing.suspect_after):
-            end = min(end, peer.refused + timing.down_after)
+            end = self._silence_ends(peer)
+        if gone:
+            end = min(end, self._host_gone_at(peer))
         return max(end, self.guard.bound(peer)) if self.guard.isolated else end
+
+
+def _is_slow(peer: Peer) -> bool:
+    """Return whether a peer's port has accepted a connection in this silence, or a recent one.
+
+    If our connection has ended since its last sign, that may have been another process.
+    """
+    return peer.lost <= peer.sign < peer.accepted + SLOW_SECONDS
+
+
+def _is_explained(peer: Peer) -> bool:
+    """Return whether the last dial shows why a peer is silent: its agent is gone or slow."""
+    answered = peer.port not in (None, DialOutcome.SILENT)
+    return answered and (peer.host_seen > peer.sign or _is_slow(peer))
+
+
+def _worth_asking(peer: Peer) -> bool:
+    """Return whether a slow peer is probed between its dials.
+
+    Once, and again while it answers without a heartbeat: then it is not slow, but blocked.
+    """
+    return peer.questioned < peer.accepted or peer.heard < peer.questioned <= peer.answered
 
 
 def _refused(peer: Peer, at: float, *, mute: bool, by: str) -> None:

@@ -24,6 +24,7 @@ from discoagent.core.effects import (
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import GREETINGS_IN_FLIGHT
 from discoagent.core.member_reports import (
+    ReportBudget,
     former_incarnation,
     hidden_notice,
     later_incarnation,
@@ -48,6 +49,7 @@ FORGOTTEN_INTERVAL = 5.0  # interval of Hellos to the last forgotten nodes, in r
 FORGOTTEN_GREETED = 32
 NOTE_INTERVAL = 60.0
 NOTES_MAX = 1_000
+NO_MEMBERS = "no-members"  # a feature of a Hello: its Welcome need not list the members
 
 
 class GreetedBack(NamedTuple):
@@ -74,6 +76,7 @@ class Handshake:
         self._noted: dict[str, float] = {}
         self._next_forgotten = NEVER
         self._turn = 0
+        self._lists_read, self._lists_sent = ReportBudget(), ReportBudget()
         self.welcomed = False  # a peer has sent us the members of the cluster
         self._name_refused: tuple[ReplicaId, str, float] | None = None  # by, reason, since
         self._clone_stays: dict[ReplicaId, bool] = {}  # the last clone that greeted us
@@ -161,7 +164,7 @@ class Handshake:
     def _end_hellos(self, now: float) -> list[Effect]:
         """End the wait for answers that are overdue, so that the Hellos can be repeated."""
         for endpoint, asked in list(self._said.items()):
-            if now - asked.at >= GREETING_TIMEOUT * self._members.slowdown:
+            if now - asked.at >= GREETING_TIMEOUT:
                 del self._said[endpoint]
                 self._repeated[asked.number] = asked
                 self._unanswered.setdefault(endpoint, asked.at)
@@ -184,7 +187,7 @@ class Handshake:
                 continue
             del self._unanswered[endpoint]
             peer = self._members.peer_at(endpoint)
-            if peer is None or peer.state not in PRESENT:
+            if peer is None or not (peer.state in PRESENT or peer.kept):
                 effects.append(Disconnect(endpoint))
         return effects
 
@@ -237,7 +240,7 @@ class Handshake:
             members.cluster,
             members.endpoint,
             WIRE,
-            (),
+            (NO_MEMBERS,) if self.welcomed and not self._lists_read.allows(now) else (),
             members.own.clock,
             members.digests.set if self.welcomed else 0,
         )
@@ -309,12 +312,20 @@ class Handshake:
     def _welcome(self, hello: Hello, sender: ReplicaId, now: float) -> Welcome:
         members = self._members
         members.count_own()
-        same = hello.set_digest == members.digests.set
-        reports = () if same else member_reports(members, sender, now)
+        reports = member_reports(members, sender, now) if self._lists(hello, sender, now) else ()
+        self._lists_sent.spend(len(reports), now)
         reports += later_incarnation(members, sender, hello.endpoint)
         reports += former_incarnation(members, sender)
         clock = members.own.clock
         return Welcome(hello.number, members.cluster, members.endpoint, WIRE, (), clock, reports)
+
+    def _lists(self, hello: Hello, sender: ReplicaId, now: float) -> bool:
+        """Return whether a Welcome lists the members. Anti-entropy finds what is left out."""
+        if hello.set_digest == self._members.digests.set:
+            return False
+        if not hello.set_digest or sender.incarnation < self._members.latest(sender.node):
+            return True  # a newcomer; or it must learn of the higher incarnation
+        return NO_MEMBERS not in hello.features and self._lists_sent.allows(now)
 
     def _refusal(self, hello: Hello, sender: ReplicaId, now: float) -> Refusal | None:
         members, number = self._members, hello.number
@@ -363,6 +374,7 @@ class Handshake:
         if welcome.cluster != members.cluster or sender.node == members.id.node:
             members.counters["welcome-unasked"] += 1
             return None, []
+        self._lists_read.spend(len(welcome.members), now)
         peer, elsewhere = members.peers.get(sender.node), asked.target != welcome.endpoint
         effects: list[Effect] = []
         if peer is None or peer.replica != sender or not elsewhere:

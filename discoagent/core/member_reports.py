@@ -6,9 +6,10 @@ from discoagent.core.effects import NodeState
 from discoagent.core.entry import Kind, MemberRecord, ReplicaId
 from discoagent.core.membership import Membership
 from discoagent.core.messages import MemberReport, Notice, Standing
-from discoagent.core.peer import PRESENT, Peer
+from discoagent.core.peer import NEVER, PRESENT, Peer
 
 AGE_MAX = 1e9  # seconds; the maximum that is reported
+REPORTS_PER_SECOND = 1_000  # in lists of all members; as many may come at once
 STANDINGS = {
     NodeState.ALIVE: Standing.ALIVE,
     NodeState.SUSPECT: Standing.SUSPECT,
@@ -31,6 +32,21 @@ class MemberView:
     evidence: str = ""
     key: str = ""
     quarantined: str = ""
+
+
+class ReportBudget:
+    """Paces lists of all members: one for each peer would cost the square of the cluster's size."""
+
+    def __init__(self) -> None:
+        self._paid_at = NEVER
+
+    def allows(self, now: float) -> bool:
+        """Return whether there is room for another list."""
+        return self._paid_at < now + 1
+
+    def spend(self, reports: int, now: float) -> None:
+        """Count a list."""
+        self._paid_at = max(self._paid_at, now) + reports / REPORTS_PER_SECOND
 
 
 def name_in_use(node: str, endpoint: str, age: float) -> str:

@@ -77,7 +77,6 @@ class Membership:
         self.paused_at = 0.0  # the beginning of our last pause on that clock
         self.epoch_us = 0  # the wall clock at its zero
         self.beat = 0  # the number of our last heartbeat
-        self.slowdown = 1.0  # the factor by which a busy host delays us: timeouts are longer by it
         self._counted_at = -1  # our clock as of the digests
         self._targets: tuple[str, ...] | None = None
         self._places: dict[str, dict[str, Peer]] = {}  # by endpoint; a renamed host has several
@@ -301,10 +300,15 @@ class Membership:
     def hide(
         self, peer: Peer, state: NodeState, cause: Cause, evidence: str, now: float
     ) -> list[Effect]:
-        """Set a node to DOWN or LEFT: hide its entries and disconnect from it."""
+        """Set a node to DOWN or LEFT: hide its entries and disconnect from it.
+
+        A node that may just be slow keeps its connections: to make them again would cost it four
+        handshakes for each peer.
+        """
         effects = emit(self.index.hide(peer.node, cause))
         effects += self.set_state(peer, state, evidence, now)
-        return effects + self.disconnect(peer.endpoint)
+        peer.kept = state is NodeState.DOWN and peer.accepts and peer.accepted > peer.sign
+        return effects if peer.kept else effects + self.disconnect(peer.endpoint)
 
     def show(self, peer: Peer, evidence: str, now: float) -> list[Effect]:
         """Set a node that was down to ALIVE, and show its entries again."""

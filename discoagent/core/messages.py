@@ -148,7 +148,7 @@ class Hello:
     """The first message to a newly discovered node. The answer is a `Welcome` or a `Refusal`.
 
     `set_digest` is the sender's digest once a peer has welcomed it, else 0. If the receiver has the
-    same digest, its answer can omit the list of members.
+    same digest, its answer can omit the list of members. So it can if `features` has `no-members`.
     """
 
     number: int

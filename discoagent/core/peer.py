@@ -43,6 +43,10 @@ class Peer:
     refused: float = NEVER  # its port last refused a connection, or was mute
     gone: float = NEVER  # the first of these refusals since the last sign
     mute: bool = False  # the last of these: it accepted a connection and sent nothing
+    accepted: float = NEVER  # its port last accepted a connection while it was silent
+    unreachable: float = NEVER  # the first of the dials in a row that its host did not answer
+    lost: float = NEVER  # our connection to it last ended
+    kept: bool = False  # it went down, and its connections stayed open
     farewell: bool = False  # this incarnation announced that it stops
     dialling: float = NEVER  # when the pending connection attempt began
     dialled: float = NEVER
@@ -79,6 +83,7 @@ class Peer:
         self.beat = self.floor = self.arrived = self.held = 0
         self.arrival = NEVER
         self.heard = self.reported = self.answered = self.seen = self.refused = self.gone = NEVER
+        self.accepted = self.unreachable = self.lost = NEVER
         self.farewell = self.mute = self.welcomed = False
         self.dialling = self.dialled = NEVER
         self.indirect_reports.clear()
@@ -92,6 +97,16 @@ class Peer:
     def sign(self) -> float:
         """The time of the latest evidence that it is alive: a heartbeat, a report or an answer."""
         return max(self.heard, self.reported, self.answered)
+
+    @property
+    def host_seen(self) -> float:
+        """The time of the latest connection attempt that its host answered, in any way."""
+        return max(self.refused, self.accepted)
+
+    @property
+    def accepts(self) -> bool:
+        """True if its port accepted the last connection attempt."""
+        return self.port in (DialOutcome.OPEN, DialOutcome.MUTE)
 
     @property
     def shows(self) -> bool:

@@ -24,6 +24,7 @@ from discoagent.core.handshake import Handshake
 from discoagent.core.index import Place, Shown, steps_after
 from discoagent.core.isolation import Isolation
 from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, Budgets
+from discoagent.core.local_health import DELAY_MIN, LocalHealth, Overload, WitnessedClock
 from discoagent.core.member_reports import MemberView, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
@@ -34,26 +35,7 @@ from discoagent.core.timing import CALM_TICK, TICK, Timing
 
 __all__ = ["Isolation", "MemberView", "Replica", "Shown"]
 
-SLOWDOWN_MAX = 8.0
-SLOWDOWN_DECAY = 0.8  # at each tick
 OVERLAYS = (NodeState.SUSPECT, NodeState.RESTARTING)
-
-
-class WitnessedClock:
-    """A clock that stands still while it is not read."""
-
-    __slots__ = ("now", "real")
-
-    def __init__(self, now: float) -> None:
-        self.real = now
-        self.now = now
-
-    def witness(self, now: float) -> float:
-        """Advance by the time since the last call, at most two ticks; return that time in full."""
-        gap = max(0.0, now - self.real)
-        self.real = max(self.real, now)
-        self.now += min(gap, 2 * TICK)
-        return gap
 
 
 class Replica:
@@ -86,6 +68,7 @@ class Replica:
         self.id = ReplicaId(node, incarnation)
         self.timing = timing
         self._clock = WitnessedClock(now)
+        self._health = LocalHealth()
         self._members = Membership(self.id, cluster, record.endpoint, timing, budgets)
         self._members.real, self._members.key = now, key
         self.own: Chain = self._members.own  # this node's chain
@@ -105,7 +88,7 @@ class Replica:
         )
         self._ended_until = 0.0
         self._pushed = 0
-        self._next_beat = self._clock.now
+        self._next_beat = now  # on the shell's clock: peers do not wait longer for a busy agent
         self._ticked = now
         self._tick_interval = TICK
         self._departed = False
@@ -284,13 +267,18 @@ class Replica:
 
     # ---- time
 
-    def tick(self, now: float) -> list[Effect]:
-        """Do everything that is due. The shell must process the waiting heartbeats first."""
+    def tick(self, now: float, lag: float = 0.0) -> list[Effect]:
+        """Do everything that is due. The shell must process the waiting heartbeats first.
+
+        `lag` is the time for which data has been waiting that the transport has not read yet.
+        """
         self._witness(now)
         if self._departed:
             return []
-        self._look_at_delay(now)
+        late, self._ticked = now - self._ticked - self._tick_interval, now
+        self._clock.slowdown = self._health.ticked(max(late, lag), now)
         at = self._clock.now
+        self._clock.limit = at + CALM_TICK + DELAY_MIN
         effects = self._detector.tick(at)
         effects += self._removal.tick(at)
         effects += self._members.end_handovers(at)
@@ -298,28 +286,23 @@ class Replica:
         effects += self._dispatcher.tick(at) + self._sync.tick(at)
         effects += self._acks.tick(at)
         self._forget_ended(at)
-        waits = self._acks.pending or self._members.handovers or self._members.slowdown > 1
-        calm = self._detector.calm and not waits and self.timing.heartbeat_interval >= 2 * CALM_TICK
+        waits = self._acks.pending or self._members.handovers
+        calm = self.calm and not waits and self.timing.heartbeat_interval >= 2 * CALM_TICK
         self._tick_interval = CALM_TICK if calm else TICK
-        if at >= self._next_beat:
-            effects.append(Broadcast(self._heartbeat_of_ours(at)))
+        if now >= self._next_beat:
+            effects.append(Broadcast(self._heartbeat_of_ours(now)))
         return effects
 
-    def _look_at_delay(self, now: float) -> None:
-        """Note how late this tick is.
-
-        While many agents share few processors, as when all of them start, questions that are
-        repeated too soon make the delay longer, and it would never end. (Compare the local health
-        multiplier of Lifeguard: Dadgar, Phillips, Currey, DSN 2018.)
-        """
-        delay, self._ticked = 1 + (now - self._ticked - self._tick_interval) / TICK, now
-        delay = min(delay, SLOWDOWN_MAX) if delay > 1.5 else 1.0
-        self._members.slowdown = max(delay, self._members.slowdown * SLOWDOWN_DECAY)
+    @property
+    def calm(self) -> bool:
+        """True if no peer was silent or down at the last tick, and this agent keeps up."""
+        return self._detector.calm and self._clock.slowdown == 1
 
     def deadline(self) -> float:
         """Return the number of seconds after which `tick` must be called at the latest."""
-        soonest = min(self._next_beat, self._sync.due(), self._detector.due)
-        return max(0.0, min(soonest - self._clock.now, self._tick_interval))
+        clock = self._clock
+        due = (min(self._sync.due(), self._detector.due) - clock.now) * clock.slowdown
+        return max(0.0, min(due, self._next_beat - clock.real, self._tick_interval))
 
     def _heartbeat_of_ours(self, now: float) -> Heartbeat:
         members, interval = self._members, self.timing.heartbeat_interval
@@ -483,6 +466,10 @@ class Replica:
         """Return the extent of the isolation if this node is probably cut off, else None."""
         self._witness(now)
         return self._detector.guard.isolation(self._clock.now)
+
+    def overload(self, now: float) -> Overload | None:
+        """Return the extent of the overload if this agent does not keep up, else None."""
+        return self._health.overload(now)
 
     def overlay(self, node: str) -> NodeState | None:
         """Return SUSPECT or RESTARTING if the node is in that state; its entries then show it."""

@@ -29,13 +29,14 @@ from discoagent.core.messages import (
     SyncRequest,
     Want,
 )
-from discoagent.core.peer import PRESENT, Peer
+from discoagent.core.peer import NEVER, PRESENT, Peer
 from discoagent.core.ring import STEP_WEIGHT, weight_of, weight_of_end
 
 REQUEST_TIMEOUT = 1.5
 HEARTBEAT_PATIENCE = 0.5  # a heartbeat may overtake its delta, which uses another socket
 LATE_SECONDS = 30.0  # for which the answer to a request that timed out is still used
 STRUCK_OUT_PAUSE = 1.0  # before all servers are tried again, if none could provide the chain
+STRUCK_OUT_PAUSE_MAX = 4.0  # it doubles: a slow server would answer every repetition
 
 
 @dataclass(slots=True)
@@ -84,6 +85,8 @@ class MissingRange:
     failed_servers: set[str] = field(default_factory=set)
     request: int | None = None  # the pending request, one for each chain
     assembly: SnapshotAssembly | None = None
+    pause: float = STRUCK_OUT_PAUSE  # after all holders have failed
+    paused_until: float = NEVER
 
 
 @dataclass(slots=True)
@@ -136,7 +139,8 @@ class Sync:
             missing = MissingRange(peer.replica, clock, now + patience)
             self._missing[peer.replica.node] = self._idle[peer.replica.node] = missing
         missing.goal = max(missing.goal, clock)
-        missing.due = min(missing.due, now + patience)
+        earliest = missing.paused_until if holder in missing.holders else now
+        missing.due = min(missing.due, max(now + patience, earliest))
         missing.holders[holder] = None
 
     def pump(self, now: float) -> list[Effect]:
@@ -180,12 +184,13 @@ class Sync:
                 continue
             return holder
         missing.failed_servers.clear()
-        missing.due = now + STRUCK_OUT_PAUSE
+        missing.due = missing.paused_until = now + missing.pause
+        missing.pause = min(2 * missing.pause, STRUCK_OUT_PAUSE_MAX)
         return None
 
     def _ask(self, server: str, names: list[str], now: float) -> Effect:
         self._number += 1
-        deadline = now + REQUEST_TIMEOUT * self._members.slowdown
+        deadline = now + REQUEST_TIMEOUT
         self._requests[self._number] = PendingRequest(server, names, deadline)
         wants = []
         for name in names:
@@ -220,6 +225,7 @@ class Sync:
             self._idle[name] = missing
             missing.due = now
             if name in request.came or (request.came and not strike):
+                missing.pause = STRUCK_OUT_PAUSE
                 continue  # this chain advanced, or the answer was full before it
             if strike or name != request.server:
                 missing.failed_servers.add(request.server)

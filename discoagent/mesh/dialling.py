@@ -12,6 +12,7 @@ an IPv4 bind. All are tried in parallel, and only together do they show that no 
 import asyncio
 import contextlib
 import errno
+import socket
 from collections.abc import AsyncIterator
 
 from discoagent.core.effects import DialOutcome
@@ -36,6 +37,8 @@ async def dial(endpoint: str) -> DialOutcome:
             found = await resolve(parse(endpoint))
     except (OSError, ValueError, TimeoutError):
         return DialOutcome.SILENT
+    if len(found) == 1:  # the usual case needs no further task
+        return await _dial_address(found[0], until) or DialOutcome.SILENT
     outcomes = await asyncio.gather(*(_dial_address(it, until) for it in found[:ADDRESSES_MAX]))
     return min(filter(None, outcomes), key=STRENGTH.index, default=DialOutcome.SILENT)
 
@@ -69,21 +72,23 @@ async def pause_aware_timeout(until: float) -> AsyncIterator[None]:
 
 async def _dial_address(address: Endpoint, until: float) -> DialOutcome | None:
     """Try one address; None if this host has no route to it, which proves nothing."""
+    loop = asyncio.get_running_loop()
     try:
-        async with pause_aware_timeout(until):
-            reader, writer = await asyncio.open_connection(address.host, address.port)
-    except ConnectionError:  # refused, or closed immediately because the process is ending
+        with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as end:
+            end.settimeout(0)
+            async with pause_aware_timeout(until):
+                await loop.sock_connect(end, address)
+            return await _greeting(end)
+    except ConnectionError:  # refused, or reset because the process is ending
         return DialOutcome.REFUSED
     except OSError as error:
         return None if error.errno in NO_WAY else DialOutcome.SILENT
+
+
+async def _greeting(end: socket.socket) -> DialOutcome:
+    loop = asyncio.get_running_loop()
     try:
-        async with pause_aware_timeout(asyncio.get_running_loop().time() + GREETING_TIMEOUT):
-            return DialOutcome.OPEN if await reader.read(1) else DialOutcome.REFUSED
+        async with pause_aware_timeout(loop.time() + GREETING_TIMEOUT):
+            return DialOutcome.OPEN if await loop.sock_recv(end, 1) else DialOutcome.REFUSED
     except TimeoutError:
         return DialOutcome.MUTE
-    except OSError:  # reset: the process ended meanwhile
-        return DialOutcome.REFUSED
-    finally:
-        writer.close()
-        with contextlib.suppress(OSError):
-            await writer.wait_closed()

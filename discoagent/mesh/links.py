@@ -1,8 +1,10 @@
 """The connection to one peer: a DEALER to its ROUTER, and the subscription to its PUB.
 
-libzmq reconnects by itself. Host names are resolved here, because a lookup would block its I/O
-thread, and because a name may have several or changing addresses. Keys are chosen here as well:
-each attempt offers the next one, until the peer accepts one.
+libzmq reconnects by itself, until a dial finds no process there: then the link rests, because the
+attempts of a whole cluster would take the processor from an agent that starts. Host names are
+resolved here, because a lookup would block libzmq's I/O thread, and because a name may have several
+or changing addresses. Keys are chosen here as well: each attempt offers the next one, until the
+peer accepts one.
 
 The DEALER has a monitor only until both connections are established, because that takes two
 descriptors and two queues. From then on the one monitor of the SUB socket reports their end.
@@ -13,11 +15,13 @@ import contextlib
 import errno
 import ipaddress
 import itertools
+import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 
 import zmq
 
+from discoagent.core.effects import DialOutcome
 from discoagent.endpoints import Endpoint, is_literal, resolve
 from discoagent.mesh.curve import OTHER_MECHANISM, KeyRefusal, Keys, dial, refused_outbound
 from discoagent.mesh.sockets import (
@@ -30,6 +34,7 @@ from discoagent.mesh.sockets import (
     RECONNECT_INTERVAL_MS,
     Drain,
     Monitor,
+    TcpConnection,
     new_dealer,
     round_trip,
     tcp,
@@ -40,6 +45,9 @@ WAITING_MAX = 64  # waiting messages until the peer has been reached
 LOOKUP_INTERVAL = 2.0  # seconds between two lookups of an unreachable host name
 KEYS_INTERVAL = 0.5  # seconds until all keys are offered again to a peer that accepted none
 REFUSAL_INTERVAL = 1.0  # seconds between two reports of such a peer
+ACK_SECONDS = 0.25  # a kernel delays its acknowledgement by at most 0.2 s
+OUTCOME_LIFE = 30.0  # seconds for which acknowledgements confirm the outcome of a dial
+ACCEPTING = (DialOutcome.OPEN, DialOutcome.MUTE)
 HUNG_UP = (errno.EPIPE, errno.ECONNRESET)
 
 Publishers = defaultdict[tuple[str, int], dict[str, str]]
@@ -99,7 +107,11 @@ class Link:
         self._lookup: asyncio.Task[None] | None = None
         self._retry: asyncio.TimerHandle | None = None
         self._current: Endpoint | None = None
-        self._descriptor = -1
+        self._descriptor = -1  # the DEALER's, from its TCP connection on
+        self._subscribing = False  # the SUB is connected, and in its handshake
+        self._resting = False
+        self._outcome: DialOutcome | None = None  # of the last dial
+        self._dialled_at = 0.0
         self._dealer = new_dealer(context)
         self._monitor: Monitor | None = None
         self._subscribed = False
@@ -113,7 +125,7 @@ class Link:
 
     def send(self, frame: "bytes | zmq.Frame") -> None:
         """Queue a message; raises zmq.Again if the queue is full."""
-        if not self.up and (self._is_name or len(self._keys.cluster) > 1):
+        if not self.up and (self._resting or self._is_name or len(self._keys.cluster) > 1):
             if len(self._waiting) == WAITING_MAX:
                 raise zmq.Again
             self._waiting.append(frame)
@@ -134,6 +146,45 @@ class Link:
         latest = subscribers.get(host)
         return latest or round_trip(self._descriptor, (host, port - 1), shortest=True)
 
+    @property
+    def shaking_hands(self) -> bool:
+        """True if a peer has accepted one of the connections, and the handshake is not complete."""
+        return self._subscribing or (self._descriptor >= 0 and not self.up)
+
+    async def known_outcome(self) -> DialOutcome | None:
+        """Return the outcome of a dial if the connection shows it: a slow peer needs no other.
+
+        A handshake shows that the port accepts. The outcome of a recent dial still holds if the
+        peer's kernel acknowledges a message that was just sent.
+        """
+        if self._descriptor >= 0 and not (self.up or self._failures):
+            return DialOutcome.OPEN
+        outcome, began = self._outcome, time.monotonic()
+        if not self.up or outcome not in ACCEPTING or began - self._dialled_at > OUTCOME_LIFE:
+            return None
+        await asyncio.sleep(ACK_SECONDS)
+        if self._current is None:
+            return None
+        host, port = _plain(self._current)
+        connection = TcpConnection(self._descriptor, (host, port - 1))
+        return outcome if connection.acknowledged_within(time.monotonic() - began) else None
+
+    def dialled(self, outcome: DialOutcome) -> None:
+        """Rest while no process listens, and connect as soon as one does."""
+        before, self._outcome, self._dialled_at = self._outcome, outcome, time.monotonic()
+        if self.up or self.shaking_hands:
+            return
+        if outcome is DialOutcome.REFUSED:
+            self._stop()
+            self._resting = True
+        elif outcome in ACCEPTING and (self._resting or before is DialOutcome.SILENT):
+            self.redial()  # the kernel repeats a lost SYN only after a second or more
+
+    def wake(self) -> None:
+        """Connect again, if the link rests."""
+        if self._resting:
+            self.redial()
+
     def use(self, keys: Keys) -> None:
         """Offer these keys from now on; a connection that was made with another one ends."""
         offered = self._keys.cluster[self._offered]
@@ -145,9 +196,13 @@ class Link:
             self._set_up(up=False)
             self._dial_again()
 
+    def subscription_began(self) -> None:
+        """Process that the peer's PUB has accepted the connection."""
+        self._subscribing = True
+
     def subscription_changed(self, *, up: bool) -> None:
         """Process that the connection to the peer's PUB was established, or has ended."""
-        self._subscribed = up
+        self._subscribed, self._subscribing = up, False
         if self._monitor is not None:
             self._unwatch_if_complete()
         elif up:
@@ -168,15 +223,18 @@ class Link:
 
         The socket stays, for there may be no descriptor left for another.
         """
+        self._stop()
+        self.lost = self._resting = False
+        if self._lookup is None:
+            self._begin()
+
+    def _stop(self) -> None:
         for timer in (self._retry, self._again):
             if timer is not None:
                 timer.cancel()
         self._retry = self._again = None
         self._set_up(up=False)
-        self.lost = False
         self._hang_up()
-        if self._lookup is None:
-            self._begin()
 
     def close(self, *, linger: bool) -> None:
         """Close both connections. With `linger`, a connected peer gets queued messages first."""
@@ -217,7 +275,7 @@ class Link:
     def _dial(self, address: Endpoint) -> None:
         self._current = address
         self._failure = 0
-        self._subscribed = False
+        self._subscribed = self._resting = False
         try:
             self._watch()
         except zmq.ZMQError:  # the subscription stands in for it
@@ -248,6 +306,7 @@ class Link:
                 self._dealer.disconnect(tcp(self._dealer, *self._current))
             self._unsubscribe()
             self._current = None
+        self._descriptor, self._subscribing = -1, False
 
     def _subscribe(self, address: Endpoint) -> None:
         """Subscribe to the peer's PUB, or replace the subscription of another endpoint there."""
@@ -272,6 +331,8 @@ class Link:
             del self._publishers[address]
 
     def _on_event(self, event: int, value: int, _: str) -> None:
+        if self._resting:  # an event of the last attempts
+            return
         if event & CONNECTED:
             self._descriptor = value
         elif event & LINK_UP:
@@ -280,6 +341,7 @@ class Link:
             self._on_key(self._keys.cluster[self._offered])
             self._unwatch_if_complete()
         elif event & LINK_DOWN:
+            self._descriptor = -1
             if self.up or self._failure:
                 self._offer_next()
             self._set_up(up=False)

@@ -19,7 +19,7 @@ from discoagent.model.cluster_key import ClusterKey
 PAIR_ATTEMPTS = 1000  # beside many connections, few ports in a row are free
 KERNEL_ATTEMPTS = 100  # after them, ports are tried that the kernel does not give to connections
 OTHER_PORTS = range(10_000, 32_768)
-BACKLOG = 1024  # a whole cluster may dial at once
+BACKLOG = 4096  # a whole cluster may dial at once
 
 
 class BindError(Conflict):

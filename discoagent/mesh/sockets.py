@@ -29,11 +29,12 @@ from zmq.utils.monitor import parse_monitor_message
 from discoagent.core.digest import hashed
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import MESSAGE_BYTES_MAX, NODES_MAX
-from discoagent.core.timing import CONNECT_TIMEOUT
 
 TURN = 0.001  # seconds for the messages of one socket before other work gets a turn
 FAREWELL_LINGER_MS = 300  # for sending the last messages to a connected peer
-HANDSHAKE_TIMEOUT_MS = 15_000  # for a listener that sends nothing
+# Both count the time in which the I/O thread is behind, and then throw away what was slow.
+CONNECT_TIMEOUT_MS = 2_500  # the default is 134 s
+HANDSHAKE_TIMEOUT_MS = 60_000  # for a listener that sends nothing
 UNACKNOWLEDGED_MS_MAX = 5000  # closes connections to a vanished host, even with full buffers
 RECONNECT_INTERVAL_MS = 200  # libzmq draws each wait from [interval, 2 x interval)
 SMALL_FRAME_BYTES_MAX = 4096  # for heartbeats and handshakes
@@ -74,7 +75,7 @@ def new_context() -> "zmq.Context[zmq.Socket[bytes]]":
 
 def _tcp_options(socket: "zmq.Socket[bytes]") -> None:
     socket.set(zmq.LINGER, 0)  # by default, closing waits forever for an unreachable peer
-    socket.set(zmq.CONNECT_TIMEOUT, int(CONNECT_TIMEOUT * 1000))  # the default is 134 s
+    socket.set(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
     socket.set(zmq.HANDSHAKE_IVL, HANDSHAKE_TIMEOUT_MS)
     socket.set(zmq.TCP_MAXRT, UNACKNOWLEDGED_MS_MAX)
     # No RECONNECT_IVL_MAX: peers would retry in step, and late after a fault.
@@ -151,6 +152,7 @@ def tcp(socket: "zmq.Socket[bytes]", host: str, port: int | str) -> str:
 
 
 _BYTES_ACKED, _BYTES_RECEIVED = 120, 128  # their places in `struct tcp_info`, <linux/tcp.h>
+_LAST_ACK = 56  # `tcpi_last_ack_recv`, in milliseconds
 _NO_ADDRESS = bytes(16)  # a sockaddr of the family AF_UNSPEC
 
 
@@ -192,12 +194,19 @@ class TcpConnection(NamedTuple):
         """Return how many bytes the peer has sent; None if the connection has ended."""
         return self._count_at(_BYTES_RECEIVED)
 
+    def acknowledged_within(self, seconds: float) -> bool:
+        """Return whether the peer's kernel has sent an acknowledgement in the last seconds."""
+        info = self.info(_LAST_ACK + 4)
+        return bool(info) and struct.unpack_from("=I", info, _LAST_ACK)[0] <= seconds * 1000
+
     def _count_at(self, place: int) -> int | None:
         info = self.info(place + 8)
         return None if len(info) < place + 8 else struct.unpack_from("=Q", info, place)[0]
 
     def info(self, size: int) -> bytes:
         """Return at most so many bytes of its `struct tcp_info`; none if it has ended."""
+        if self.descriptor < 0:
+            return b""
         with contextlib.suppress(OSError), borrowed(self.descriptor) as end:
             info = end.getsockopt(tcp_socket.IPPROTO_TCP, tcp_socket.TCP_INFO, size)
             if end.getpeername()[:2] == self.peer:
@@ -245,7 +254,7 @@ def round_trip(descriptor: int, peer: tuple[str, int], *, shortest: bool = False
     handshake, which both sides send.
     """
     place = _SHORTEST if shortest else _AVERAGE
-    info = TcpConnection(descriptor, peer).info(_SHORTEST + 4) if descriptor >= 0 else b""
+    info = TcpConnection(descriptor, peer).info(_SHORTEST + 4)
     if len(info) < place + 4:  # a kernel that does not measure it answers less
         return None
     (microseconds,) = struct.unpack_from("=I", info, place)

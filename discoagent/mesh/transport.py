@@ -18,6 +18,7 @@ from time import monotonic
 import zmq
 
 from discoagent.core.digest import hashed
+from discoagent.core.effects import DialOutcome
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import DEFAULT_BUDGETS, NODES_MAX
 from discoagent.core.messages import (
@@ -38,6 +39,8 @@ from discoagent.mesh.curve import (
     NodeKey,
     refused_inbound,
 )
+from discoagent.mesh.dialling import dial
+from discoagent.mesh.lag import LagGauge
 from discoagent.mesh.links import Link, Publishers
 from discoagent.mesh.listeners import Listeners, lend
 from discoagent.mesh.publisher import Publisher
@@ -152,6 +155,7 @@ class Transport:
             self._context, self._listeners.publisher, self._connections, partial(self._count, "pub")
         )
         self._subscriber = new_subscriber(self._context, self._topic)
+        self.lag = LagGauge(self._context)
 
     def start(self) -> None:
         """Start reading. Needs a running event loop; messages that arrived before are not lost."""
@@ -186,6 +190,7 @@ class Transport:
     def close(self) -> None:
         """Close everything. Waits at most 0.3 s for the last messages to connected peers."""
         self._publisher.close()
+        self.lag.close()
         self._listeners.close()
         for reader in self._readers:
             reader.close()
@@ -201,7 +206,8 @@ class Transport:
 
     def connect(self, endpoint: str) -> None:
         """Open the DEALER to this endpoint and subscribe to its PUB. No effect if that is done."""
-        if endpoint in self._links:
+        if link := self._links.get(endpoint):
+            link.wake()
             return
         try:
             self._links[endpoint] = Link(
@@ -239,13 +245,31 @@ class Transport:
             link.close(linger=True)
 
     def redial(self, endpoint: str) -> None:
-        """Replace both connections, which may be broken for good; queued messages are dropped."""
+        """Replace both connections, which may be broken for good; queued messages are dropped.
+
+        A handshake is not begun again because it is slow.
+        """
         link = self._links.get(endpoint)
         if link is None:
             self.connect(endpoint)
-        else:
+        elif not link.shaking_hands:
             self._unbroken.pop(endpoint, None)
             link.redial()
+
+    async def dial(self, endpoint: str) -> DialOutcome:
+        """Find out why an endpoint is silent, and let its link act on that."""
+        link = self._links.get(endpoint)
+        if link is not None and (outcome := await link.known_outcome()):
+            return outcome
+        outcome = await dial(endpoint)
+        if link is not None and link is self._links.get(endpoint):
+            link.dialled(outcome)
+        return outcome
+
+    def accepted(self, endpoint: str) -> bool:
+        """Return whether a process at this endpoint has accepted our connection."""
+        link = self._links.get(endpoint)
+        return link is not None and (link.up or link.shaking_hands)
 
     def _take_link(self, endpoint: str) -> Link | None:
         self._unbroken.pop(endpoint, None)
@@ -370,12 +394,15 @@ class Transport:
     def _on_subscription(self, event: int, value: int, address: str) -> None:
         if not event & LINK_UP:
             self._publisher_at.pop(value, None)
-        if not event & CONNECTED:
-            host, _, port = address.removeprefix("tcp://").rpartition(":")
-            at = (host.strip("[]").partition("%")[0], int(port or 0))
-            for endpoint in list(self._publishers.get(at, ())):
-                if link := self._links.get(endpoint):
-                    link.subscription_changed(up=bool(event & LINK_UP))
+        host, _, port = address.removeprefix("tcp://").rpartition(":")
+        at = (host.strip("[]").partition("%")[0], int(port or 0))
+        for endpoint in list(self._publishers.get(at, ())):
+            if (link := self._links.get(endpoint)) is None:
+                continue
+            if event & CONNECTED:
+                link.subscription_began()
+            else:
+                link.subscription_changed(up=bool(event & LINK_UP))
 
     def _take_question(self) -> None:
         name = self._first(self._router, "router").bytes
@@ -487,7 +514,7 @@ class Transport:
         if former is None and type(envelope.message) is Hello:
             # A peer has restarted. Until libzmq's next attempt, its changes could not be fetched.
             link = self._links.get(envelope.message.endpoint)
-            if link is not None and link.lost:
+            if link is not None and link.lost and not link.shaking_hands:
                 link.redial()
         self._routes[sender] = name, envelope.key
         self._routes.move_to_end(sender)

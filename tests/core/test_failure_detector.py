@@ -265,7 +265,7 @@ class TestGone:
         refuses(detector, 12.0)
 
         assert b.state is NodeState.RESTARTING
-        assert refuses(detector, 15.0, SILENT) == []
+        assert refuses(detector, 14.0, SILENT) == []
         assert forget_requests(detector.tick(16.0)) == []
         assert forget_requests(detector.tick(16.25)) == down(
             NodeState.RESTARTING, "its port refused, then nothing answered: its host is gone"
@@ -279,6 +279,7 @@ class TestGone:
         refuses(detector, 11.5)
 
         assert b.state is NodeState.RESTARTING
+        assert refuses(detector, 13.5, SILENT) == []
         assert forget_requests(detector.tick(15.5)) == []
         assert forget_requests(detector.tick(15.75)) == down(
             NodeState.RESTARTING, "its port refused, then nothing answered: its host is gone"
@@ -292,9 +293,10 @@ class TestGone:
         for at in (14.0, 17.0, 20.0, 23.0, 26.0):
             assert refuses(detector, at, MUTE) == []
         assert b.mute
-        assert refuses(detector, 29.0, MUTE) == down(
-            NodeState.RESTARTING, f"{STAYS_MUTE}, silent for 19.0 s"
-        )
+        *verdict, disconnect = down(NodeState.RESTARTING, f"{STAYS_MUTE}, silent for 19.0 s")
+        assert refuses(detector, 29.0, MUTE) == verdict
+        assert detector.dialled("b:1", MUTE, 31.0) == (False, [])
+        assert detector.dialled("b:1", REFUSED, 33.0) == (False, [disconnect])
 
     def test_mute_without_grace_is_silence(
         self, members: Membership, detector: FailureDetector, b: Peer

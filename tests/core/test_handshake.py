@@ -150,15 +150,6 @@ class TestSaying:
             handshake.tick(at)
         assert handshake.answered(3) is None
 
-    def test_a_busy_host_repeats_later(self, members: Membership, handshake: Handshake) -> None:
-        """Else its questions would make it still busier."""
-        handshake.greet(["b:1"], 1.0)
-        members.slowdown = 4.0
-
-        for time_outs, pending in ((3.9, True), (4.0, False)):
-            handshake.tick(1.0 + time_outs * GREETING_TIMEOUT)
-            assert handshake.greets("b:1") == pending
-
     def test_not_to_peers_that_are_known_and_welcomed(self, handshake: Handshake) -> None:
         """Seeds are offered again and again by the shell; friends need no second Hello."""
         handshake.greet(["b:1"], 1.0)

@@ -15,10 +15,10 @@ from discoagent.core.effects import (
 )
 from discoagent.core.entry import ReplicaId
 from discoagent.core.failure_detector import (
+    ACCEPTED_DIAL_INTERVAL,
     DIAL_TIMEOUT,
     DOWN_DIAL_INTERVAL,
     DOWN_DIALS_PER_SECOND,
-    MUTE_DIAL_INTERVAL,
     QUESTION_LIFE,
     FailureDetector,
 )
@@ -70,8 +70,8 @@ class TestDials:
         """Each dial takes a place in its accept queue."""
         refuses(detector, 11.6, MUTE)
 
-        assert Dial("b:1") not in detector.tick(11.6 + MUTE_DIAL_INTERVAL - 0.1)
-        assert Dial("b:1") in detector.tick(11.6 + MUTE_DIAL_INTERVAL)
+        assert Dial("b:1") not in detector.tick(11.6 + ACCEPTED_DIAL_INTERVAL - 0.1)
+        assert Dial("b:1") in detector.tick(11.6 + ACCEPTED_DIAL_INTERVAL)
 
     def test_a_silent_peer_with_reported_beats_is_connected_again(
         self, detector: FailureDetector, b: Peer
@@ -127,7 +127,7 @@ class TestDials:
         assert Dial("b:1") in detector.tick(13.25)
 
     def test_many_silent_peers(self, members: Membership, detector: FailureDetector) -> None:
-        """Each is dialled less often, and less often still while this host is busy."""
+        """Each is dialled less often."""
         for number in range(64):
             meet(members, ReplicaId(f"n{number}", 1))
 
@@ -144,8 +144,6 @@ class TestDials:
 
         self.now = 11.75
         assert 64 <= dials(2.0) <= 2 * 64
-        members.slowdown = 8.0
-        assert dials(8.0) <= 64
 
     def test_of_an_unknown_endpoint(self, members: Membership, detector: FailureDetector) -> None:
         """Nor of a node that is down: it has no link."""

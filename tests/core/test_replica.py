@@ -329,19 +329,6 @@ class TestTime:
 
         assert a.deadline() == 0.0
 
-    def test_late_ticks(self, cluster: Cluster, a: Replica) -> None:
-        """They show that the host is busy: all timeouts are as much longer, for a while."""
-        for number in range(1, 4):
-            a.tick(cluster.now + number * TICK)
-        assert a._members.slowdown == 1.0
-
-        late = cluster.now + 7 * TICK
-        a.tick(late)
-        assert a._members.slowdown == pytest.approx(4.0)
-        for number in range(1, 9):
-            a.tick(late + number * TICK)
-        assert a._members.slowdown == 1.0
-
     def test_a_handover_ends_by_itself(self, cluster: Cluster, a: Replica) -> None:
         """An incarnation that never settles holds nothing for longer than the grace."""
         cluster.put("b", E1)

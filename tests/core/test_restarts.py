@@ -56,6 +56,7 @@ class Restarter:
         self._say(life, DeltaMessage((delta,)))
         hash_of_b = self._replica._members.peers["b"].node.hash
         self._say(None, Heartbeat(hash_of_b, incarnation, 1, 3, 0, 0, 0))
+        self._replica.tick(self._now)
         if incarnation % 3 == 0:
             self._say(life, Farewell(Parting.RESTART))
         if incarnation % 100 == 0:

@@ -141,6 +141,13 @@ class Peer:
                 await self.heartbeat_waits(0.05)
                 self.drain_heartbeats()
 
+    async def handshakes_done(self, other: "Peer") -> None:
+        """Wait until this peer has seen the end of both handshakes with another."""
+        link = self.transport._links[other.endpoint]
+        async with asyncio.timeout(DEADLINE):
+            while not (link.up and link._subscribed):
+                await self.heartbeat_waits(0.01)
+
     def drain_heartbeats(self) -> int:
         """Remember the heartbeats that have arrived; return their number."""
         heard = self.transport.drain_heartbeats()

@@ -4,7 +4,7 @@ import asyncio
 import errno
 import socket
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import closing
 
 import pytest
@@ -14,8 +14,6 @@ from discoagent.core.timing import CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint
 from discoagent.mesh.dialling import dial
 from tests.mesh.peers import Peer, peers, run
-
-Connect = Callable[..., Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 
 
 async def at_a_listener(said: Callable[[asyncio.StreamWriter], None]) -> DialOutcome:
@@ -109,7 +107,7 @@ def test_a_name_with_several_addresses(
                 return [Endpoint(hosts[it], port) for it in found.split()]
 
             monkeypatch.setattr("discoagent.mesh.dialling.resolve", resolved)
-            monkeypatch.setattr(asyncio, "open_connection", connect)
+            monkeypatch.setattr(asyncio.SelectorEventLoop, "sock_connect", connect)
             if "mute" in found:
                 monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", 0.05)
 
@@ -118,15 +116,13 @@ def test_a_name_with_several_addresses(
     asyncio.run(story())
 
 
-async def connect(
-    host: str, port: int, *, real: Connect = asyncio.open_connection
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def connect(loop, end, address, *, real=asyncio.SelectorEventLoop.sock_connect):
     """Connect, but to two hosts as the kernel does where there is no network to try it in."""
-    if host == "unroutable":
+    if address.host == "unroutable":
         raise OSError(errno.ENETUNREACH, "Network is unreachable")
-    if host == "silent":
+    if address.host == "silent":
         raise TimeoutError
-    return await real(host, port)
+    await real(loop, end, address)
 
 
 @pytest.mark.parametrize(
@@ -145,6 +141,6 @@ def test_errors_of_a_connect(
     async def fail(*_: object) -> None:
         raise error
 
-    monkeypatch.setattr(asyncio, "open_connection", fail)
+    monkeypatch.setattr(asyncio.SelectorEventLoop, "sock_connect", fail)
 
     assert asyncio.run(dial("127.0.0.1:7800")) is outcome

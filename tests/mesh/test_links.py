@@ -242,6 +242,7 @@ async def test_redial_replaces_the_link() -> None:
     with peers(Peer("a"), Peer("b"), Peer("c")) as (a, b, c):
         await a.until_linked(b, c)
         await a.subscribed_to(b)
+        await a.handshakes_done(b)
         a.transport.redial(b.endpoint)
         await a.until(lambda: a.transport.linked(b.endpoint))
         a.transport.send([b.endpoint], hello())
@@ -409,6 +410,7 @@ async def test_with_a_key_each_connection_has_a_name_of_its_own() -> None:
             a.transport.send([b.endpoint], hello(number))
             await b.until(lambda number=number: hello(number) in b.messages)
             names.add(b.transport._routes[a.id][0])
+            await a.handshakes_done(b)
 
         assert len(names) == 3
 

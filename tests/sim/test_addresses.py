@@ -116,6 +116,7 @@ def test_a_renamed_host() -> None:
     world.until(partial(everywhere, world, "ab", "web/d@d"), within=5)
     world.run(world.profile.timing.restart_grace + 2)
     assert state(world, "a", "c") is NodeState.DOWN
+    world.forget("a", "c")
 
     assert all(world.hosts[name].links.to("d") for name in "ab")
     world.settle()

@@ -388,8 +388,11 @@ def test_more_silent_nodes_than_a_probe_names() -> None:
 
 
 def test_a_rack_behind_a_firewall() -> None:
-    """The heartbeats of 14 among 30 nodes are blocked: each of the 14 is asked in time."""
-    world = many(30)
+    """The heartbeats of 14 among 30 nodes are blocked: each of the 14 is asked in time.
+
+    Without a grace, because their ports answer.
+    """
+    world = many(30, profile=Profile(timing=Timing(restart_grace=0)))
     rack = set(world.names[:14])
     world.network.lose = lambda source, _target, channel, _frame: (
         source in rack and channel is Channel.PUBLISH
@@ -413,13 +416,14 @@ def test_an_agent_that_pauses_again_and_again(end: str, within: int) -> None:
 
 
 def test_links_come_back_late_after_a_pause() -> None:
-    """A host sleeps for 10 s, and its network is back 3.5 s after it."""
-    for seed in range(4):
+    """A host sleeps for 10 s, and its network is back 3 s after it."""
+    for seed in range(8):
         world = three(seed, names="abcd")
+        world.run(seed / 8)  # the last heartbeats are up to a second old
         before = len(world.events("b"))
         world.pause("b", 10)
         world.partition({"b"}, {"a", "c", "d"})
-        world.run(13.5)
+        world.run(13)
         world.heal()
         world.run(5)
 

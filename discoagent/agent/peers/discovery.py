@@ -39,10 +39,11 @@ class Discovery:
         former: Iterable[KnownPeer],
         ready_line: str,
         caught_up: Callable[[], None],
+        accepted: Callable[[str], bool] = lambda _: False,
     ) -> None:
         """`former` are the peers of the previous incarnation; `ready_line` is logged when ready.
 
-        `caught_up` is called once.
+        `caught_up` is called once. `accepted`: see `Seeds`.
         """
         self._loop = loop
         self._driver = driver
@@ -56,7 +57,7 @@ class Discovery:
         self._now = driver.now
         self._ready_line = ready_line
         self._alone: asyncio.TimerHandle | None = None
-        self._seeds = Seeds(driver.greet, driver.replica.reached, driver.seed_unreachable)
+        self._seeds = Seeds(driver.greet, driver.replica.reached, driver.seed_unreachable, accepted)
         self._joins = Joins(driver.join)
         self.readiness = Readiness(loop)
 

@@ -14,6 +14,7 @@ from discoagent.mesh.dialling import dial
 RETRY = 1.0  # seconds between two rounds until a seed is reached, and between connection attempts
 ROUNDS_REACHED = 10  # the interval of rounds after that, in these seconds
 DIALS_A_ROUND = 16
+DIALS_PENDING_MAX = 2 * DIALS_A_ROUND  # one takes up to two rounds, unless this agent is behind
 WHY_SILENT = {  # the reason for a missing answer, by the outcome of a dial
     DialOutcome.SILENT: ": its host does not answer, or a firewall drops the connection",
     DialOutcome.MUTE: ": a process accepts the connection, but sends nothing",
@@ -36,13 +37,16 @@ class Seeds:
         greet: Callable[[Iterable[str]], None],
         reached: Callable[[], Mapping[str, str]],
         unreachable: Callable[[str], None],
+        accepted: Callable[[str], bool],
     ) -> None:
         """`greet` sends a Hello to endpoints; `reached` returns the endpoints of present nodes.
 
-        `unreachable` is called with each endpoint at which a dial found no process.
+        `unreachable` is called with each endpoint at which a dial found no process. `accepted`
+        returns whether an endpoint has accepted the connection of its Hello: it needs no dial.
         """
         self._greet = greet
         self._unreachable = unreachable
+        self._accepted = accepted
         self._reached = reached
         self._answered: dict[str, str] = {}
         self._found: dict[str, tuple[str, ...]] = {}
@@ -118,7 +122,10 @@ class Seeds:
         self._answered = {each: node for each, node in self._answered.items() if each in found}
         self._living &= found
         lost = self._lost(found - self._open)
-        for endpoint in sorted(lost, key=self._dialled.__getitem__)[:DIALS_A_ROUND]:
+        slow = set(filter(self._accepted, lost))
+        self._living |= slow
+        due = sorted((it for it in lost if it not in slow), key=self._dialled.__getitem__)
+        for endpoint in due[: min(DIALS_A_ROUND, DIALS_PENDING_MAX - len(self._dials))]:
             self._dialled[endpoint] = self._round
             task = asyncio.get_running_loop().create_task(self._dial(endpoint))
             self._dials.add(task)

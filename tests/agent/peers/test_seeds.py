@@ -22,8 +22,11 @@ class Agent:
     def __init__(self) -> None:
         self.greeted: list[str] = []
         self.reached: dict[str, str] = {}
+        self.accepted: set[str] = set()
         self._changed = asyncio.Event()
-        self.seeds = Seeds(self._greet, lambda: self.reached, lambda _: None)
+        self.seeds = Seeds(
+            self._greet, lambda: self.reached, lambda _: None, self.accepted.__contains__
+        )
 
     def _greet(self, endpoints: Iterable[str]) -> None:
         self.greeted += endpoints
@@ -70,6 +73,19 @@ def test_answers_of_peers_that_are_no_seeds_are_not_remembered() -> None:
         return seeds._answered
 
     assert asyncio.run(story()) == {"127.0.0.1:1": "1"}
+
+
+def test_a_seed_that_has_accepted_the_connection_is_not_dialled():
+    """It is slow, and a dial would be more work for it."""
+
+    async def story():
+        agent = Agent()
+        agent.accepted.add(HERE)
+        agent.seeds.use([HERE])
+        agent.seeds._found = {HERE: (HERE,)}
+        return agent.seeds._dial_lost(), len(agent.seeds._dials), agent.seeds.host_answered(HERE)
+
+    assert asyncio.run(story()) == (True, 0, True)
 
 
 class Network:

@@ -1,0 +1,156 @@
+"""A peer whose host answers gets time, keeps its connections, and is given little to do."""
+
+from collections import Counter
+
+import pytest
+
+from discoagent.core.anti_entropy import ASKERS_AT_ONCE, AntiEntropy
+from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Send
+from discoagent.core.entry import ReplicaId
+from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
+from discoagent.core.member_reports import REPORTS_PER_SECOND, member_reports
+from discoagent.core.membership import Membership
+from discoagent.core.messages import Heartbeat, Hello, Welcome
+from discoagent.core.sync import Sync
+from discoagent.core.timing import TICK, Timing
+from tests.core.vocabulary import B, meet
+
+OPEN, REFUSED, MUTE, SILENT = DialOutcome
+
+
+def run(detector, outcome, since, until, heard=()):
+    """Tick, give each dial its outcome, and hear some peers; return all effects."""
+    effects = []
+    for turn in range(1, round((until - since) / TICK) + 1):
+        now = since + turn * TICK
+        for peer in heard:
+            peer.heard = now
+        ticked = detector.tick(now)
+        effects += ticked
+        for dial in (it for it in ticked if isinstance(it, Dial)):
+            effects += detector.dialled(dial.endpoint, outcome, now + (outcome is SILENT))[1]
+    return effects
+
+
+def crowd(members, count, prefix="n"):
+    return [meet(members, ReplicaId(f"{prefix}{number}", 1)) for number in range(count)]
+
+
+@pytest.mark.parametrize("met", [True, False])
+def test_a_port_that_answers_gives_the_grace_and_keeps_the_connections(members, detector, met):
+    b = meet(members, B, heard=met)
+
+    run(detector, OPEN, 10, 26)
+    assert b.state is NodeState.SUSPECT
+    assert "may be overloaded" in b.evidence
+
+    assert Disconnect("b:1") not in run(detector, OPEN, 26, 60)
+    assert b.state is NodeState.DOWN
+    assert run(detector, SILENT, 60, 65).count(Disconnect("b:1")) == 1
+
+
+def test_each_peer_with_an_open_port_is_asked_soon(members, detector):
+    """Perhaps only their heartbeats are blocked."""
+    peers = crowd(members, 14)
+    run(detector, OPEN, 10, 12.5, crowd(members, 16, "other"))
+
+    assert all(peer.questioned > 10 for peer in peers)
+
+
+def test_no_grace_if_another_process_may_have_the_port(detector, b):
+    detector.link_down("b:1", 10.5)
+    detector.dialled("b:1", OPEN, 10.5)
+    run(detector, OPEN, 10.5, 14.25)
+
+    assert b.state is NodeState.DOWN
+
+
+def test_a_slow_peer_whose_host_fails_is_down_before_its_grace_ends(detector, b):
+    run(detector, OPEN, 10, 15)
+    run(detector, SILENT, 15, 18)
+    assert b.state is NodeState.SUSPECT
+
+    assert Disconnect("b:1") in run(detector, SILENT, 18, 20.5)
+    assert b.state is NodeState.DOWN
+
+
+def test_a_port_that_opens_during_a_restart_is_no_failed_host(detector, b):
+    detector.farewell(b, 10.0)
+    run(detector, REFUSED, 10, 12)
+    run(detector, OPEN, 12, 24)
+
+    assert b.state is NodeState.RESTARTING
+
+
+@pytest.mark.parametrize("outcome", [OPEN, MUTE])
+def test_a_slow_peer_gets_at_most_as_much_again_as_its_heartbeats(detector, b, outcome):
+    effects = run(detector, outcome, 10, 24)
+
+    assert 0 < sum(isinstance(it, Dial | Send) for it in effects) <= 14 + 1
+
+
+@pytest.mark.parametrize("outcome", [OPEN, MUTE, REFUSED])
+@pytest.mark.parametrize("absent", [3, 12, 40])
+def test_the_work_does_not_grow_with_the_absent_peers(members, detector, outcome, absent):
+    crowd(members, absent)
+    others = crowd(members, 48, "other")
+    run(detector, outcome, 10, 12.5, others)
+
+    kinds = Counter(type(it) for it in run(detector, outcome, 12.5, 24.5, others))
+
+    assert kinds[Dial] <= 12
+    assert 0 < kinds[Send] <= 2 * 12
+
+
+def test_a_slow_server_is_asked_less_and_less_often(members, b):
+    sync, asked = Sync(members), []
+    for turn in range(120):
+        now = 10 + turn * TICK
+        sync.behind(b, 9, "b", now)  # as each of its heartbeats does
+        asked += [now for _ in sync.tick(now)]
+
+    assert [at - 10 for at in asked[:5]] == [0, 2.5, 6, 11.5, 17]
+
+
+def lists_in(handshake, hello, senders, now):
+    """Return how many of the Welcomes for these peers list the members."""
+    answers = (handshake.hello(hello(it), it.replica, now)[1][-1] for it in senders)
+    return sum(isinstance(it, Answer) and bool(it.message.members) for it in answers)
+
+
+def test_lists_of_all_members_are_paced_except_for_newcomers(members):
+    peers = crowd(members, REPORTS_PER_SECOND // 2)
+    handshake = Handshake(members)
+
+    def hello(digest, features=()):
+        return lambda peer: Hello(1, "home", peer.endpoint, WIRE, features, 0, digest)
+
+    assert lists_in(handshake, hello(7, (NO_MEMBERS,)), peers[:20], 10.0) == 0
+    assert lists_in(handshake, hello(7), peers[:20], 10.0) == 3
+    assert lists_in(handshake, hello(7), peers[:20], 11.0) == 2
+    assert lists_in(handshake, hello(0), peers[:20], 11.0) == 20
+
+
+def test_an_agent_that_has_just_read_the_members_asks_for_no_further_list(members):
+    crowd(members, REPORTS_PER_SECOND + 100)
+    handshake = Handshake(members)
+    handshake.greet(["b:1"], 10.0)
+    welcome = Welcome(1, "home", "b:1", WIRE, (), 0, member_reports(members, B, 10.0))
+    handshake.welcome(welcome, B, handshake.answered(1), 10.0)
+
+    assert handshake.again("n1:1", 10.0)[-1].message.features == (NO_MEMBERS,)
+    assert handshake.again("n2:1", 11.0)[-1].message.features == ()
+
+
+def test_the_majority_does_not_ask_one_node_all_at_once():
+    size, askers = 160, Counter()
+    for number in range(size):
+        members = Membership(ReplicaId(f"a{number}", 1), "home", "a:1", Timing())
+        others, b = crowd(members, size), meet(members, B)
+        for other in others:
+            other.last_digests = members.digests.set, members.digests.vector
+        anti_entropy = AntiEntropy(members)
+        beats = (Heartbeat(0, 1, beat, 0, 7, 7, 0) for beat in range(1, 40))
+        askers[next(it.beat for it in beats if anti_entropy.heard(b, it, 10.0 + it.beat))] += 1
+
+    assert max(askers.values()) <= 2 * ASKERS_AT_ONCE

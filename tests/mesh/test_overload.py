@@ -1,0 +1,101 @@
+"""Links spare a peer that is absent or slow, and the transport sees when it is behind itself."""
+
+import asyncio
+import os
+import socket
+
+import zmq
+
+from discoagent.core.effects import DialOutcome
+from discoagent.endpoints import Endpoint
+from discoagent.mesh import links
+from discoagent.mesh.lag import LagGauge
+from discoagent.mesh.listeners import Listeners
+from tests.mesh.peers import DEADLINE, Peer, hello, peers, run, until
+
+
+def own_address():
+    """Return a loopback address on which no connection takes a port that was just closed."""
+    high, middle, low = os.getpid().to_bytes(3, "big")
+    return f"127.{101 + high}.{middle}.{low}"
+
+
+@run
+async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
+    with peers(Peer("a"), Peer("b", bind=f"{own_address()}:0")) as (a, b):
+        await a.until_linked(b)
+        b.close()
+        await until(lambda: not a.transport.accepted(b.endpoint))
+        while a.transport._links[b.endpoint]._current is not None:  # an attempt may be under way
+            assert await a.transport.dial(b.endpoint) is DialOutcome.REFUSED
+        a.transport.send([b.endpoint], hello())
+
+        with peers(Peer("b", bind=b.endpoint, incarnation=2)) as (again,):
+            assert await a.transport.dial(b.endpoint) is DialOutcome.OPEN
+            await again.until(lambda: again.messages == [hello()])
+
+
+@run
+async def test_a_slow_handshake_is_neither_dialled_nor_begun_again():
+    slow = Listeners(Endpoint("127.0.0.1", 0))
+    endpoint, loop = str(slow.bound), asyncio.get_running_loop()
+    try:
+        with peers(Peer("a")) as (a,):
+            a.transport.connect(endpoint)
+            accepted, _ = await loop.sock_accept(slow.router)
+            with accepted:
+                link = a.transport._links[endpoint]
+                await until(lambda: link._descriptor >= 0)
+
+                a.transport.redial(endpoint)
+
+                assert a.transport.accepted(endpoint)
+                assert await a.transport.dial(endpoint) is DialOutcome.OPEN  # a dial finds it mute
+    finally:
+        slow.close()
+
+
+@run
+async def test_an_acknowledged_message_stands_in_for_a_dial(monkeypatch):
+    dials = []
+
+    async def dial(endpoint):
+        dials.append(endpoint)
+        return DialOutcome.MUTE
+
+    monkeypatch.setattr("discoagent.mesh.transport.dial", dial)
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        await a.until_linked(b)
+        assert await a.transport.dial(b.endpoint) is DialOutcome.MUTE
+
+        second = asyncio.ensure_future(a.transport.dial(b.endpoint))
+        while not second.done():
+            a.transport.send([b.endpoint], hello())
+            await asyncio.wait([second], timeout=links.ACK_SECONDS / 10)
+        assert (second.result(), len(dials)) == (DialOutcome.MUTE, 1)
+
+        async with asyncio.timeout(DEADLINE):
+            while len(dials) == 1:  # until the last message is acknowledged
+                await a.transport.dial(b.endpoint)
+
+
+@run
+async def test_the_gauge_shows_an_io_thread_that_is_stuck():
+    """It is stuck while it reports an event to a monitor that has no reader."""
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
+        gauge = LagGauge(context)
+        port = router.bind_to_random_port("tcp://127.0.0.1")
+        router.monitor("inproc://unread", zmq.EVENT_ACCEPTED)
+        with socket.create_connection(("127.0.0.1", port)), context.socket(zmq.PAIR) as reader:
+            try:
+
+                def stuck():
+                    gauge.mark()
+                    return gauge.read() > 0.2
+
+                await until(stuck)
+            finally:
+                reader.connect("inproc://unread")
+                await until(lambda: gauge.read() == 0)
+                router.disable_monitor()
+                gauge.close()
