@@ -3,22 +3,25 @@
 Like an agent it has two threads. The main thread ticks, dials and handles messages. The I/O thread
 of libzmq connects, shakes hands, and reads and writes every frame.
 
-The costs are rough figures of agents with a cluster key, in seconds of one core.
+The costs are rough figures of agents with a cluster key, in seconds of one core. Logs, the store,
+closing a connection and libzmq's timeouts are left out, so a real overload is worse.
 """
 
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 
 from discoagent.core.effects import Answer, Broadcast, DialOutcome, Send
-from discoagent.core.messages import Envelope, Farewell, Heard, Message
+from discoagent.core.messages import Envelope, Farewell, Heard, Hello, Message
 from discoagent.core.timing import TICK
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import ModelReplica
 from discoagent.sim.network import (
     DIAL_HALF,
+    NEVER,
     NO_ROUTE,
     QUEUE_MAX,
     Hearing,
@@ -35,6 +38,7 @@ HEARTBEAT = 40e-6  # at its receiver, with a share of the ticks
 MESSAGE = 120e-6  # at each end
 MEMBER_REPORT = 10e-6
 DIAL = 450e-6
+SHORT_DIAL = 100e-6  # one that is refused, or needs no connection
 # The I/O thread
 FRAME = 30e-6  # to write or read all frames that wait for one connection
 ACCEPT = 300e-6  # a dial
@@ -43,6 +47,10 @@ HANDSHAKES = 2 * 600e-6  # at each end of a link
 
 ROUND_TRIPS = 3  # of a handshake: the greetings, and two of CURVE
 RECONNECT = (0.2, 0.4)  # seconds between two attempts of libzmq
+# As in `mesh/links.py`, which needs libzmq
+ACK_SECONDS = 0.25
+OUTCOME_LIFE = 30.0
+ACCEPTING = (DialOutcome.OPEN, DialOutcome.MUTE)
 
 
 class ChargedHost(Host):
@@ -55,10 +63,13 @@ class ChargedHost(Host):
         self.io = Thread(world, processor, self._waited)
         self.links: ChargedLinks = ChargedLinks(self, world.network)
         self.hearing = ChargedHearing(self, world.network)
+        self._inbox: deque[tuple[float, Action]] = deque()  # with the cost of each
+        self._marked: float | None = None  # since when a marker waits for the I/O thread
 
     def run_on(self, processor: Processor) -> None:
         """Move both threads to a processor."""
-        self.main.processor = self.io.processor = processor
+        self.main.move(processor)
+        self.io.move(processor)
 
     def _waited(self, seconds: float) -> None:
         """Record a long wait for the checks: like a pause, it is a reason for silence."""
@@ -75,11 +86,27 @@ class ChargedHost(Host):
         """End the process with its threads."""
         self.main.clear()
         self.io.clear()
+        self._inbox.clear()
+        self._marked = None
         super().end()
 
     def _tick(self, life: ModelReplica) -> None:
         if self.life is life and self.running:
-            self.main.run(0.0, partial(super()._tick, life))
+            self.main.run(0.0, partial(self._tick_and_mark, life))
+
+    def _tick_and_mark(self, life: ModelReplica) -> None:
+        """Measure the lag as `mesh/lag.py` does, and only when an agent does."""
+        super()._tick(life)
+        if self._marked is None and self.replica is not None and not self.replica.calm:
+            self._marked = self.world.now
+            self.io.run(FRAME, self._unmark)
+
+    def _unmark(self) -> None:
+        self._marked = None
+
+    def lag(self) -> float:
+        """Return for how many seconds the marker has been waiting."""
+        return 0.0 if self._marked is None else self.world.now - self._marked
 
     def _note_heartbeat(self, envelope: Envelope) -> Heard:
         self.main.charge(HEARTBEAT)
@@ -93,8 +120,23 @@ class ChargedHost(Host):
         with suppress(WireError):
             envelope = self.world.decode(frame)
             cost, sender = _cost(envelope.message), envelope.sender
+            if isinstance(envelope.message, Hello):
+                self.links.wake(envelope.message.endpoint)
         handle = partial(super().arrived, frame, key, via, route)
-        self.io.run(FRAME, partial(self.main.run, cost, handle), batch=("read", sender, route))
+        read = partial(self._queue if route.host else self.main.run, cost, handle)
+        self.io.run(FRAME, read, batch=("read", sender, route))
+
+    def _queue(self, cost: float, handle: Action) -> None:
+        """Queue a message at the ROUTER. The event loop does other work between two of them."""
+        self._inbox.append((cost, handle))
+        if len(self._inbox) == 1:
+            self.main.run(cost, self._take)
+
+    def _take(self) -> None:
+        _, handle = self._inbox.popleft()
+        if self._inbox:
+            self.main.run(self._inbox[0][0], self._take)
+        handle()
 
     def loses(self, other: Host) -> None:
         """Notice that the other host's process ended; libzmq begins to connect again."""
@@ -109,26 +151,39 @@ class ChargedHost(Host):
         self.later(0.0, partial(self._turn, label, self.replica.link_up, endpoint))
 
     def _dial(self, endpoint: str) -> None:
-        """Dial. The greeting is sent by the target's I/O thread, which may be too late."""
+        """Dial, unless the link shows the outcome."""
         outcome, delay = self.world.network.dial(self.name, endpoint)
-        self.main.charge(DIAL)
-        if outcome is not DialOutcome.OPEN:
+        known = self.links.known_outcome(endpoint) if outcome in ACCEPTING else None
+        self.main.charge(SHORT_DIAL if known or outcome is DialOutcome.REFUSED else DIAL)
+        if known:
+            self.later(ACK_SECONDS, partial(super()._dialled, endpoint, known))
+        elif outcome is DialOutcome.OPEN:
+            self._await_greeting(endpoint, delay)
+        else:
             self.later(delay, partial(self._dialled, endpoint, outcome))
-            return
-        outcomes = [DialOutcome.MUTE]
+
+    def _await_greeting(self, endpoint: str, round_trip: float) -> None:
+        """Let the target's I/O thread greet. If it is too late, the port is mute."""
+        outcome, life, pending = DialOutcome.MUTE, self.life, True
 
         def pass_on() -> None:
-            if outcomes:
-                self._dialled(endpoint, outcomes.pop())
+            nonlocal pending
+            if pending:
+                pending = False
+                self._dialled(endpoint, outcome)
 
         def greeted() -> None:
-            if outcomes and self.life is life:
-                outcomes[0] = DialOutcome.OPEN
-                self.later(delay, pass_on)
+            nonlocal outcome
+            outcome = DialOutcome.OPEN
+            if self.life is life:
+                self.later(round_trip, pass_on)
 
-        life = self.life
         self.at(endpoint).io.run(ACCEPT, greeted)
         self.later(DIAL_HALF, pass_on)
+
+    def _dialled(self, endpoint: str, outcome: DialOutcome) -> None:
+        self.links.dialled(endpoint, outcome)
+        super()._dialled(endpoint, outcome)
 
     def at(self, endpoint: str) -> "ChargedHost":
         """Return the host that has answered at an endpoint."""
@@ -147,7 +202,11 @@ class Link:
 
     endpoint: str
     waiting: list[Send] = field(default_factory=list)  # for the end of the handshakes
-    accepted: bool = False
+    accepted: bool = False  # the handshakes have begun
+    resting: bool = False  # no attempts are made
+    outcome: DialOutcome | None = None  # of the last dial
+    dialled: float = NEVER
+    asked: float = NEVER  # when it last got a message to send
 
 
 class ChargedLinks(Links):
@@ -160,9 +219,45 @@ class ChargedLinks(Links):
         self._links: dict[str, Link] = {}
 
     def connect(self, endpoint: str) -> None:
-        """Begin to connect, unless there is a link."""
+        """Begin to connect, unless a link does."""
         if endpoint not in self._links:
             self._open(Link(endpoint), 0.0)
+        self.wake(endpoint)
+
+    def wake(self, endpoint: str) -> None:
+        """Connect again, if the link rests."""
+        link = self._links.get(endpoint)
+        if link is not None and link.resting:
+            self._open(replace(link, resting=False), 0.0)
+
+    def dialled(self, endpoint: str, outcome: DialOutcome) -> None:
+        """Rest while no process listens, and connect as soon as one does."""
+        if (link := self._links.get(endpoint)) is None:
+            return
+        link.outcome, link.dialled = outcome, self._timeline.now
+        if outcome is DialOutcome.REFUSED and not link.accepted:
+            self._links[endpoint] = Link(endpoint, resting=True)
+        elif outcome in ACCEPTING:
+            self.wake(endpoint)
+
+    def known_outcome(self, endpoint: str) -> DialOutcome | None:
+        """Return the outcome of a dial if the link shows it.
+
+        A handshake does. A recent outcome holds if the kernel acknowledges a message just sent.
+        """
+        link, now = self._links.get(endpoint), self._timeline.now
+        if link is None or not link.accepted:
+            return None
+        if not self.hear(endpoint):
+            return DialOutcome.OPEN
+        recent = link.outcome in ACCEPTING and now - link.dialled <= OUTCOME_LIFE
+        return link.outcome if recent and now - link.asked <= ACK_SECONDS else None
+
+    def redial(self, endpoint: str) -> None:
+        """Replace a link, unless it is shaking hands."""
+        link = self._links.get(endpoint)
+        if link is None or not link.accepted or self.hear(endpoint):
+            super().redial(endpoint)
 
     def broke(self, endpoint: str) -> None:
         """Connect again after the other end has closed the connections."""
@@ -245,6 +340,7 @@ class ChargedLinks(Links):
             if self._links.get(link.endpoint) is link:
                 Links.send(self, effect)
 
+        link.asked = self._timeline.now
         if self._until_made[link.endpoint] < inf:
             self._host.io.run(FRAME, write, batch=("ask", link.endpoint))
         elif len(link.waiting) < QUEUE_MAX:

@@ -468,9 +468,13 @@ class Host(Station):
         if self.paused:
             return
         self._drain()
-        self._turn("", self.replica.tick)
+        self._turn("", partial(self.replica.tick, lag=self.lag()))
         delay = max(0.001, self.replica.deadline() / self.rate)
         self.world.at(delay, lambda: self._tick(life))
+
+    def lag(self) -> float:
+        """Return the seconds by which the I/O thread is behind."""
+        return 0.0
 
     def _flush(self) -> None:
         self._flush_due = False
@@ -522,8 +526,7 @@ class Host(Station):
             case Connect(endpoint):
                 self.links.connect(endpoint)
             case Redial(endpoint):
-                self.links.hang_up(endpoint)
-                self.links.connect(endpoint)
+                self.links.redial(endpoint)
             case Disconnect(endpoint):
                 self.links.hang_up(endpoint)
             case Dial(endpoint):

@@ -357,6 +357,11 @@ class Links:
         if there is not None and not self.to(there.name):
             self._network.hang_up(self._host.name, there.name)
 
+    def redial(self, endpoint: str) -> None:
+        """Replace the connection to an endpoint."""
+        self.hang_up(endpoint)
+        self.connect(endpoint)
+
     def clear(self) -> None:
         """Drop all connections, because the process ended."""
         self._until_made.clear()

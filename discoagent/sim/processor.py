@@ -49,6 +49,14 @@ class Processor:
         heapq.heappush(self._running, (self._served + cost, next(self._order), then))
         self._plan()
 
+    def interrupt(self, then: Action) -> float | None:
+        """Stop the computation that ends in this action; return the cost that is left, if any."""
+        self._update()
+        ends = [end for end, _, action in self._running if action == then]
+        self._running = sorted(it for it in self._running if it[2] != then)
+        self._plan()
+        return ends[0] - self._served if ends else None
+
     def _update(self) -> None:
         passed, self._updated = self._timeline.now - self._updated, self._timeline.now
         if threads := len(self._running) + self._loops:
@@ -86,17 +94,12 @@ class Thread:
     def __init__(
         self, timeline: Timeline, processor: Processor, on_wait: Callable[[float], None]
     ) -> None:
-        self.processor = processor
+        self._processor = processor
         self._timeline = timeline
         self._on_wait = on_wait
         self._jobs: deque[Job] = deque()  # the first one is running
         self._batches: dict[Hashable, Job] = {}
         self._owed = 0.0
-
-    @property
-    def lag(self) -> float:
-        """The seconds for which the oldest job has been waiting."""
-        return self._timeline.now - self._jobs[0].since if self._jobs else 0.0
 
     def run(self, cost: float, then: Action = lambda: None, batch: Hashable = None) -> None:
         """Queue a job. It is free if one of the same `batch` is waiting: they are done together."""
@@ -116,8 +119,16 @@ class Thread:
         if len(self._jobs) <= 1:
             self.run(0.0)
 
+    def move(self, processor: Processor) -> None:
+        """Go on with the running job on another processor."""
+        left = self._processor.interrupt(self._finish)
+        self._processor = processor
+        if left is not None:
+            processor.compute(left, self._finish)
+
     def clear(self) -> None:
         """Drop all jobs, because the process ended."""
+        self._processor.interrupt(self._finish)
         self._jobs.clear()
         self._batches.clear()
         self._owed = 0.0
@@ -125,12 +136,13 @@ class Thread:
     def _begin(self) -> None:
         job, owed, self._owed = self._jobs[0], self._owed, 0.0
         self._batches.pop(job.batch, None)
-        self.processor.compute(owed + job.cost, partial(self._finish, job))
+        self._processor.compute(owed + job.cost, self._finish)
 
-    def _finish(self, job: Job) -> None:
+    def _finish(self) -> None:
+        job = self._jobs[0]
         for action in job.actions:
             if self._is_running(job):
-                self._on_wait(self.lag)
+                self._on_wait(self._timeline.now - job.since)
                 action()
         if self._is_running(job):
             self._jobs.popleft()
@@ -138,4 +150,5 @@ class Thread:
                 self._begin()
 
     def _is_running(self, job: Job) -> bool:
+        """Return false if one of its actions has ended the process."""
         return bool(self._jobs) and self._jobs[0] is job
