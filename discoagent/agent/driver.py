@@ -18,6 +18,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
+from math import inf
 from types import MappingProxyType
 from typing import Any
 
@@ -27,6 +28,7 @@ from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, MemberRecord, ReplicaId
 from discoagent.core.evidence import Explanation
 from discoagent.core.isolation import Isolation
+from discoagent.core.local_health import Overload
 from discoagent.core.member_reports import MemberView
 from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting, SyncRequest
 from discoagent.core.replica import Replica
@@ -36,6 +38,7 @@ PUSH_SECONDS_MIN = 0.000_1  # so that a fast host stays within its peers' `node_
 PUSH_BURST = 0.02  # seconds of pushes that need not wait
 PUSH_PAUSE, PUSH_PAUSE_MAX = 0.0005, 0.01  # seconds after a push, for each change but the first
 ANSWERS_TOGETHER = 256  # so many answers do not wait for the end of a long turn
+OVERLOAD_AFTERMATH = 60.0  # seconds for which an overload explains what peers say of this node
 
 
 class Clock:
@@ -90,7 +93,7 @@ class Driver:
         self.replica = replica
         self.now = clock.now
         self.wall_ms = clock.wall_ms
-        self.log = EffectLog(clock.now)
+        self.log = EffectLog(clock.now, self.lately_overloaded)
         self.received: Counter[str] = Counter()
         self._handlers: defaultdict[type, list[Callable[[Any], object]]] = defaultdict(list)
         self._publish: Callable[[list[EntryEvent]], object] = lambda _: None
@@ -104,6 +107,7 @@ class Driver:
         self._pushing = False
         self._more = False  # a turn has ended while a push waited for the disk
         self._pace = PushPace(PUSH_SHARE, PUSH_BURST)
+        self._overloaded_at = -inf
 
     # ---- wiring
 
@@ -242,7 +246,12 @@ class Driver:
 
     def tick(self, lag: float = 0.0) -> float:
         """Do everything that is due; return the seconds until the next call."""
-        if (effects := self.replica.tick(self.now(), lag)) or self.replica.unpushed:
+        now = self.now()
+        effects = self.replica.tick(now, lag)
+        if (overload := self.replica.overload(now)) is not None:
+            self._overloaded_at = now
+        self.log.states.tick(overload)
+        if effects or self.replica.unpushed:
             self._perform(effects)
         return self.replica.deadline()
 
@@ -257,6 +266,14 @@ class Driver:
     def isolation(self) -> Isolation | None:
         """Return the extent of the isolation if most peers are silent, else None."""
         return self.replica.isolation(self.now())
+
+    def overload(self) -> Overload | None:
+        """Return the extent of the overload if this agent does not keep up, else None."""
+        return self.replica.overload(self.now())
+
+    def lately_overloaded(self) -> bool:
+        """Return whether this agent is overloaded, or was within the last minute."""
+        return self.now() - self._overloaded_at <= OVERLOAD_AFTERMATH
 
     # ---- effects and turns
 

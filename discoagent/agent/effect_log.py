@@ -5,7 +5,8 @@ second, under many names. Repeated errors are logged as warnings the first, the 
 time and so on. All peers together get at most LINES_AT_ONCE such lines at a time, and then one in
 SECONDS_A_LINE. The rest is logged as debug.
 
-An exceeded budget is logged at most once a minute, with the number.
+An exceeded budget is logged at most once a minute, with the number. For the states of peers, see
+`state_log`.
 """
 
 import logging
@@ -13,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, assert_never
 
+from discoagent.agent.state_log import SUMMARY_INTERVAL, StateLog
 from discoagent.core.digest import fingerprint
 from discoagent.core.effects import (
     Answer,
@@ -28,7 +30,6 @@ from discoagent.core.effects import (
     KeyReplaced,
     KeysReceived,
     NameConflict,
-    NodeState,
     Probed,
     Redial,
     ReportedDown,
@@ -83,9 +84,12 @@ class Rate:
 class EffectLog:
     """The effect log of one incarnation. `now` returns the time in seconds."""
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(self, now: Callable[[], float], lately_overloaded: Callable[[], bool]) -> None:
+        self.states = StateLog(now)
+        self._lately_overloaded = lately_overloaded
         self._times: Counter[tuple[str, ...]] = Counter()
         self._rate = Rate(now, LINES_AT_ONCE, SECONDS_A_LINE)
+        self._blamed_overload = Rate(now, 1, SUMMARY_INTERVAL)
         self._now = now
         self._keys_refused = Quota[str](0)
         self._left_out = 0  # suppressed lines since the last one
@@ -123,7 +127,7 @@ class EffectLog:
             case Send(endpoints=to) | Answer(to=to):
                 _log.debug("> %s to %s", type(effect.message).__name__, to)
             case StateChanged():
-                self._state(effect)
+                self.states.changed(effect)
             case HelloRefused():
                 self._refused(effect)
             case ReportedDown():
@@ -150,31 +154,25 @@ class EffectLog:
         self._log_error(key, f"{who} {effect.peer.node}: {effect.text}", effect.peer.node)
 
     def _reported_down(self, effect: ReportedDown) -> None:
-        """Log that a peer cannot reach this node."""
+        """Log that a peer considers this node down. After an overload, all of them may."""
         node = effect.reported_by.node
+        if self._lately_overloaded():
+            if self._blamed_overload.allows():
+                text = "node %s considers this node down, because this agent is or was overloaded"
+                _log.warning(text, node, extra=_about(node))
+            else:
+                _log.debug("node %s considers this node down", node, extra=_about(node))
+            return
         text = (
             f"node {node} considers this node down, because it cannot connect to "
             f"{effect.endpoint}; open that port and the next one for it, or correct `advertise`"
         )
         self._log_error(("down", node, effect.endpoint), text, node)
 
-    @staticmethod
-    def _state(effect: StateChanged) -> None:
-        worse = effect.after in (NodeState.SUSPECT, NodeState.DOWN)
-        _log.log(
-            logging.WARNING if worse else logging.INFO,
-            "node %s: %s -> %s%s",
-            effect.replica.node,
-            effect.before or "unknown",
-            effect.after,
-            f" ({effect.evidence})" if effect.evidence else "",
-            extra=_about(effect.replica.node, state=str(effect.after)),
-        )
 
-
-def _about(peer: str, **more: str) -> dict[str, dict[str, str]]:
+def _about(peer: str) -> dict[str, dict[str, str]]:
     """Return the fields of a log record: see `logs`."""
-    return {"fields": {"peer": peer, **more}}
+    return {"fields": {"peer": peer}}
 
 
 class BudgetLog:

@@ -344,6 +344,9 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
     remarks = ["alone"] if it.get("alone") else []
     isolated = it.get("isolated_since")
     remarks += [f"isolated since {when.ago(isolated)}"] if isolated else []
+    if overloaded := it.get("overloaded_since"):
+        behind = span(it["overload_delay_ms"])
+        remarks.append(f"overloaded since {when.ago(overloaded)}, up to {behind} behind")
     remarks += (
         [f"considered down by {', '.join(it['reported_down_by'])}"]
         if it.get("reported_down_by")

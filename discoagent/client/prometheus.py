@@ -52,6 +52,11 @@ def families(status: JsonView) -> Iterator[Family]:
     if "state_error" in status:  # an earlier version of the agent has none
         what = "1 if the state directory cannot be written, so a restart would lose changes."
         yield _gauge("state_error", what, [({}, int(status["state_error"] is not None))])
+    if "overloaded" in status:  # likewise
+        what = "1 if the agent does not keep up, and waits longer before it sets peers down."
+        yield _gauge("overloaded", what, [({}, int(status["overloaded"]))])
+        what = "The longest that the agent was behind in the present overload; 0 without one."
+        yield _gauge("overload_delay_seconds", what, [({}, status["overload_delay_ms"] / 1000)])
     yield _gauge(
         "uptime_seconds", "Seconds since the agent started.", [({}, status["uptime_ms"] / 1000)]
     )

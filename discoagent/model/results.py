@@ -34,6 +34,9 @@ class StatusResult(TypedDict):
     alone: bool
     isolated: bool
     isolated_since: str | None
+    overloaded: bool
+    overloaded_since: str | None
+    overload_delay_ms: int
     bind: str
     advertise: str
     reported_down_by: list[str]

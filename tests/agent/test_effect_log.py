@@ -31,7 +31,7 @@ def clock() -> Clock:
 def log(clock: Clock, caplog: pytest.LogCaptureFixture) -> EffectLog:
     """A log that is read at the level of warnings."""
     caplog.set_level(logging.WARNING, "discoagent")
-    return EffectLog(clock)
+    return EffectLog(clock, lambda: False)
 
 
 def refusal(node: str, age: float) -> HelloRefused:

@@ -58,6 +58,13 @@ def unready(operation: str, number: int, arguments: dict[str, Any]) -> Iterable[
     return [*pages, (number, 0, bodies[operation])]
 
 
+def overloaded(operation: str, number: int, _: dict[str, Any]) -> Iterable[Reply]:
+    """Answer like an agent that does not keep up."""
+    since = "2026-01-01T00:00:00.000Z"
+    status = {**STATUS, "overloaded": True, "overloaded_since": since, "overload_delay_ms": 1500}
+    return [(number, 0, GREETING if operation == "hello" else status)]
+
+
 def isolated(operation: str, number: int, arguments: dict[str, Any]) -> Iterable[Reply]:
     """Answer like an agent that gets no messages from most nodes."""
     known = "web" in arguments.get("services", [])

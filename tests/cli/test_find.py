@@ -10,7 +10,7 @@ import pytest
 from discoagent.client import Disco
 from tests.cli.agents import Agent, Pair
 from tests.cli.ctl import ANSWER_SECONDS, Ask
-from tests.cli.stubs import isolated, unready
+from tests.cli.stubs import isolated, overloaded, unready
 from tests.client.stub import Reply, Stub
 
 
@@ -324,6 +324,12 @@ def test_a_node_s_state_shows_on_its_instances(stub_socket: str, ask: Ask) -> No
     """An instance of a restarting node is usable."""
     with Stub(stub_socket, unready):
         assert ask("list", "web", "-o", "json").json[0]["state"] == "restarting"
+
+
+def test_the_status_of_an_overloaded_agent(stub_socket: str, ask: Ask) -> None:
+    with Stub(stub_socket, overloaded):
+        shown = ask("status", "--utc").out
+    assert "overloaded since 2026-01-01T00:00:00.000Z, up to 1.5s behind" in shown
 
 
 def test_an_agent_that_may_be_cut_off(stub_socket: str, ask: Ask) -> None:

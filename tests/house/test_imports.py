@@ -17,6 +17,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("cli",),
 )
 AGENT: tuple[tuple[str, ...], ...] = (
+    ("state_log",),
     ("effect_log", "host"),
     ("lifetimes",),
     ("persistence",),

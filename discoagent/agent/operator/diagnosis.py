@@ -7,6 +7,7 @@ Each finding is about one subject and is `ok`, a `warning` (it works, but not as
 from collections.abc import Iterator, Sequence
 
 from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State, StateFacts
+from discoagent.agent.state_log import OVERLOAD_REMEDY
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_loopback, parse
 
@@ -14,6 +15,9 @@ DISK_FREE_MIN = 16 * 1024 * 1024
 FILES_BASE, FILES_PER_PEER = 256, 8  # five at rest, and three more while it is dialled
 RECENT = 600.0  # seconds for which a refusal is reported
 SKEW_MAX = 30.0  # seconds between the wall clocks of two hosts, which date their events
+OVERLOAD_FIRST = (
+    "the overload of this agent can cause that: run `discoctl doctor` again a minute after its end"
+)
 OUTCOMES = {
     DialOutcome.OPEN: "an agent answers",
     DialOutcome.REFUSED: "no process listens",
@@ -26,6 +30,7 @@ def diagnose(facts: Facts) -> list[Finding]:
     """Return the findings for all subjects, in an order that suits a reader."""
     return [
         _readiness(facts),
+        *_load(facts),
         _advertise(facts),
         _key(facts),
         _limits(facts),
@@ -44,15 +49,20 @@ def _readiness(facts: Facts) -> Finding:
             "ready",
             State.PROBLEM,
             f"{facts.node} gets no messages from most peers: it is probably cut off itself",
-            "check the network of this host first: the peers may be fine",
+            _unless_overloaded(
+                facts, "check the network of this host first: the peers may be fine"
+            ),
         )
     if facts.alone:
         return Finding(
             "ready",
             State.PROBLEM,
             "no peer was reached since the start: this agent is alone",
-            "check `join`, and that this host can connect to each address in it, on the given "
-            "port and the next one",
+            _unless_overloaded(
+                facts,
+                "check `join`, and that this host can connect to each address in it, on the "
+                "given port and the next one",
+            ),
         )
     if not facts.ready:
         return Finding(
@@ -64,8 +74,35 @@ def _readiness(facts: Facts) -> Finding:
     return Finding("ready", State.OK, f"{facts.node} answers and is ready")
 
 
+def _load(facts: Facts) -> Iterator[Finding]:
+    if facts.overload is not None:
+        yield Finding(
+            "load",
+            State.PROBLEM,
+            f"this agent is overloaded: it is up to {facts.overload.delay:.1f} s behind, and waits "
+            "longer before it sets peers down",
+            OVERLOAD_REMEDY,
+        )
+    elif facts.lately_overloaded:
+        text = "this agent was overloaded within the last minute"
+        yield Finding("load", State.WARNING, text, f"if that recurs, {OVERLOAD_REMEDY}")
+
+
+def _unless_overloaded(facts: Facts, advice: str) -> str:
+    """Return advice about the network, unless an overload can explain the silence."""
+    return OVERLOAD_FIRST if facts.lately_overloaded else advice
+
+
 def _advertise(facts: Facts) -> Finding:
     advice = "set `advertise` to the address and port at which peers reach this agent"
+    if facts.reported_down_by and facts.lately_overloaded:
+        return Finding(
+            "advertise",
+            State.PROBLEM,
+            f"{_names(facts.reported_down_by)} considered this node down within the last minute, "
+            "because this agent is or was overloaded",
+            OVERLOAD_REMEDY,
+        )
     if facts.reported_down_by:
         return Finding(
             "advertise",
@@ -87,7 +124,7 @@ def _advertise(facts: Facts) -> Finding:
     if heard:  # behind NAT, the host itself may not reach its own address
         text += ", as seen from this host; but its peers can reach it"
         return Finding("advertise", State.OK, text)
-    return Finding("advertise", State.PROBLEM, text, advice)
+    return Finding("advertise", State.PROBLEM, text, _unless_overloaded(facts, advice))
 
 
 def _key(facts: Facts) -> Finding:
@@ -291,15 +328,21 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
             subject,
             State.PROBLEM,
             f"{OUTCOMES[unreached]} at {port} ({peer.endpoint}), as seen from this host",
-            "open both ports in the firewalls between the two hosts; check that its agent is "
-            "running, and its `advertise` address",
+            _unless_overloaded(
+                facts,
+                "open both ports in the firewalls between the two hosts; check that its agent is "
+                "running, and its `advertise` address",
+            ),
         )
     elif not peer.answered:
         yield Finding(
             subject,
             State.PROBLEM,
             f"{peer.endpoint} accepts connections, but its agent does not answer",
-            "check whether it hangs: run `systemctl status discoagent` there",
+            _unless_overloaded(
+                facts,
+                "check whether it hangs or is overloaded: run `systemctl status discoagent` there",
+            ),
         )
     elif not _reaches_us(facts, peer):
         ago = "" if peer.hears_us is None else f" for {peer.hears_us:.0f} s"
@@ -308,7 +351,9 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
             State.PROBLEM,
             f"it can be reached, but has received nothing from this agent{ago}: it tries to "
             f"connect to {facts.advertise}",
-            "open that port and the next one of this host for it, or correct `advertise`",
+            _unless_overloaded(
+                facts, "open that port and the next one of this host for it, or correct `advertise`"
+            ),
         )
     elif peer.missed_at:
         yield Finding(
@@ -317,7 +362,9 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
             State.WARNING if is_loopback(parse(peer.endpoint).host) else State.PROBLEM,
             "it can be reached, but has no connection to this agent's port "
             f"{' or '.join(map(str, peer.missed_at))}",
-            "open both ports of this host for it in the firewalls between the two hosts",
+            _unless_overloaded(
+                facts, "open both ports of this host for it in the firewalls between the two hosts"
+            ),
         )
     if _shares_our_host(facts, peer):
         yield Finding(

@@ -125,6 +125,8 @@ class Doctor:
                 ready=bool(status["ready"]),
                 alone=bool(status["alone"]),
                 isolated=bool(status["isolated"]),
+                overload=self._driver.overload(),
+                lately_overloaded=self._driver.lately_overloaded(),
                 secure=bool(status["secure"]),
                 key=status["key"],
                 files=resource.getrlimit(resource.RLIMIT_NOFILE)[0],

@@ -4,6 +4,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from discoagent.core.effects import DialOutcome, NodeState
+from discoagent.core.local_health import Overload
 
 
 class State(StrEnum):
@@ -82,6 +83,7 @@ class Facts(NamedTuple):
       key are accepted as well.
     - `service_problems`: the errors in its service files.
     - `store`: None without a state directory.
+    - `overload`: the present one. `lately_overloaded`: there is one, or was within the last minute.
     """
 
     node: str
@@ -104,3 +106,5 @@ class Facts(NamedTuple):
     peers: tuple[PeerFacts, ...]
     refusals: tuple[RefusalFacts, ...]
     key: str | None = None
+    overload: Overload | None = None
+    lately_overloaded: bool = False

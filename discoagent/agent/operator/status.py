@@ -77,6 +77,7 @@ class AgentStatus:
             "ready": self._readiness.ready,
             "alone": self._readiness.alone,
             **self._isolation(),
+            **self._overload(),
             "bind": self._bound,
             "advertise": self._replica.endpoint,
             "reported_down_by": list(self._reported_down_by()),
@@ -103,12 +104,13 @@ class AgentStatus:
         """Return the status in one line, for the service manager."""
         members, instances = self._queries.counts()
         doubts = "probably cut off, " if self._driver.isolation() else ""
+        behind = "overloaded, " if self._driver.overload() else ""
         alone = "alone, " if self._readiness.alone else ""
         unsaved = "state cannot be written, " if self._state_error() else ""
         ready = "" if self._readiness.ready else "not ready, "
         states = ", ".join(f"{count} {state}" for state, count in members.items())
         return (
-            f"{ready}{alone}{doubts}{unsaved}nodes: {states}; "
+            f"{ready}{alone}{doubts}{behind}{unsaved}nodes: {states}; "
             f"instances: {instances['total']}, {instances['local']} of them here"
         )
 
@@ -119,6 +121,18 @@ class AgentStatus:
             return {"isolated": False, "isolated_since": None}
         began = self._driver.wall_ms() - round(isolation.seconds * 1000)
         return {"isolated": True, "isolated_since": rfc3339(began)}
+
+    def _overload(self) -> dict[str, Any]:
+        """Return whether this agent does not keep up, since when, and its longest delay."""
+        overload = self._driver.overload()
+        if overload is None:
+            return {"overloaded": False, "overloaded_since": None, "overload_delay_ms": 0}
+        began = self._driver.wall_ms() - round(overload.seconds * 1000)
+        return {
+            "overloaded": True,
+            "overloaded_since": rfc3339(began),
+            "overload_delay_ms": round(overload.delay * 1000),
+        }
 
     def _counted(self) -> dict[str, int]:
         """Return all counters by `part.name`."""

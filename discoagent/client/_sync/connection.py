@@ -88,7 +88,9 @@ class Connection:
 
     def silent(self, timeout: float) -> TimeoutExpired:
         """Return the error for an answer that did not arrive in time."""
-        return TimeoutExpired(f"the agent on {self.path} did not answer within {timeout:g} s")
+        return TimeoutExpired(
+            f"the agent on {self.path} did not answer within {timeout:g} s; it may be overloaded"
+        )
 
     def wait_on(self, descriptor: int) -> None:
         """Make `wait` return also when `descriptor` is readable."""

@@ -10,6 +10,7 @@ from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_do
 from discoagent.agent.operator.findings import Facts, PeerFacts, RefusalFacts, State, StateFacts
 from discoagent.config.config import DoorPlace
 from discoagent.core.effects import DialOutcome, NodeState
+from discoagent.core.local_health import Overload
 
 OPEN, REFUSED, SILENT = DialOutcome.OPEN, DialOutcome.REFUSED, DialOutcome.SILENT
 B = PeerFacts(
@@ -53,6 +54,33 @@ HEALTHY = Facts(
 def peer(**changes: Any) -> dict[str, Any]:
     """Change what was found out of the one peer."""
     return {"peers": (B._replace(**changes),)}
+
+
+@pytest.mark.parametrize(
+    ("overload", "state", "text"),
+    [(Overload(5.0, 1.5), State.PROBLEM, "up to 1.5 s behind"), (None, State.WARNING, "was over")],
+)
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"reported_down_by": ("b",)},
+        {"isolated": True},
+        {"alone": True},
+        {"advertised": SILENT, "peers": ()},
+        peer(router=SILENT),
+        peer(answered=False),
+        peer(hears_us=None),
+        peer(missed_at=(7800,)),
+    ],
+)
+def test_an_overload_is_blamed_instead_of_the_network(changes, overload, state, text) -> None:
+    facts = HEALTHY._replace(overload=overload, lately_overloaded=True, **changes)
+    found = {it.subject: it for it in diagnose(facts) if it.state is not State.OK}
+    load = found.pop("load")
+    assert (load.state, text in load.text, "CPUWeight=" in load.advice) == (state, True, True)
+    [other] = found.values()
+    assert "overload" in other.text + other.advice
+    assert not [word for word in ("port", "firewall", "network") if word in other.advice]
 
 
 def test_a_healthy_agent() -> None:
