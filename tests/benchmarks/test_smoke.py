@@ -14,6 +14,7 @@ from tests.benchmarks import (
     flood,
     lifetimes,
     memory,
+    overload,
     peers,
     pipelined,
     propagation,
@@ -52,6 +53,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "crowd": (
         partial(crowd.main, agents=3, seconds=1.0, settle=0.1),
         ["all know each other", "idle, share of a core", "memory of all"],
+    ),
+    "overload": (
+        partial(overload.main, agents=2, idle_seconds=0.2, look=0.1, busy=0.1, hold=0.2),
+        ["a fifth restarts: at rest", "down among bystanders", "messages and connections to it"],
     ),
     "flood": (
         partial(flood.main, rounds=1, samples=3, entries=50),

@@ -17,7 +17,16 @@ from discoagent.core.entry import Cause, Entry, MemberRecord, ReplicaId
 from discoagent.core.handshake import GREETING_TIMEOUT, WIRE
 from discoagent.core.limits import KEY_BYTES
 from discoagent.core.membership import member_entry
-from discoagent.core.messages import Delta, Heartbeat, Hello, MemberReport, Probe, Standing
+from discoagent.core.messages import (
+    Delta,
+    Heartbeat,
+    Hello,
+    MemberReport,
+    Probe,
+    Standing,
+    SyncRequest,
+    Want,
+)
 from discoagent.mesh.curve import _server_secret
 from discoagent.mesh.sockets import routing_id
 from discoagent.wire.codec import TOPIC_BYTES, decode, encode, topic
@@ -26,7 +35,7 @@ from tests.agent.keyed import KEY
 from tests.benchmarks.kit.restart import View
 from tests.benchmarks.kit.zmtp import Client, Connection, KeyPair, Poller, metadata
 
-DIAL_INTERVAL = 1.5
+DIAL_INTERVAL = 1.0
 REGISTERED = Cause("registered", b"", 0)
 HEAD_BYTES = 256  # hold the kind and the sender of a message
 
@@ -97,11 +106,14 @@ class Peer:
             self._subscriber.send(self._shared.topic + encode(mine, None))
 
     def greeted(self, hello: Hello, sender: ReplicaId) -> None:
-        """Connect to an incarnation of the agent at its first Hello."""
+        """Connect to an incarnation of the agent at its first Hello, and fetch its chain."""
         if self.view.greeted(sender.incarnation, time.monotonic()):
             host, _, port = hello.endpoint.rpartition(":")
             self._agent = host, int(port)
             self._connect()
+            assert self._dealer is not None
+            request = SyncRequest(next(self._numbers), (Want(sender, 0),))
+            self._dealer.send(encode(request, self.replica))
 
     def parted(self) -> None:
         """Close both connections after a Farewell, and dial until the agent is back."""

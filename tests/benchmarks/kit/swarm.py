@@ -22,6 +22,7 @@ from functools import partial
 
 import msgpack
 
+from discoagent.core.handshake import NO_MEMBERS as NO_LIST
 from discoagent.core.handshake import WIRE
 from discoagent.core.messages import (
     Digest,
@@ -125,7 +126,7 @@ class Swarm:
         """Return the frame of a Welcome. The reports in it were encoded once for all peers."""
         welcome = Welcome(hello.number, self._shared.cluster, peer.endpoint, WIRE, (), 1)
         frame = encode(welcome, peer.replica)
-        if hello.set_digest:
+        if NO_LIST in hello.features:  # else the digests are taken to differ, as they mostly do
             return frame
         reports = [report for it, report in self._reports.items() if it is not peer]
         members = msgpack.Packer().pack_array_header(len(reports)) + b"".join(reports)
