@@ -84,7 +84,7 @@ class Link:
         """
         self.endpoint = endpoint
         self.up = False
-        self.lost = False  # the connection has ended, and was not replaced since
+        self.lost = False  # the connection has ended or was refused, and was not replaced since
         self._is_name = not is_literal(endpoint.host)
         # libzmq has no queue for messages until the right address and key are found.
         self._waiting: list[bytes | zmq.Frame] = []
@@ -176,7 +176,7 @@ class Link:
             return
         if outcome is DialOutcome.REFUSED:
             self._stop()
-            self._resting = True
+            self._resting = self.lost = True
         elif outcome in ACCEPTING and (self._resting or before is DialOutcome.SILENT):
             self.redial()  # the kernel repeats a lost SYN only after a second or more
 

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+from dataclasses import replace
 
 import zmq
 
@@ -33,6 +34,19 @@ async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
         with peers(Peer("b", bind=b.endpoint, incarnation=2)) as (again,):
             assert await a.transport.dial(b.endpoint) is DialOutcome.OPEN
             await again.until(lambda: again.messages == [hello()])
+
+
+@run
+async def test_a_hello_wakes_a_link_that_was_never_connected():
+    with peers(Peer("a"), Peer("b", bind=f"{own_address()}:0")) as (a, b):
+        b.close()
+        a.transport.connect(b.endpoint)
+        assert await a.transport.dial(b.endpoint) is DialOutcome.REFUSED
+
+        with peers(Peer("b", bind=b.endpoint, incarnation=2)) as (again,):
+            again.transport.connect(a.endpoint)
+            again.transport.send([a.endpoint], replace(hello(), endpoint=b.endpoint))
+            await a.until(lambda: a.transport.linked(b.endpoint))
 
 
 @run
