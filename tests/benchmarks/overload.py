@@ -11,6 +11,7 @@ from collections.abc import Collection
 from math import inf
 from pathlib import Path
 
+from tests.agent.harness import wait_until
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of
 from tests.benchmarks.kit.report import at_most, row, title
@@ -55,6 +56,7 @@ def main(
 def _hold(mesh: SharedCore, node: str, idle_seconds: float, seconds: float) -> None:
     pid, first, began = mesh.agents[node].pid, _sent_to(mesh, node), time.monotonic()
     need = load_of([pid], idle_seconds) / 100
+    wait_until(lambda: _sent_to(mesh, node) > first)  # a short run may have had no heartbeat yet
     before, held_at = _sent_to(mesh, node), time.monotonic()
     with held(pid, need / 2):
         pause(seconds)
