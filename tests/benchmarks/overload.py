@@ -75,8 +75,9 @@ def _sent_to(mesh: SharedCore, node: str) -> int:
     """Return the messages of an agent so far, and all connections that this host has accepted."""
     lines = Path("/proc/net/snmp").read_text().splitlines()
     tcp = dict(zip(*(line.split() for line in lines if line.startswith("Tcp:")), strict=True))
-    received = mesh.received(node)
-    return received.total() - received["handshake"] + int(tcp["PassiveOpens"])
+    counters = mesh.agents[node].status()["counters"]
+    received = sum(count for name, count in counters.items() if name.startswith("received."))
+    return received + int(tcp["PassiveOpens"])
 
 
 def _rest(mesh: SharedCore, idle: float, began: float, look: float) -> float:

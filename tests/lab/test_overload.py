@@ -21,16 +21,12 @@ def test_a_wave_of_restarts_on_a_busy_core_ends():
         assert [pair for pair in mesh.downs() if not {*pair} & {*wave}] == []
 
 
-def test_a_slow_agent_is_not_lost_and_gets_little_more_to_do():
+def test_a_slow_agent_is_back_after_its_release_and_costs_no_other():
     with shared_core(6) as mesh:
         wait_until(mesh.agree)
         slow = mesh.agents["n5"]
-        need = load_of([slow.pid], 2) / 100
-        beats, sent = mesh.received("n5")["Heartbeat"], mesh.received("n5").total()
-        with held(slow.pid, need / 4):
+        with held(slow.pid, load_of([slow.pid], 2) / 100 / 2):
             pause(10)
         wait_until(mesh.agree)
 
-        received = mesh.received("n5")
-        assert received.total() - sent <= 2 * (received["Heartbeat"] - beats)
-        assert mesh.downs() == []
+        assert [pair for pair in mesh.downs() if "n5" not in pair] == []

@@ -6,7 +6,6 @@ import signal
 import subprocess
 import threading
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -70,16 +69,6 @@ class SharedCore:
                 if list(asker.states().values()).count("alive") < len(self.agents):
                     return False
         return True
-
-    def received(self, node: str) -> Counter[str]:
-        """Return the messages that an agent has had by kind, and the dials as `handshake`."""
-        counters = self.agents[node].status()["counters"]
-        counted = ("received.", "mesh.router.handshake", "mesh.pub.handshake")
-        found = Counter[str]()
-        for name, count in counters.items():
-            if name.startswith(counted):
-                found[name.rpartition(".")[2]] += count
-        return found
 
     def downs(self) -> list[tuple[str, str]]:
         """Return (observer, node) of each verdict `down` since the last call."""
