@@ -189,7 +189,8 @@ class FailureDetector:
         peer = self._members.peer_at(endpoint)
         if peer is None or peer.state not in PRESENT:
             return []
-        peer.lost = now
+        if now - peer.redialled >= TICK:  # else we have hung up ourselves
+            peer.lost = now
         return self._dial(peer, now)
 
     def dialled(self, endpoint: str, outcome: DialOutcome, now: float) -> tuple[bool, list[Effect]]:

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from discoagent.core.anti_entropy import ASKERS_AT_ONCE, AntiEntropy
-from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Send
+from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Redial, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
 from discoagent.core.member_reports import REPORTS_PER_SECOND, member_reports
@@ -63,6 +63,17 @@ def test_no_grace_if_another_process_may_have_the_port(detector, b):
     run(detector, OPEN, 10.5, 14.25)
 
     assert b.state is NodeState.DOWN
+
+
+def test_our_own_redial_does_not_end_the_grace(detector, b):
+    """The peer answered once, so its heartbeats seem blocked; the shell reports the hang-up."""
+    b.answered, b.redials = 11.5, 0
+    assert Redial("b:1") in detector.tick(12.75)
+    detector.link_down("b:1", 12.76)
+    detector.dialled("b:1", OPEN, 13.0)
+    run(detector, OPEN, 13, 20)
+
+    assert b.state is NodeState.SUSPECT
 
 
 def test_a_slow_peer_whose_host_fails_is_down_before_its_grace_ends(detector, b):
