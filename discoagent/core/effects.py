@@ -48,6 +48,9 @@ class DialOutcome(StrEnum):
     SILENT = "silent"  # no answer at all
 
 
+ACCEPTING = (DialOutcome.OPEN, DialOutcome.MUTE)
+
+
 @dataclass(frozen=True, slots=True)
 class Dial:
     """Try a plain TCP connection to this endpoint, and pass the outcome to `Replica.dialled`.

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from discoagent.core.effects import DialOutcome, NodeState
+from discoagent.core.effects import ACCEPTING, DialOutcome, NodeState
 from discoagent.core.entry import ReplicaId
 from discoagent.core.node import Node
 
@@ -106,7 +106,7 @@ class Peer:
     @property
     def accepts(self) -> bool:
         """True if its port accepted the last connection attempt."""
-        return self.port in (DialOutcome.OPEN, DialOutcome.MUTE)
+        return self.port in ACCEPTING
 
     @property
     def shows(self) -> bool:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 
 import zmq
 
-from discoagent.core.effects import DialOutcome
+from discoagent.core.effects import ACCEPTING, DialOutcome
 from discoagent.endpoints import Endpoint, is_literal, resolve
 from discoagent.mesh.curve import OTHER_MECHANISM, KeyRefusal, Keys, dial, refused_outbound
 from discoagent.mesh.sockets import (
@@ -47,7 +47,6 @@ KEYS_INTERVAL = 0.5  # seconds until all keys are offered again to a peer that a
 REFUSAL_INTERVAL = 1.0  # seconds between two reports of such a peer
 ACK_SECONDS = 0.25  # a kernel delays its acknowledgement by at most 0.2 s
 OUTCOME_LIFE = 30.0  # seconds for which acknowledgements confirm the outcome of a dial
-ACCEPTING = (DialOutcome.OPEN, DialOutcome.MUTE)
 HUNG_UP = (errno.EPIPE, errno.ECONNRESET)
 
 Publishers = defaultdict[tuple[str, int], dict[str, str]]

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 
-from discoagent.core.effects import Answer, Broadcast, DialOutcome, Send
+from discoagent.core.effects import ACCEPTING, Answer, Broadcast, DialOutcome, Send
 from discoagent.core.messages import Envelope, Farewell, Heard, Hello, Message
 from discoagent.core.timing import TICK
 from discoagent.sim.host import Cluster, Host
@@ -50,7 +50,6 @@ RECONNECT = (0.2, 0.4)  # seconds between two attempts of libzmq
 # As in `mesh/links.py`, which needs libzmq
 ACK_SECONDS = 0.25
 OUTCOME_LIFE = 30.0
-ACCEPTING = (DialOutcome.OPEN, DialOutcome.MUTE)
 
 
 class ChargedHost(Host):

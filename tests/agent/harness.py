@@ -386,7 +386,7 @@ class Cluster:
         seed = next((each for each in self.agents.values() if each.node != node), None)
         if "join" not in options:
             options["join"] = [seed.bind] if seed else []
-        options.setdefault("bind", former.bind if former else f"{_own_loopback()}:0")
+        options.setdefault("bind", former.bind if former else f"{own_loopback()}:0")
         options.setdefault("cluster", self._cluster)
         options.setdefault("settings", self._settings)
         agent = self.agents[node] = start_agent(self.directory, node, **options)
@@ -401,7 +401,7 @@ class Cluster:
                 wait_until(partial(_sees, asker, nodes))
 
 
-def _own_loopback() -> str:
+def own_loopback() -> str:
     """Return a loopback address that only this process uses.
 
     On 127.0.0.1 any connection may take the port of an agent while that is being restarted.

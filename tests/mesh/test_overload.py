@@ -1,7 +1,6 @@
 """Links spare a peer that is absent or slow, and the transport sees when it is behind itself."""
 
 import asyncio
-import os
 import socket
 from dataclasses import replace
 
@@ -12,18 +11,13 @@ from discoagent.endpoints import Endpoint
 from discoagent.mesh import links
 from discoagent.mesh.lag import LagGauge
 from discoagent.mesh.listeners import Listeners
+from tests.agent.harness import own_loopback
 from tests.mesh.peers import DEADLINE, Peer, hello, peers, run, until
-
-
-def own_address():
-    """Return a loopback address on which no connection takes a port that was just closed."""
-    high, middle, low = os.getpid().to_bytes(3, "big")
-    return f"127.{101 + high}.{middle}.{low}"
 
 
 @run
 async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
-    with peers(Peer("a"), Peer("b", bind=f"{own_address()}:0")) as (a, b):
+    with peers(Peer("a"), Peer("b", bind=f"{own_loopback()}:0")) as (a, b):
         await a.until_linked(b)
         b.close()
         await until(lambda: not a.transport.accepted(b.endpoint))
@@ -38,7 +32,7 @@ async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
 
 @run
 async def test_a_hello_wakes_a_link_that_was_never_connected():
-    with peers(Peer("a"), Peer("b", bind=f"{own_address()}:0")) as (a, b):
+    with peers(Peer("a"), Peer("b", bind=f"{own_loopback()}:0")) as (a, b):
         b.close()
         a.transport.connect(b.endpoint)
         assert await a.transport.dial(b.endpoint) is DialOutcome.REFUSED

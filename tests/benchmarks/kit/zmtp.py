@@ -8,6 +8,7 @@ checks neither cookie nor vouch. That is not secure, but libzmq at the other end
 import contextlib
 import select
 import socket
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple
@@ -80,7 +81,7 @@ class Poller:
                 handle()
 
 
-class Connection:
+class Connection(ABC):
     """One connection. `take` gets each message; `ended` is called if the other side ends it."""
 
     SENT: bytes  # the prefixes of the nonces of messages
@@ -187,8 +188,9 @@ class Connection:
                 plain = crypto_box_open_afternm(body[16:], self.RECEIVED + body[8:16], self._key)
                 self._take(self, plain[1:])
 
+    @abstractmethod
     def _handshake(self, command: bytes) -> None:
-        raise NotImplementedError
+        """Process a command of the other side's handshake."""
 
     def _complete(self) -> None:
         early, self._early = self._early, None
