@@ -55,8 +55,9 @@ def main(
 
 def _hold(mesh: SharedCore, node: str, idle_seconds: float, seconds: float) -> None:
     pid, first, began = mesh.agents[node].pid, _sent_to(mesh, node), time.monotonic()
-    need = load_of([pid], idle_seconds) / 100
-    wait_until(lambda: _sent_to(mesh, node) > first)  # a short run may have had no heartbeat yet
+    # In a short time the agent may neither run nor get a heartbeat.
+    need = wait_until(lambda: load_of([pid], idle_seconds)) / 100
+    wait_until(lambda: _sent_to(mesh, node) > first)
     before, held_at = _sent_to(mesh, node), time.monotonic()
     with held(pid, need / 2):
         pause(seconds)
