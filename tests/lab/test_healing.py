@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -185,9 +186,16 @@ def test_a_whole_host_is_paused() -> None:
         assert cluster[3].app.changes(begin) == []
 
 
+def is_alive_at(witness: Host, node: str, endpoint: str) -> bool:
+    return any(
+        (it.node, it.state, it.address) == (node, "alive", endpoint)
+        for it in witness.disco.members()
+    )
+
+
 @pytest.mark.lab
 def test_one_name_on_both_sides_of_a_split() -> None:
-    """After they have met, one of the two ends with 6, and the other is the node."""
+    """After they have met, the lower incarnation ends with 6, and the other is the node."""
     with Cluster(4) as cluster:
         cluster.lab.split({1, 2}, {3, 4})
         cluster.start(1, 2)
@@ -196,13 +204,17 @@ def test_one_name_on_both_sides_of_a_split() -> None:
         until(
             lambda: cluster[3].is_ready() and cluster[3].alive() == {"h2", "h3"}, "the other side"
         )
+        # An incarnation has a random part of up to a second, so the later start may be the lower.
+        lower, higher = sorted(
+            (cluster[2], cluster[4]), key=lambda host: host.disco.status().incarnation
+        )
         cluster.lab.heal()
         cluster[3].disco.join([cluster[1].endpoint])
 
-        assert cluster[2].agent.code() == 6
-        until(lambda: cluster[1].alive() == {"h1", "h2", "h3"}, "one h2")
-        (twin,) = [member for member in cluster[1].disco.members() if member.node == "h2"]
-        assert twin.address == cluster[4].endpoint
+        assert lower.agent.code() == 6
+        for witness in cluster[1], cluster[3]:
+            until(partial(is_alive_at, witness, "h2", higher.endpoint), "one h2")
+        until(lambda: cluster[1].alive() == {"h1", "h2", "h3"}, "both sides")
 
 
 @contextlib.contextmanager
