@@ -5,4 +5,5 @@ logs         the log, as text, as JSON or in the journal
 safe_paths   files and directories that no other user can replace
 streams      standard streams that are closed, or cannot be written
 systemd      readiness, status and the watchdog of the service manager
+text_files   the files that people write: encodings, line ends and a limit of size
 """

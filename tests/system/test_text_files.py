@@ -1,0 +1,62 @@
+"""The reader of the files that people write."""
+
+import errno
+import os
+
+import pytest
+
+from discoagent.system.text_files import TextFileError, read_text
+
+
+def refusal(path, *arguments):
+    with pytest.raises(TextFileError) as raised:
+        read_text(path, *arguments)
+    return raised.value
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_marks_and_line_ends_make_no_difference(tmp_path, encoding, end):
+    (tmp_path / "a").write_bytes(f"one{end}zwölf{end}".encode(encoding))
+
+    assert read_text(tmp_path / "a") == "one\nzwölf\n"
+
+
+@pytest.mark.parametrize(
+    ("encoding", "said"),
+    [
+        *[(f"utf-16{it}", "1: is not UTF-8 but UTF-16") for it in ("", "-le", "-be")],
+        *[(f"utf-32{it}", "1: is not UTF-8 but UTF-32") for it in ("", "-le", "-be")],
+        ("cp1252", "2: is not UTF-8"),
+    ],
+)
+def test_other_encodings_are_refused_with_the_line(tmp_path, encoding, said):
+    (tmp_path / "a").write_bytes("one\r\nzwölf\r\n".encode(encoding))
+
+    assert str(refusal(tmp_path / "a")) == f"{tmp_path}/a:{said}; save the file as UTF-8"
+
+
+def test_the_limit_is_exact(tmp_path):
+    (tmp_path / "a").write_text("12345")
+
+    assert read_text(tmp_path / "a", 5) == "12345"
+    assert refusal(tmp_path / "a", 4).cause == "is larger than 4 bytes"
+
+
+def test_only_a_regular_file_is_opened(tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    kinds = {tmp_path / "pipe": "a named pipe", tmp_path: "a directory", "/dev/zero": "a device"}
+
+    for path, kind in kinds.items():
+        assert str(refusal(path)) == f"{path}: is {kind}, not a file: use a file instead"
+
+
+def test_a_dangling_link_is_told_from_a_missing_file(tmp_path):
+    (tmp_path / "link").symlink_to(tmp_path / "gone")
+
+    assert refusal(tmp_path / "link").cause == f"is a link to {tmp_path}/gone, which does not exist"
+    assert refusal(tmp_path / "gone").errno == errno.ENOENT
+
+
+def test_the_name_of_a_file_stays_text(tmp_path):
+    assert str(refusal(tmp_path / "a\x1b[31m\n")).startswith(rf"{tmp_path}/a\x1b[31m\n: No such")
