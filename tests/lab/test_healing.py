@@ -206,7 +206,7 @@ def test_one_name_on_both_sides_of_a_split() -> None:
         )
         # An incarnation has a random part of up to a second, so the later start may be the lower.
         lower, higher = sorted(
-            (cluster[2], cluster[4]), key=lambda host: host.disco.status().incarnation
+            (cluster[2], cluster[4]), key=lambda host: host.disco.status()["incarnation"]
         )
         cluster.lab.heal()
         cluster[3].disco.join([cluster[1].endpoint])
