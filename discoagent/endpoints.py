@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from discoagent.core.limits import ENDPOINT_BYTES_MAX
 from discoagent.core.names import is_dns_name, is_interface
+from discoagent.errors import shorten
 
 if TYPE_CHECKING:
     import asyncio
@@ -48,49 +49,61 @@ def parse(
 
     Raises ValueError with a sentence that names `field` and the problem.
     """
-    if len(text.encode()) > ENDPOINT_BYTES_MAX:
-        raise ValueError(f"{field} is longer than {ENDPOINT_BYTES_MAX} bytes")
+    named = f"{field} {shorten(text)}"
+    if len(text.encode(errors="replace")) > ENDPOINT_BYTES_MAX:
+        raise ValueError(f"{named} is longer than {ENDPOINT_BYTES_MAX} bytes")
+    if "://" in text:
+        scheme = shorten(text.partition("://")[0] + "://")
+        raise ValueError(f"{named} has the scheme {scheme}: it must be only HOST:PORT")
+    if "," in text:
+        raise ValueError(f"{named} has a comma: it must be one HOST:PORT; give several one by one")
     host, colon, port = text.rpartition(":")
     if not colon or text.endswith("]"):
-        raise ValueError(f"{field} {text!r} has no port: it must be HOST:PORT")
+        raise ValueError(f"{named} has no port: it must be HOST:PORT")
     if not host:
-        raise ValueError(f"{field} {text!r} has no host: it must be HOST:PORT")
+        raise ValueError(f"{named} has no host: it must be HOST:PORT")
+    if ":" in host and (bracketed := _in_brackets(host, port)):
+        raise ValueError(f"{named}: an IPv6 address must be in brackets, {bracketed}")
     return Endpoint(
-        _parse_host(host, text, field),
-        _parse_port(port, text, field, any_port=any_port, port_max=port_max),
+        _parse_host(host, named), _parse_port(port, named, any_port=any_port, port_max=port_max)
     )
 
 
-def _parse_port(port: str, text: str, field: str, *, any_port: bool, port_max: int) -> int:
+def _in_brackets(host: str, port: str) -> str:
+    """Return the endpoints that a bare IPv6 address may mean: its last group may be a port."""
+    forms = {f"{host}:{port}": "PORT", host: port if port.isdecimal() else "PORT"}
+    return " or ".join(f"[{each}]:{end}" for each, end in forms.items() if _is_ipv6(each))
+
+
+def _is_ipv6(host: str) -> bool:
+    zone = host.partition("%")[2]
+    return ":" in host and (not zone or bool(is_interface(zone))) and _literal(host) is not None
+
+
+def _parse_port(port: str, named: str, *, any_port: bool, port_max: int) -> int:
     if not (port.isascii() and port.isdigit() and len(port) <= 5):
-        raise ValueError(f"{field} {text!r}: port {port!r} is not a number from 1 to {port_max}")
+        raise ValueError(f"{named}: port {shorten(port)} is not a number from 1 to {port_max}")
     number = int(port)
     if number == PORT_MAX + 1 > port_max:
         raise ValueError(
-            f"{field} {text!r}: port 65535 cannot be used, because the next port is needed as well"
+            f"{named}: port 65535 cannot be used, because the next port is needed as well"
         )
     if number > port_max or (number == 0 and not any_port):
-        raise ValueError(f"{field} {text!r}: port {port} is not within 1 to {port_max}")
+        raise ValueError(f"{named}: port {port} is not within 1 to {port_max}")
     return number
 
 
-def _parse_host(host: str, text: str, field: str) -> str:
+def _parse_host(host: str, named: str) -> str:
     if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-        zone = host.partition("%")[2]
-        if _literal(host) is None or ":" not in host or (zone and not is_interface(zone)):
-            raise ValueError(f"{field} {text!r}: [{host}] is not an IPv6 address")
-        return host
-    if ":" in host:
-        raise ValueError(f"{field} {text!r}: an IPv6 address must be in brackets, [{host}]:PORT")
+        if not _is_ipv6(host[1:-1]):
+            raise ValueError(f"{named}: {shorten(host[1:-1])} is not an IPv6 address")
+        return host[1:-1]
     if host == "*":
-        raise ValueError(
-            f"{field} {text!r}: '*' is not a host; use 0.0.0.0 or [::] for all addresses"
-        )
+        raise ValueError(f"{named}: '*' is not a host; use 0.0.0.0 or [::] for all addresses")
     if not is_dns_name(host):
-        raise ValueError(f"{field} {text!r}: {host!r} is neither a host name nor an IP address")
+        raise ValueError(f"{named}: {shorten(host)} is neither a host name nor an IP address")
     if host.removesuffix(".").rpartition(".")[2].isdigit() and _literal(host) is None:
-        raise ValueError(f"{field} {text!r}: {host!r} is not an IPv4 address")
+        raise ValueError(f"{named}: {shorten(host)} is not an IPv4 address")
     return host
 
 

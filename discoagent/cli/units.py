@@ -186,6 +186,7 @@ def first_settings(
 
 def _address(text: str, option: str) -> str:
     """Return HOST:PORT; without a port it is 7800."""
+    text = text.strip()
     try:
         return str(endpoints.parse(text, field=f"--{option}:"))
     except ValueError as error:

@@ -130,7 +130,7 @@ def _endpoint(
     value: object, *, any_port: bool = False, port_max: int = endpoints.PORT_MAX
 ) -> endpoints.Endpoint:
     try:
-        return endpoints.parse(_text(value), field="", any_port=any_port, port_max=port_max)
+        return endpoints.parse(_text(value).strip(), field="", any_port=any_port, port_max=port_max)
     except SettingError:
         raise
     except ValueError as error:

@@ -182,7 +182,7 @@ class Joins:
         Raises InvalidRequest if an address is malformed, before any node is contacted.
         """
         try:
-            wanted = [endpoints.parse(each, field="addresses:") for each in addresses]
+            wanted = [endpoints.parse(each.strip(), field="addresses:") for each in addresses]
         except ValueError as error:
             raise InvalidRequest(str(error), field="addresses") from None
         return await asyncio.gather(
