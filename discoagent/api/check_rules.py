@@ -129,7 +129,7 @@ def _url(value: object, field: str) -> str:
     stray = _stray(text)
     if stray is not None:
         raise InvalidRequest(
-            f"{field}: there is no option {stray[1]}, only {', '.join(_OPTIONS['http'])} "
+            f"{field}: there is no option {stray[1][:60]}, only {', '.join(_OPTIONS['http'])} "
             "(write a comma in the URL as %2C)",
             field=field,
         )
@@ -212,19 +212,21 @@ def _skip_verify(value: object, field: str) -> bool:
 
 # -- as text and as tables -------------------------------------------------------------------------
 
-_OPTION = r"(?:interval|timeout|rise|fall|match)=[^,]*"
-_TLS_OPTION = r"tls_(?:server_name|skip_verify)(?:=[^,]*)?"
-_with_options = re.compile(rf"(.*?)((?:,(?:{_OPTION}|{_TLS_OPTION}))*)", re.DOTALL).fullmatch
+TEXT_MAX = 16 * 1024  # characters of a `--check`, or of a command with its quotes
+
+_OPTION = r"(?:interval|timeout|rise|fall|match)=.*"
+_TLS_OPTION = r"tls_(?:server_name|skip_verify)(?:=.*)?"
+_is_option = re.compile(f"{_OPTION}|{_TLS_OPTION}", re.DOTALL).fullmatch
 # The arguments of a command may look like the options for TLS.
-_command_with_options = re.compile(rf"(.*?)((?:,{_OPTION})*)", re.DOTALL).fullmatch
+_is_command_option = re.compile(_OPTION, re.DOTALL).fullmatch
 
 
 def parse(text: str) -> Check:
     """Parse the text of a `--check`. Raises InvalidRequest."""
-    found = (_command_with_options if text.startswith("exec:") else _with_options)(text)
-    assert found is not None  # the pattern matches any text
-    body, tail = found.groups()
-    options = dict(_option(each) for each in tail[1:].split(",") if each)
+    if len(text) > TEXT_MAX:
+        refuse("check", f"at most {TEXT_MAX} characters", text)
+    body, tail = _split_options(text)
+    options = dict(map(_option, tail))
     kind, colon, rest = body.partition(":")
     if kind not in {"https", *KINDS}:
         refuse("check", "http:/PATH, a URL, tcp, tcp:HOST:PORT, exec:CMD or ttl:10s", text)
@@ -236,10 +238,24 @@ def parse(text: str) -> Check:
     return from_table({kind: rest if colon else True, **options})
 
 
+def _split_options(text: str) -> tuple[str, list[str]]:
+    """Return the text of a `--check` without the options at its end, and these."""
+    parts, command = text.split(","), text.startswith("exec:")
+    # In a command, or in a URL with parameters, `,Timeout=5` may be the user's own.
+    exact = command or "=" in parts[0] or "?" in text
+    fits, end = _is_command_option if command else _is_option, len(parts)
+    while end > 1:
+        name, equals, value = parts[end - 1].partition("=")
+        if not fits((name if exact else name.strip().lower()) + equals + value):
+            break
+        end -= 1
+    return ",".join(parts[:end]), parts[end:]
+
+
 def _option(text: str) -> tuple[str, object]:
     """Return name and value of an option of `--check`; a name alone means true."""
     name, equals, value = text.partition("=")
-    return name, value if equals else True
+    return name.strip().lower(), value if equals else True
 
 
 def from_table(table: Mapping[str, Any]) -> Check:
@@ -266,9 +282,8 @@ def _read_options(kind: str, options: dict[str, Any]) -> dict[str, Any]:
     unknown = [name for name in options if name not in _OPTIONS[kind]]
     if unknown:
         takes = ", ".join(_OPTIONS[kind]) or "no options"
-        raise InvalidRequest(
-            f"check: {kind} has no option {unknown[0]}; it has {takes}", field="check"
-        )
+        shown = shorten(unknown[0]).strip("'")
+        raise InvalidRequest(f"check: {kind} has no option {shown}; it has {takes}", field="check")
     for name in ("rise", "fall"):
         if name in options:
             options[name] = _count(options[name], name)
@@ -289,12 +304,14 @@ _OPTIONS: Mapping[str, tuple[str, ...]] = {
 
 
 def _count(value: object, name: str) -> int:
-    if isinstance(value, str) and value.isascii() and value.isdigit():
-        value = int(value[:9])
+    if isinstance(value, str) and len(value) < 10 and value.isascii() and value.strip().isdigit():
+        value = int(value.strip())
     return count(value, "check", name, 1, COUNT_MAX)
 
 
 def _words(text: str) -> list[str]:
+    if len(text) > TEXT_MAX:  # `shlex` takes quadratic time
+        refuse("check", f"a command of at most {TEXT_MAX} characters", text)
     try:
         return shlex.split(text)
     except ValueError as error:

@@ -4,6 +4,7 @@ A global option may stand before or after the command, and the later one wins: t
 command take the same options, which write into one `GlobalOptions`.
 """
 
+import contextlib
 import os
 import sys
 import time
@@ -136,7 +137,7 @@ class ValueType(click.ParamType):  # type: ignore[type-arg]  # not generic in ol
 def _positive_duration(text: str) -> float:
     seconds = duration.parse(text)
     if seconds <= 0:
-        raise ValueError("must be longer than 0")
+        raise ValueError(f"must be longer than 0, not {shorten(text)}")
     return seconds
 
 
@@ -151,6 +152,7 @@ def whole_number(low: int, high: int | None = None) -> ValueType:
     """Return the type of the whole numbers from `low` to `high`; None: without an upper limit."""
 
     def parse(text: str) -> int:
+        text = text.strip()
         if not (text.isascii() and text.removeprefix("-").isdigit() and len(text) < 20):
             raise ValueError(f"must be a whole number, not {shorten(text)}")
         number = int(text)
@@ -162,7 +164,19 @@ def whole_number(low: int, high: int | None = None) -> ValueType:
     return ValueType("number", parse)
 
 
-DURATION = ValueType("duration", _positive_duration)  # 200ms, 5s, 2m, 1h; in seconds
+def real_number(high: float) -> ValueType:
+    """Return the type of the numbers from 0 to `high`. Click's `FloatRange` lets NaN pass."""
+
+    def parse(text: str) -> float:
+        with contextlib.suppress(ValueError):
+            if 0 <= float(text) <= high:
+                return float(text)
+        raise ValueError(f"must be a number from 0 to {high}, not {shorten(text)}")
+
+    return ValueType("number", parse)
+
+
+DURATION = ValueType("duration", _positive_duration)  # in seconds
 DURATION_OR_0 = ValueType("duration", duration.parse)
 PAIR = ValueType("k=v", _pair)
 PORT = whole_number(1, 65535)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from discoagent.model.results import WhyResult
 
 
-_AGO = re.compile(r"-\d")
+_AGO = re.compile(r"-\.?\d")
 
 
 @subcommand(

@@ -16,7 +16,9 @@ if TYPE_CHECKING:
 
 
 @subcommand("log-level", example="discoctl log-level\ndiscoctl log-level debug")
-@click.argument("level", required=False, type=click.Choice(LOG_LEVELS), metavar="[LEVEL]")
+@click.argument(
+    "level", required=False, type=click.Choice(LOG_LEVELS, case_sensitive=False), metavar="[LEVEL]"
+)
 def log_level(options: GlobalOptions, level: "LogLevel | None") -> int:
     """Show the log level of the agent, or change it.
 
@@ -37,7 +39,7 @@ def log_level(options: GlobalOptions, level: "LogLevel | None") -> int:
 )
 @click.option(
     "--level",
-    type=click.Choice(LOG_LEVELS),
+    type=click.Choice(LOG_LEVELS, case_sensitive=False),
     default="info",
     metavar="LEVEL",
     help="Lowest level to print: debug, info, warning or error.  [default: info]",

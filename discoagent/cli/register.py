@@ -284,7 +284,11 @@ def deregister(options: GlobalOptions, id: str) -> int:  # noqa: A002
     exits={**NOT_HERE, 2: "ID matches several instances, or one without a ttl check"},
     formats=output.INSTANCE,
 )
-@click.argument("word", metavar="pass|warn|fail", type=click.Choice(["pass", "warn", "fail"]))
+@click.argument(
+    "word",
+    metavar="pass|warn|fail",
+    type=click.Choice(["pass", "warn", "fail"], case_sensitive=False),
+)
 @click.argument("id", metavar="ID", shell_complete=completes("own instances"))
 @click.option(
     "--note", default="", metavar="TEXT", help="Remark that `discoctl get` shows on this node."
@@ -308,7 +312,7 @@ def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str) -> int:
     exits=NOT_HERE,
     formats=output.INSTANCE,
 )
-@click.argument("switch", metavar="on|off", type=click.Choice(["on", "off"]))
+@click.argument("switch", metavar="on|off", type=click.Choice(["on", "off"], case_sensitive=False))
 @click.argument("id", metavar="[ID]", required=False, shell_complete=completes("own instances"))
 @click.option("--reason", metavar="TEXT", help="Reason, shown with the instance on all nodes.")
 @click.option("--for", "duration", type=DURATION, help="End the maintenance after this time.")

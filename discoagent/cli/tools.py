@@ -11,13 +11,14 @@ from discoagent.cli.command import (
     COMPLETE_VARIABLE,
     DURATION,
     GlobalOptions,
+    real_number,
     subcommand,
     whole_number,
 )
 from discoagent.errors import DiscoError
 
-SHARE = click.FloatRange(0, 1)
-RATE = click.FloatRange(0)
+SHARE = real_number(1)
+RATE = real_number(10**9)
 
 
 def lasting(
@@ -65,7 +66,7 @@ def lasting(
 @lasting("--restart", "3s", "Agents that stop, and start again within DURATION.")
 @click.option(
     "--skew",
-    type=click.FloatRange(0, 0.5),
+    type=real_number(0.5),
     metavar="P",
     help="Share by which clocks run too fast or too slow.",
 )

@@ -128,9 +128,11 @@ def moment_ms(moment: "str | datetime", now_ms: int) -> int:
 
     no_moment = InvalidRequest(f"time: {shorten(moment)} is not {MOMENT_RULE}", field="time")
     try:
-        if isinstance(moment, str) and moment.startswith("-"):
-            return now_ms - round(duration.parse(moment[1:]) * 1000)
-        found = datetime.fromisoformat(moment) if isinstance(moment, str) else moment
+        if isinstance(moment, str) and moment.lstrip().startswith("-"):
+            return max(now_ms - duration.milliseconds(moment.lstrip()[1:]), 0)
+        found = (
+            datetime.fromisoformat(moment.strip().upper()) if isinstance(moment, str) else moment
+        )
         if found.tzinfo is None:
             raise InvalidRequest(
                 f"time: {shorten(str(moment))} has no offset from UTC, such as Z", field="time"

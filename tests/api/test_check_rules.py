@@ -86,7 +86,7 @@ def test_service_files(table: dict[str, Any], check: Check) -> None:
         ("tcp,tls_skip_verify=true", "tcp has no option tls_skip_verify"),
         ("exec:", "exec needs a command"),
         ("exec:'a", "quotation"),
-        ("tcp,interval=1d", "interval"),
+        ("tcp,interval=2d", "interval"),
         ("tcp,interval=1ms", "interval_ms"),
         ("tcp,timeout=10m", "timeout_ms"),
         ("tcp,rise=0", "rise"),

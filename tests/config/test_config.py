@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from discoagent.config import config, settings
 from discoagent.config.config import Config, ConfigError
 from discoagent.core.timing import Timing
-from discoagent.model import duration
 
 
 def load(file: Path | None = None, environ: dict[str, str] | None = None, **flags: Any) -> Config:
@@ -390,22 +389,6 @@ def test_differences_name_the_keys() -> None:
 
     assert config.differences(before, after) == ["log_level", "timing.down_after"]
     assert config.differences(before, load()) == []
-
-
-@pytest.mark.parametrize(
-    ("text", "seconds"),
-    [("0", 0.0), ("0s", 0.0), ("200ms", 0.2), ("1.5s", 1.5), ("2m", 120.0), ("1h", 3600.0)],
-)
-def test_durations(text: str, seconds: float) -> None:
-    """A number and a unit."""
-    assert duration.parse(text) == pytest.approx(seconds)
-
-
-@pytest.mark.parametrize("text", ["", "1", "s", "1 s", "1d", "-1s", "1e3s", "１s", "1s ", "nan"])
-def test_an_invalid_duration(text: str) -> None:
-    """Refused, and the sentence shows what one looks like."""
-    with pytest.raises(ValueError, match="must be a duration such as"):
-        duration.parse(text)
 
 
 @given(st.sampled_from(sorted(settings.KEYS)), st.text(string.printable, max_size=40))

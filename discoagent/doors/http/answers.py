@@ -14,7 +14,7 @@ from discoagent.model.instance import Event, Instance
 JSON_TYPE = "application/json"
 STATUS = {1: 404, 2: 400, 3: 503, 4: 403, 5: 503, 6: 409, 7: 500, 124: 504}
 """The HTTP status of an error by its `code`."""
-NO = frozenset({"0", "false", "no"})
+NO = frozenset({"0", "f", "false", "no", "off"})
 MADE_AT_ONCE = 200  # texts that are encoded before other tasks get their turn
 
 
@@ -50,17 +50,6 @@ def failure(error: DiscoError) -> web.Response:
     return response
 
 
-async def body_of(request: web.Request) -> dict[str, Any]:
-    """Return the JSON object that a request has as its body. Raises InvalidRequest."""
-    try:
-        value = json.loads(await request.read())
-    except (ValueError, RecursionError, web.RequestPayloadError):
-        value = None
-    if not isinstance(value, dict):
-        raise InvalidRequest("body: must be a JSON object", field="body")
-    return value
-
-
 class Query:
     """The query of a request."""
 
@@ -91,7 +80,7 @@ class Query:
 
     def flag(self, name: str) -> bool:
         """Return whether a parameter is given, also without a value, and is not `false`."""
-        return any(value.lower() not in NO for value in self.all(name))
+        return any(value.strip().lower() not in NO for value in self.all(name))
 
 
 class InstanceTexts:

@@ -21,10 +21,10 @@ from discoagent.doors.http.answers import (
     InstanceTexts,
     Query,
     answer,
-    body_of,
     dump,
     raw_answer,
 )
+from discoagent.doors.http.body import body_of
 from discoagent.doors.http.connections import reset
 from discoagent.doors.http.registrations import Registrar, sees_output
 from discoagent.errors import (
@@ -157,28 +157,25 @@ class Api:
     async def register(self, request: web.Request) -> web.Response:
         """Register an instance of this node, or replace all of it."""
         Query(request).only()
-        requester, fields = self._registrar.requester(request), await body_of(request)
-        unknown = next((key for key in fields if key not in FIELDS), None)
-        if unknown is not None:
-            raise InvalidRequest(
-                f"{shorten(unknown)}: unknown field; it takes {', '.join(FIELDS)}", field="body"
+        requester, body = self._registrar.requester(request), await body_of(request)
+        fields = body.only(FIELDS)
+        with body.locating():
+            if not fields.get("ttl") or fields["ttl"] is True:
+                raise InvalidRequest(
+                    'ttl: must be given, such as "30s": the instance ends unless it is renewed',
+                    field="ttl",
+                )
+            made = await self._registrar.register(
+                requester,
+                request.match_info["service"],
+                self._own_id(request),
+                port=fields.get("port"),
+                address=fields.get("address"),
+                tags=fields.get("tags") or (),
+                meta=fields.get("meta") or {},
+                ttl=fields["ttl"],
+                checks=_checks(fields.get("checks") or []),
             )
-        if not fields.get("ttl"):
-            raise InvalidRequest(
-                'ttl: must be given, such as "30s": the instance ends unless it is renewed',
-                field="ttl",
-            )
-        made = await self._registrar.register(
-            requester,
-            request.match_info["service"],
-            self._own_id(request),
-            port=fields.get("port"),
-            address=fields.get("address"),
-            tags=fields.get("tags") or (),
-            meta=fields.get("meta") or {},
-            ttl=fields["ttl"],
-            checks=_checks(fields.get("checks") or []),
-        )
         return answer(made.to_json())
 
     async def renew(self, request: web.Request) -> web.Response:

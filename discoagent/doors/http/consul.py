@@ -22,9 +22,9 @@ from discoagent.doors.http.answers import (
     InstanceTexts,
     Query,
     array,
-    body_of,
     dump,
 )
+from discoagent.doors.http.body import body_of
 from discoagent.doors.http.registrations import ROOT, VIA, Registrar, owner_of
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model.instance import Instance, Json, Member
@@ -309,7 +309,11 @@ class Consul:
     # -- writing -----------------------------------------------------------------------------------
 
     async def _register(self, request: web.Request, requester: str) -> None:
-        wanted = model.read_registration(await body_of(request))
+        body = await body_of(request)
+        with body.locating():
+            await self._replace(model.read_registration(body.value), requester)
+
+    async def _replace(self, wanted: model.ConsulRegistration, requester: str) -> None:
         id_ = wanted.meta.get(model.ID, wanted.id)
         former = [
             it
@@ -327,7 +331,7 @@ class Consul:
             ttl=wanted.ttl,
             checks=wanted.checks,
         )
-        if wanted.ttl is not None and wanted.status in model.WORDS:
+        if wanted.ttl is not None and wanted.status:
             word = model.WORDS[wanted.status]
             await self._registrar.report(requester, wanted.service, wanted.id, word, "")
         for it in former:  # in Consul an id is unique on its agent, over all services
@@ -346,10 +350,11 @@ class Consul:
         word: Any = request.match_info["word"]  # one of those in the route
         note = request.query.get("note", "")
         if word == "update":
-            fields = {key.lower(): it for key, it in (await body_of(request)).items()}
-            if str(fields.get("status")) not in model.WORDS:
-                raise InvalidRequest("Status: must be passing, warning or critical", field="Status")
-            word, note = model.WORDS[fields["status"]], str(fields.get("output") or "")
+            body = await body_of(request)
+            fields = body.fields()
+            with body.locating():
+                word = model.WORDS[model.read_status(fields.get("status"))]
+            note = str(fields.get("output") or "")
         found = self._named(requester, lambda it: model.check_id(it) == wanted)
         if found is None:
             raise NoInstance(f"Unknown check ID {shorten(wanted)}")

@@ -12,7 +12,9 @@ from typing import Any, NamedTuple
 
 from discoagent.api import rules
 from discoagent.client.calls import CheckReport
+from discoagent.doors.http.body import folded
 from discoagent.errors import InvalidRequest, shorten
+from discoagent.model import duration
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance, Json, Member
 
@@ -27,19 +29,17 @@ ID, CHECK_ID, DEREGISTER = "consul-id", "consul-check-id", "consul-deregister-af
 OWN_KEYS = frozenset({"via", ID, CHECK_ID, DEREGISTER})
 GRACE_SECONDS = 60.0  # until a critical instance ends; clients may set more, as in Consul
 
-_DURATION = re.compile(r"(\d{1,12}(?:\.\d{1,9})?)(ns|us|µs|ms|s|m|h)", re.ASCII)
-_UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _FOREIGN = re.compile(r"[^A-Za-z0-9._-]", re.ASCII)
 
 
 def seconds(text: object, field: str) -> float:
-    """Read a duration as Go writes it, such as `1m30s`. Raises InvalidRequest."""
-    parts = _DURATION.findall(text) if isinstance(text, str) else []
-    if not parts or "".join(number + unit for number, unit in parts) != text:
-        raise InvalidRequest(
-            f"{field}: must be a duration such as 10s or 1m30s, not {shorten(text)}", field=field
-        )
-    return sum(float(number) * _UNITS[unit] for number, unit in parts)
+    """Read a duration, which must be a text. Raises InvalidRequest."""
+    if not isinstance(text, str):
+        rules.refuse(field, 'a duration in quotes, such as "10s"', text)
+    try:
+        return duration.parse(text)
+    except ValueError as error:
+        raise InvalidRequest(f"{field}: {error}", field=field) from None
 
 
 # -- answers ---------------------------------------------------------------------------------------
@@ -205,9 +205,10 @@ def read_registration(value: object) -> ConsulRegistration:
     """Read the body of a registration. Raises InvalidRequest, which names the field."""
     fields = _folded(value, SERVICE_FIELDS, "service")
     if not (name := _text(fields, "name", "Name")):
-        raise InvalidRequest("Name: must be given", field="Name")
+        raise InvalidRequest("Name: must be given", field="body")
     rules.name(name, "Name")
-    if fields.get("weights") not in (None, {"Passing": 1, "Warning": 1}):
+    weights, equal = fields.get("weights"), {"passing": 1, "warning": 1}
+    if weights is not None and _folded(weights, set(equal), "Weights") != equal:
         raise InvalidRequest("Weights: are not supported", field="Weights")
     given = _text(fields, "id", "ID") or name
     listed = fields.get("checks") or []
@@ -231,7 +232,7 @@ def read_registration(value: object) -> ConsulRegistration:
         raise InvalidRequest("Meta: must be a map of texts", field="Meta")
     own = {ID: given} if instance_id(given) != given else {}
     own |= {CHECK_ID: reported} if (reported := _reported_id(tables, given)) else {}
-    own |= {DEREGISTER: f"{min(ends):g}s"} if ends else {}
+    own |= {DEREGISTER: f"{min(ends):.15g}s"} if ends else {}
     return ConsulRegistration(
         service=name,
         id=instance_id(given),
@@ -241,8 +242,16 @@ def read_registration(value: object) -> ConsulRegistration:
         meta={**meta, **own},
         ttl=max(ttls) + min(ends, default=GRACE_SECONDS) if ttls else None,
         checks=[_check_of(each) for each in tables],
-        status=next((str(each["status"]) for each in tables if each.get("status")), ""),
+        status=next((read_status(each["status"]) for each in tables if each.get("status")), ""),
     )
+
+
+def read_status(value: object) -> str:
+    """Return the state that a client reports, one of WORDS. Raises InvalidRequest."""
+    word = str(value).strip().lower()
+    if word not in WORDS:
+        rules.refuse("Status", "passing, warning or critical", value)
+    return word
 
 
 def _folded(value: object, known: set[str], what: str) -> dict[str, Any]:
@@ -254,11 +263,11 @@ def _folded(value: object, known: set[str], what: str) -> dict[str, Any]:
         raise InvalidRequest(f"{what}: must be a JSON object, not {shorten(value)}", field=what)
     found = {}
     for key, each in value.items():
-        folded = str(key).lower().replace("_", "")
-        if folded in known:
-            found[folded] = each
-        elif each and folded not in WITHOUT_EFFECT:
-            raise InvalidRequest(f"{key}: is not supported", field=str(key))
+        if folded(key) in known:
+            found[folded(key)] = each
+        elif each and folded(key) not in WITHOUT_EFFECT:
+            shown = key if len(key) <= 60 else shorten(key)
+            raise InvalidRequest(f"{shown}: is not supported", field=key)
     return found
 
 
@@ -279,7 +288,7 @@ def _reported_id(checks: list[dict[str, Any]], service: str) -> str:
 def _check_of(fields: Mapping[str, Any]) -> Check:
     if fields.get("ttl"):
         return Check.ttl(seconds(fields["ttl"], "TTL"))
-    if fields.get("method") not in (None, "", "GET"):
+    if _text(fields, "method", "Method").strip().upper() not in ("", "GET"):
         raise InvalidRequest("Method: only GET is supported", field="Method")
     options: dict[str, Any] = {
         "interval": seconds(fields.get("interval") or "10s", "Interval"),

@@ -22,6 +22,7 @@ from discoagent.doors.http.api import (
     is_event_source,
     reconnect_later,
 )
+from discoagent.doors.http.body import BODY_BYTES_MAX
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul import Consul
 from discoagent.doors.http.metrics import Metrics
@@ -30,7 +31,6 @@ from discoagent.doors.http.targets import TargetDiscovery
 from discoagent.doors.program import connections_max
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
 
-BODY_BYTES_MAX = 256 * 1024  # of a request
 BACKLOG = 1_024  # connections that the kernel holds until the door accepts them
 ACCEPTED_AT_ONCE = 16  # connections; each opens a file before an idle one can be closed for it
 SHUTDOWN_SECONDS = 1.0  # for answers under way when the door ends
@@ -142,7 +142,11 @@ class _Rules:
             response = await self._answer(request, handler)
         except DiscoError as error:
             response = self._failure(request, error)
-        except web.HTTPException as error:  # no such route, another method, too large a body
+        except web.HTTPRequestEntityTooLarge as error:
+            limit = f"body: must be at most {BODY_BYTES_MAX} bytes ({BODY_BYTES_MAX // 1024} KiB)"
+            response = failure(InvalidRequest(limit, field="body"))
+            response.set_status(error.status)
+        except web.HTTPException as error:  # no such route, another method
             response = web.Response(status=error.status)
             if "Allow" in error.headers:
                 response.headers["Allow"] = error.headers["Allow"]

@@ -5,18 +5,16 @@ from collections.abc import Iterator, Mapping
 from aiohttp import web
 
 from discoagent import endpoints
+from discoagent.api.rules import refuse
 from discoagent.client.prometheus import target
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import (
     InstanceTexts,
     Query,
     answer,
-    body_of,
     raw_answer,
 )
-from discoagent.errors import (
-    InvalidRequest,
-)
+from discoagent.doors.http.body import body_of
 from discoagent.model.instance import NO_META, Instance, Json
 
 ENDPOINTS = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
@@ -61,14 +59,16 @@ class TargetDiscovery:
 
     async def envoy(self, request: web.Request) -> web.Response:
         """Return the endpoints of the clusters that Envoy asks for."""
-        wanted = await body_of(request)
-        names = wanted.get("resource_names", [])
-        if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-            raise InvalidRequest("resource_names: must be a list of services", field="body")
-        if wanted.get("type_url", ENDPOINTS) != ENDPOINTS:
-            raise InvalidRequest(f"type_url: must be {ENDPOINTS}", field="type_url")
+        body = await body_of(request)
+        wanted = body.fields()  # Protobuf's JSON has both `type_url` and `typeUrl`
+        names = wanted.get("resourcenames", [])
+        with body.locating():
+            if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
+                refuse("resource_names", "a list of services", names)
+            if wanted.get("typeurl", ENDPOINTS) != ENDPOINTS:
+                refuse("type_url", ENDPOINTS, wanted["typeurl"])
         version = str(max(map(self._follower.service_index, names), default=0))
-        if wanted.get("version_info") == version:
+        if wanted.get("versioninfo") == version:
             return web.Response(status=304)
         return answer(
             {
