@@ -24,7 +24,7 @@ import click
 from discoagent import __version__
 from discoagent.cli import output
 from discoagent.cli.command import COMPLETE_VARIABLE, EXITS, BaseCommand, GlobalOptions, either
-from discoagent.errors import DiscoError, InvalidRequest
+from discoagent.errors import DiscoError, InvalidRequest, Refused
 from discoagent.system import streams
 
 USAGE, INTERRUPTED, READER_GONE = 2, 130, 141
@@ -260,7 +260,9 @@ def as_disco_error(error: Exception) -> DiscoError:
         return usage_error(error)
     if isinstance(error, OSError):
         where = f"{error.filename}: " if error.filename else "cannot read or write: "
-        return DiscoError(f"{where}{(error.strerror or str(error)).lower()}")
+        message = f"{where}{(error.strerror or str(error)).lower()}"
+        denied = isinstance(error, PermissionError) and error.filename
+        return Refused(message, kind="permission") if denied else DiscoError(message)
     frame = error.__traceback__
     while frame and frame.tb_next:
         frame = frame.tb_next

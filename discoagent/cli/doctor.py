@@ -21,6 +21,7 @@ from discoagent.client import Diagnosis, Disco
 from discoagent.client.versions import versions
 from discoagent.errors import AgentUnavailable, DiscoError, Refused, TimeoutExpired
 from discoagent.model.instance import Instance, Json
+from discoagent.system import output_files
 
 CONNECT_SECONDS = 1.0
 GROUP_MAY, ALL_MAY = 0o060, 0o006  # connecting takes the right to write; clients also read
@@ -160,7 +161,11 @@ OF_A_CHECK = (
 Part = Callable[[Disco], Any]
 
 
-@subcommand("bundle", example="discoctl bundle\ndiscoctl bundle - | tar tz")
+@subcommand(
+    "bundle",
+    example="discoctl bundle\ndiscoctl bundle - | tar tz",
+    exits={6: "FILE exists already; it is not changed"},
+)
 @click.argument("file", required=False, metavar="[FILE]")
 def bundle(options: GlobalOptions, file: str | None) -> int:
     """Pack the state of the agent into one file for a bug report.
@@ -181,8 +186,7 @@ def bundle(options: GlobalOptions, file: str | None) -> int:
     if path == "-":
         sys.stdout.buffer.write(packed)
         return 0
-    with open(path, "xb") as new:  # never through a link that another user has put there
-        new.write(packed)
+    output_files.create(path, packed)
     printer.value({"file": path, "bytes": len(packed)}, [("", path)])
     return 0
 

@@ -1,6 +1,5 @@
 """The agent's data in the formats of other programs: `metrics sd dashboard`."""
 
-import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -9,12 +8,13 @@ from typing import TYPE_CHECKING
 import click
 
 from discoagent.cli import output
-from discoagent.cli.command import GlobalOptions, files, finish, subcommand, usage
+from discoagent.cli.command import GlobalOptions, files, finish, subcommand
 from discoagent.cli.views import TableView
 from discoagent.client import prometheus
 from discoagent.client.choice import WatchedInstances
 from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Event, Json, Member, rfc3339
+from discoagent.system.output_files import STDOUT, OutputFile
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -53,7 +53,7 @@ def metrics(options: GlobalOptions) -> int:
 @click.argument("system", type=click.Choice(["prometheus"]), metavar="prometheus")
 @click.option(
     "--file",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=click.Path(path_type=Path, dir_okay=False, readable=False),
     shell_complete=files,
     help="Write the targets to this file, and again after each change, until interrupted.",
 )
@@ -79,8 +79,9 @@ def sd(options: GlobalOptions, system: str, file: Path | None) -> int:
 
 def _follow(options: GlobalOptions, disco: "Disco", file: Path) -> None:
     """Write the file after each change, until `--timeout` or a signal ends the command."""
-    from discoagent.cli.watch import batches, reconnecting, replace_file
+    from discoagent.cli.watch import batches, reconnecting
 
+    target = OutputFile(file)
     found = WatchedInstances()
     members: list[Member] = []
     written = None
@@ -91,7 +92,7 @@ def _follow(options: GlobalOptions, disco: "Disco", file: Path) -> None:
             members = disco.members()
         text = output.dump(prometheus.targets(found.all(), members), indent=2)
         if text != written:
-            replace_file(file, f"{text}\n", "--file")
+            target.write(f"{text}\n".encode())
             written = text
 
 
@@ -117,19 +118,15 @@ def dashboard(options: GlobalOptions, out: str) -> int:
     discoagent-http serves the same page live at /ui: see `discoagent-http --help`, and
     `discoctl dev --http` to try it.
     """
-    from discoagent.cli.watch import replace_file
     from discoagent.doors import page
 
     printer = options.printer()
-    if not Path(out).parent.is_dir():
-        usage(f"--out: there is no directory {Path(out).parent}", "out")
+    target = OutputFile(STDOUT if out == "-" else out)
     with options.disco() as disco:
-        text = page.saved(_data(disco))
-        if out == "-":
-            sys.stdout.buffer.write(text.encode())
-        else:
-            replace_file(Path(out), text, "--out")
-            printer.value({"file": out, "bytes": len(text.encode())}, [("", out)])
+        data = page.saved(_data(disco)).encode()
+        target.write(data)
+        if not target.is_stdout:
+            printer.value({"file": out, "bytes": len(data)}, [("", out)])
         return finish(printer, disco)
 
 

@@ -9,9 +9,9 @@ import click
 
 from discoagent.cli.command import PARTIAL, GlobalOptions, files, subcommand, usage
 from discoagent.cli.views import Column, TableView, words
-from discoagent.errors import Conflict
 from discoagent.model.cluster_key import ClusterKey, parse_keys, write_new
 from discoagent.model.instance import JsonView
+from discoagent.system import output_files
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -57,14 +57,8 @@ def keygen(options: GlobalOptions, file: str | None) -> int:
     if file is None:
         click.echo(key.to_text(), nl=False)
         return 0
-    try:
+    with output_files.creating(file, "a key"):
         write_new(Path(file), key)
-    except FileExistsError:
-        raise Conflict(
-            f"{file}: exists already, and a key is never overwritten; name another file",
-            kind="file",
-            field="file",
-        ) from None
     printer.value(
         {"file": file, "key": key.fingerprint},
         [("", f"{file}: cluster key {key.fingerprint}; copy the file to each host of the cluster")],
@@ -128,7 +122,8 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
 
 
 def _read(file: str) -> tuple[ClusterKey, ...]:
-    raw = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    with output_files.explained(file, "read"):
+        raw = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     return parse_keys(raw.decode(errors="replace"), "stdin" if file == "-" else file)
 
 

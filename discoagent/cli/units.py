@@ -36,6 +36,7 @@ from discoagent.cli.command import Completer, GlobalOptions, files, subcommand, 
 from discoagent.cli.views import Column, TableView
 from discoagent.errors import Conflict, DiscoError, Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
+from discoagent.system import output_files
 
 BESIDE, CHECKOUT = "units", "systemd"  # in the installed package, and next to it in a checkout
 MAN_PAGES = "manual/man"
@@ -220,14 +221,12 @@ def _unset_configuration(path: Path) -> str:
 
     Raises Conflict if the file has settings.
     """
-    try:
-        text = path.read_text(encoding="utf-8")
-        if is_unset(text):
-            return text
-    except FileNotFoundError:
+    former = output_files.OutputFile(path).read()
+    if former is None:
         return configuration()
-    except UnicodeDecodeError:
-        pass  # not a configuration
+    with contextlib.suppress(UnicodeDecodeError):  # not a configuration
+        if is_unset(text := former.decode().replace("\r\n", "\n")):
+            return text
     message = f"{path}: has settings already; edit it, or remove it first"
     raise Conflict(message, kind="file", field="file")
 
@@ -372,6 +371,9 @@ def installation(root: Path, chosen: Iterable[str]) -> Iterator[InstallStep]:
         place = place_of(root, path)
         if _is_optional(path) and path.name not in wanted and not place.exists():
             continue
+        if _leads_away(place, root):
+            yield _unchanged(place)
+            continue
         text = path.read_text(encoding="utf-8").replace(PROGRAMS, f"{scripts}/")
         written.append(place)
         yield _writing(place, text)
@@ -396,8 +398,8 @@ def _key_step(path: Path) -> InstallStep:
 
 
 def _make_key(path: Path) -> None:
-    with _denied(path):
-        path.parent.mkdir(parents=True, exist_ok=True)
+    _make_directory(path)
+    with _denied(), output_files.creating(path, "a key"):
         write_new(path, ClusterKey.new())
 
 
@@ -425,6 +427,13 @@ def removal(root: Path) -> Iterator[InstallStep]:
         yield InstallStep("remove", str(place), partial(_remove, place))
     if live and there:
         yield _running(["systemctl", "daemon-reload"])
+
+
+def _leads_away(place: Path, root: Path) -> bool:
+    """Return whether this is the link of a masked unit, or one to a file outside `root`."""
+    if not place.is_symlink():
+        return False
+    return place.is_char_device() or not place.resolve().is_relative_to(root.resolve())
 
 
 def _is_optional(path: Path) -> bool:
@@ -457,13 +466,13 @@ def place_of(root: Path, path: Path) -> Path:
 
 
 def _writing(place: Path, text: str) -> InstallStep:
-    try:
-        former = place.read_text(encoding="utf-8")
-    except FileNotFoundError:
-        return InstallStep("create", str(place), partial(_write, place, text))
-    if former == text:
+    with _denied():
+        file = output_files.OutputFile(place, new_mode=0o644)
+        former = file.read()
+    if former == text.encode():
         return _unchanged(place)
-    return InstallStep("update", str(place), partial(_write, place, text))
+    action = "create" if former is None else "update"
+    return InstallStep(action, str(place), partial(_write, file, text))
 
 
 def _unchanged(place: Path) -> InstallStep:
@@ -474,19 +483,21 @@ def _running(command: list[str]) -> InstallStep:
     return InstallStep("run", " ".join(command), partial(_run, command))
 
 
-def _write(place: Path, text: str) -> None:
-    """Write a file atomically."""
-    with _denied(place):
-        place.parent.mkdir(parents=True, exist_ok=True)
-        new = place.with_name(f".{place.name}.new")
-        new.write_text(text, encoding="utf-8")
-        new.chmod(0o644)
-        new.replace(place)
+def _write(file: output_files.OutputFile, text: str) -> None:
+    _make_directory(file.path)
+    with _denied():
+        file.write(text.encode())
+
+
+def _make_directory(place: Path) -> None:
+    """Make the directory of a file. If something else has its name, writing the file says so."""
+    with _denied(), output_files.explained(place), contextlib.suppress(FileExistsError):
+        place.parent.mkdir(parents=True)
 
 
 def _remove(place: Path) -> None:
     """Remove a file if it exists, and the directory of a unit's drop-ins if it is then empty."""
-    with _denied(place):
+    with _denied(), output_files.explained(place, "removed"):
         place.unlink(missing_ok=True)
     if _is_unit(place.parent):
         with contextlib.suppress(OSError):  # it does not exist, or has files of other programs
@@ -504,13 +515,12 @@ def _run(command: list[str]) -> None:
 
 
 @contextlib.contextmanager
-def _denied(place: Path) -> Iterator[None]:
-    """Raise an error with a solution if this user lacks the permission to change a file."""
+def _denied() -> Iterator[None]:
+    """Add the solution to an error about a missing permission."""
     try:
         yield
-    except PermissionError:
-        raise Refused(
-            f"{place} cannot be changed by uid {os.geteuid()}; run the command as root, or choose "
-            "another --root",
-            kind="permission",
-        ) from None
+    except Refused as error:
+        if os.geteuid() == 0:
+            raise
+        message = f"{error.message}; run the command as root, or choose another place"
+        raise Refused(message, kind=error.kind) from None

@@ -21,8 +21,9 @@ from discoagent.cli.command import (
 )
 from discoagent.cli.output import dump, info
 from discoagent.cli.views import INSTANCES
-from discoagent.errors import DiscoError, TimeoutExpired
+from discoagent.errors import TimeoutExpired
 from discoagent.model.instance import Instance
+from discoagent.system.output_files import OutputFile
 
 if TYPE_CHECKING:
     from discoagent.client import Disco, WatchBase
@@ -281,32 +282,21 @@ class TokenFile:
     """A file with the token of the last event that was processed."""
 
     def __init__(self, path: str) -> None:
-        self._path = Path(path)
         self._saved: str | None = None
-        if not os.access(self._path.absolute().parent, os.W_OK | os.X_OK) or self._path.is_dir():
+        if not os.access(Path(path).absolute().parent, os.W_OK | os.X_OK):
             usage(
                 f"--save-token: {path} cannot be written; name a file in a writable directory",
                 "save-token",
             )
+        # A sync for each event would slow the watch.
+        self._file = OutputFile(path, sync=False, links="to streams")
 
     def save(self, token: str | None) -> None:
         """Replace the file, unless it has this token."""
         if token is None or token == self._saved:
             return
-        replace_file(self._path, f"{token}\n", "--save-token")
+        self._file.write(f"{token}\n".encode())
         self._saved = token
-
-
-def replace_file(path: Path, text: str, option: str) -> None:
-    """Write a file by rename, so that a reader never finds half of it; `option` named it."""
-    new = path.with_name(f".{path.name}.{os.urandom(8).hex()}")
-    try:
-        with new.open("x", encoding="utf-8") as file:  # never through a link
-            file.write(text)
-        new.replace(path)
-    except OSError as error:
-        new.unlink(missing_ok=True)
-        raise DiscoError(f"{option}: cannot write {path}: {error}") from error
 
 
 class Hook:

@@ -90,8 +90,4 @@ def _parse_key(word: str, where: str) -> ClusterKey:
 
 def write_new(path: Path, key: ClusterKey) -> None:
     """Write a key into a new file, which only its owner may read. Raises FileExistsError."""
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "w", encoding="ascii") as new:
-        new.write(key.to_text())
-        durable.sync_file(new)
-    durable.sync_directory(path.parent)
+    durable.create(path, key.to_text().encode("ascii"), 0o600)

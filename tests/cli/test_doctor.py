@@ -251,8 +251,8 @@ def test_a_file_that_exists(ask: Ask, agent: Agent, tmp_path: Path) -> None:
         (tmp_path / f"{number}.tar.gz").symlink_to(target)
     for name in ("0.tar.gz", "1.tar.gz", "precious"):
         ran = ask("bundle", str(tmp_path / name), "--socket", agent.socket)
-        assert ran.code == 7
-        assert f"{tmp_path / name}: file exists" in ran.err
+        assert ran.code == 6
+        assert f"{tmp_path / name}: exists already" in ran.err
 
     assert precious.read_text() == "all of it"
     assert not (tmp_path / "none").exists()
@@ -261,6 +261,6 @@ def test_a_file_that_exists(ask: Ask, agent: Agent, tmp_path: Path) -> None:
 def test_a_place_that_cannot_be_written(ask: Ask, agent: Agent, tmp_path: Path) -> None:
     """The error is one line with the path."""
     ran = ask("bundle", str(tmp_path / "none" / "b.tar.gz"), "--socket", agent.socket)
-    assert ran.code == 7
+    assert ran.code == 2
     assert str(tmp_path / "none" / "b.tar.gz") in ran.err
     assert ran.err.count("\n") == 1

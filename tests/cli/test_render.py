@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from discoagent.cli.render import APART_SECONDS, RenderSchedule
+from discoagent.cli.rendering import APART_SECONDS, RenderSchedule, RetrySchedule
 from discoagent.client import Disco
 from tests.agent.harness import wait_until
 from tests.cli.agents import Agent
@@ -105,6 +105,70 @@ def test_a_failure_leaves_the_file(ask: Ask, out: Path, text: str, check: str, e
     assert sorted(it.name for it in out.parent.iterdir()) == ["out.conf", "web.j2"]
 
 
+@pytest.mark.parametrize(
+    "saved",
+    [
+        b"a\nb 2\n",
+        b"\xef\xbb\xbfa\nb {{ 2 }}\n",
+        b"a\r\n{% if 1 %}\r\nb 2\r\n{% endif %}\r\n",
+    ],
+)
+@pytest.mark.usefixtures("disco")
+def test_a_template_from_any_editor(ask: Ask, out: Path, saved: bytes) -> None:
+    """Neither a byte order mark nor a carriage return reaches the file, from an include either."""
+    template(out).write_bytes(saved + b"{% include 'part.j2' %}")
+    out.with_name("part.j2").write_bytes(saved)
+
+    assert ask("render", template(out), out, "--once").code == 0
+    assert out.read_bytes() == b"a\nb 2\n" * 2
+
+
+@pytest.mark.parametrize(
+    ("saved", "code", "message"),
+    [
+        ("a\n".encode("utf-16"), 1, "part.j2:1: is not UTF-8 but UTF-16"),
+        ("a\n# café".encode("latin-1"), 1, "part.j2:2: is not UTF-8"),
+        ("a\nlisten\xa080;".encode(), 0, "part.j2:2: has U+00A0 (no-break space)"),
+        (b"a\n\n{{ nothing }}", 1, "part.j2:3: 'nothing' is undefined"),
+        (b"a\n\n{% if %}", 1, "part.j2:3: Expected an expression"),
+    ],
+)
+@pytest.mark.usefixtures("disco")
+def test_a_fault_has_its_file_and_line(
+    ask: Ask, out: Path, saved: bytes, code: int, message: str
+) -> None:
+    """They are those of the included file, if the fault is there."""
+    template(out).write_text("{% include 'part.j2' %}")
+    out.with_name("part.j2").write_bytes(saved)
+    ran = ask("render", template(out), out, "--once")
+
+    assert (ran.code, out.exists()) == (code, code == 0)
+    assert message in ran.err
+
+
+@pytest.mark.parametrize("name", ["-", "/dev/stdout"])
+def test_the_text_on_stdout(disco: Disco, ask: Ask, out: Path, name: str, monkeypatch) -> None:
+    """It is checked first, and no file is made."""
+    monkeypatch.chdir(out.parent)
+    disco.register("web", port=80, address="10.0.0.1", ttl="1h")
+    words = ("render", "web.j2", name, "--once", "--check")
+
+    assert ask(*words, "grep -q :80 {}") == (0, "10.0.0.1:80\n", "")
+    assert ask(*words, "grep -q :81 {}")[:2] == (1, "")
+    assert list(out.parent.iterdir()) == [template(out)]
+
+
+@pytest.mark.usefixtures("disco")
+def test_the_template_is_not_overwritten(ask: Ask, out: Path) -> None:
+    """Not by another name either."""
+    out.symlink_to(template(out))
+    for name in (template(out), out):
+        ran = ask("render", template(out), name, "--once")
+        assert ran.code == 2
+        assert "OUT is the template" in ran.err
+    assert template(out).read_text() == WEB
+
+
 def test_without_the_extra(ask: Ask, out: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The error has the command that installs it."""
     monkeypatch.setitem(sys.modules, "jinja2", None)
@@ -170,6 +234,48 @@ def test_changes_are_followed(own_disco: Disco, agent: Agent, out: Path) -> None
         wait_until(lambda: out.read_text() == "10.0.0.1:80\n10.0.0.1:82\n")
         wait_until(lambda: log.read_text() == "10.0.0.1:80\n" + out.read_text())
         assert out.stat().st_ino != written.st_ino
+
+
+@pytest.mark.usefixtures("disco")
+def test_a_failed_command_runs_again(out: Path) -> None:
+    """It needs no change of the services for that."""
+    up = out.with_name("up")
+    with rendering(out, "--exec", f"test -e {up}") as process:
+        assert remark(process) == f"discoctl: `test -e {up}` failed with code 1"
+        up.touch()
+        assert remark(process) == f"discoctl: `test -e {up}` has succeeded"
+
+
+def test_the_pauses_of_a_failing_command_grow() -> None:
+    """They end at a minute, and begin anew after a success."""
+    retry, pauses = RetrySchedule(), []
+    for _ in range(8):
+        retry.failed(0)
+        pauses.append(retry.due)
+    assert pauses == [1, 2, 4, 8, 16, 32, 60, 60]
+
+    retry.reset()
+    assert not retry.is_due(1_000)
+    retry.failed(0)
+    assert retry.due == 1
+
+
+@pytest.mark.usefixtures("disco")
+def test_a_directory_that_comes_later(out: Path) -> None:
+    """Without --once the command waits for it, as it may have to at boot."""
+    late = out.parent / "late" / "out.conf"
+    with started("render", str(template(out)), str(late)) as process:
+        assert remark(process).endswith(f"there is no directory {late.parent}")
+        late.parent.mkdir()
+        assert remark(process) == f"discoctl: {late} is written"
+
+
+def test_an_edited_template_is_read_again(disco: Disco, out: Path) -> None:
+    """It takes effect at the next change."""
+    with rendering(out):
+        template(out).write_text(f"# edited\n{WEB}")
+        disco.register("web", port=80, address="10.0.0.1", ttl="1h")
+        wait_until(lambda: out.read_text() == "# edited\n10.0.0.1:80\n")
 
 
 def test_a_file_is_not_emptied_at_once(disco: Disco, out: Path) -> None:

@@ -1,7 +1,9 @@
 """`init`, `install-units` and `uninstall-units`, in directories of the test."""
 
+import os
 import re
 import shutil
+import stat
 import subprocess
 import sys
 import tomllib
@@ -234,6 +236,29 @@ def test_a_drop_in_that_is_not_there(ask: Ask, tmp_path: Path) -> None:
     assert ran.code == 2
     assert OWNERS in ran.err
     assert tree(tmp_path) == {}
+
+
+def test_a_link_out_of_the_root_is_kept(ask: Ask, tmp_path: Path) -> None:
+    """Below --root an absolute link means a file of that host, not of this one."""
+    root, ours = tmp_path / "root", tmp_path / "ours"
+    ours.write_text("of this host")
+    (root / UNIT).parent.mkdir(parents=True)
+    (root / UNIT).symlink_to(ours)
+
+    assert ask("install-units", "--root", str(root)).code == 0
+    assert (root / UNIT).read_text() == ours.read_text() == "of this host"
+
+
+@pytest.mark.root
+def test_a_masked_unit_stays_masked(ask: Ask, tmp_path: Path) -> None:
+    """Its link leads to the null device."""
+    os.mknod(tmp_path / "null", stat.S_IFCHR | 0o666, os.makedev(1, 3))
+    (tmp_path / UNIT).parent.mkdir(parents=True)
+    (tmp_path / UNIT).symlink_to(tmp_path / "null")
+    steps = ask("install-units", "--root", str(tmp_path), "-o", "json").json
+
+    assert {"action": "keep", "target": str(tmp_path / UNIT)} in steps
+    assert (tmp_path / UNIT).is_char_device()
 
 
 @pytest.mark.root

@@ -1,0 +1,192 @@
+"""The templates of `render`: what they can use, and how their files are read. Needs jinja2."""
+
+import re
+import shlex
+import time
+import traceback
+import unicodedata
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+import jinja2
+
+from discoagent import endpoints
+from discoagent.cli import views
+from discoagent.client.choice import WatchedInstances
+from discoagent.model.instance import Instance, Json, Member
+from discoagent.system import text_files
+
+BYTES_MAX = 256 * 1024 * 1024  # a template may include a large list
+LOOKUP_SECONDS = 6.0  # the system's resolver asks its second server after 5 s
+NAMES_SECONDS = 10.0  # until host names are looked up again
+_control = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
+_odd_space = re.compile(r"[\xa0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff]")
+
+
+class Loader(jinja2.BaseLoader):
+    """Reads a template, and those that it includes from its directory. `files` has their paths."""
+
+    def __init__(self, directory: Path, report: Callable[[str], None]) -> None:
+        self.files: set[str] = set()
+        self._directory = directory
+        self._report = report
+
+    def get_source(
+        self,
+        environment: jinja2.Environment,
+        template: str,
+    ) -> tuple[str, str, Callable[[], bool]]:
+        """Return the text, the path, and a function that tells whether the file is unchanged."""
+        path = self._directory.joinpath(*jinja2.loaders.split_template_path(template))
+        if not path.is_file():
+            raise jinja2.TemplateNotFound(template, f"there is no file {path}")
+        version = _version(path)
+        text = text_files.read_text(path, BYTES_MAX)
+        if found := _odd_space.search(text):  # it may be meant, so it stays
+            line = text.count("\n", 0, found.start()) + 1
+            name = f"U+{ord(found[0]):04X} ({unicodedata.name(found[0]).lower()})"
+            self._report(f"{path}:{line}: has {name}, which most programs do not read as a space")
+        self.files.add(str(path))
+        return text, str(path), lambda: path.is_file() and _version(path) == version
+
+
+def _version(path: Path) -> tuple[int, int]:
+    found = path.stat()
+    return found.st_ino, found.st_ctime_ns
+
+
+class HostNames:
+    """Finds the addresses that do not resolve, and remembers them: each may cost a timeout."""
+
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
+        self._failed: dict[str, float] = {}  # until when each is not looked up again
+
+    def unresolved(self, hosts: set[str]) -> set[str]:
+        """Return the hosts without an address; report those that are new among them."""
+        now = time.monotonic()
+        due = [endpoints.Endpoint(it, 0) for it in sorted(hosts) if self._failed.get(it, 0) <= now]
+        found = endpoints.looked_up(due, LOOKUP_SECONDS)
+        for each in due:
+            if each in found:
+                self._failed.pop(each.host, None)
+                continue
+            if each.host not in self._failed:
+                self._report(f"{each.host} does not resolve: its instances are left out")
+            self._failed[each.host] = time.monotonic() + NAMES_SECONDS
+        return hosts & self._failed.keys()
+
+
+class Template:
+    """A jinja2 template in a file, which is read again when it has changed.
+
+        {% for it in service("web", tag="v2") %}
+        server {{ it | hostport }};
+        {% endfor %}
+
+    After `render`, `used` has the number of instances of each service in the text.
+    `used_members` is True if the text depends on the nodes, `used_names` if on host names.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        instances: WatchedInstances,
+        node: str,
+        members: Callable[[], list[Member]],
+        report: Callable[[str], None],
+    ) -> None:
+        self._path = path
+        self._instances = instances
+        self._members = members
+        self.used: dict[str, int] = {}
+        self.used_members = False
+        self.used_names = False
+        self._names = HostNames(report)
+        self._loader = Loader(path.absolute().parent, report)
+        self._environment = jinja2.Environment(
+            loader=self._loader,
+            undefined=jinja2.StrictUndefined,
+            autoescape=False,  # noqa: S701 - the text is configuration, not HTML
+            keep_trailing_newline=True,
+            trim_blocks=True,
+            lstrip_blocks=True,
+        )
+        self._environment.globals.update(
+            service=self._service,
+            services=self._services,
+            members=self._all_members,
+            node=node,
+        )
+        self._environment.filters.update(
+            hostport=hostport, quote=quote, resolvable=self._resolvable
+        )
+
+    def render(self) -> str:
+        """Return the text. Raises jinja2.TemplateError, and what an expression in it raises."""
+        self.used, self.used_members, self.used_names = {}, False, False
+        return self._environment.get_template(self._path.name).render()
+
+    def fault(self, error: Exception) -> str:
+        """Return the error of a template as one line with its place."""
+        if isinstance(error, text_files.TextFileError):
+            return str(error)
+        file, line = getattr(error, "filename", None), getattr(error, "lineno", None)
+        for frame in traceback.extract_tb(error.__traceback__):
+            if frame.filename in self._loader.files:
+                file, line = frame.filename, frame.lineno
+        if file in (None, str(self._path.absolute())):
+            file = self._path
+        text = " ".join(str(error).split()) or type(error).__name__
+        return f"{file}:{line}: {text}" if line else f"{file}: {text}"
+
+    def _service(
+        self,
+        name: str,
+        tag: str | None = None,
+        node: str | None = None,
+        all: bool = False,  # noqa: A002, FBT001, FBT002 - as templates call it
+    ) -> list[Instance]:
+        found = [
+            it
+            for it in self._instances.of(name)
+            if (all or it.usable) and tag in (None, *it.tags) and node in (None, it.node)
+        ]
+        self.used[name] = self.used.get(name, 0) + len(found)
+        return sorted(found, key=lambda it: (it.node, it.id))
+
+    def _resolvable(self, instances: Iterable[Instance]) -> list[Instance]:
+        """Leave out the instances whose address is a host name that does not resolve."""
+        given = list(instances)
+        names = {it.address for it in given if not endpoints.is_literal(it.address)}
+        self.used_names |= bool(names)
+        unresolved = self._names.unresolved(names)
+        for it in given:
+            if it.address in unresolved and self.used.get(it.service):
+                self.used[it.service] -= 1
+        return [it for it in given if it.address not in unresolved]
+
+    def _services(self) -> list[Json]:
+        return [
+            {"service": name, "total": len(held), "usable": sum(it.usable for it in held.values())}
+            for name, held in sorted(self._instances.services.items())
+        ]
+
+    def _all_members(self) -> list[Member]:
+        self.used_members = True
+        return self._members()
+
+
+def hostport(instance: Any) -> str:
+    """Return `HOST:PORT` of an instance, IPv6 in brackets; without a port only the host."""
+    return views.endpoint(instance.address, instance.port)
+
+
+def quote(value: object) -> str:
+    """Return a value as one word for a shell or haproxy, whatever characters it has.
+
+    Control characters become spaces: a line break would begin another line of the configuration,
+    which a registration could contain.
+    """
+    return shlex.quote(_control.sub(" ", str(value)))
