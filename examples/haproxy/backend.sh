@@ -12,7 +12,9 @@ servers=$(discoctl resolve web) || true # without servers haproxy answers 503
 {
     echo 'backend web'
     echo '    option redispatch'
-    [ -z "$servers" ] || echo "$servers" | sed 's/.*/    server & & check inter 1s/'
+    # A server's name may have no brackets. With init-addr, a host name need not resolve.
+    [ -z "$servers" ] || echo "$servers" |
+        sed -E 's/^\[?([^]]*)]?(.*)/    server \1\2 & check inter 1s init-addr libc,none/'
 } >"$out.new"
 mv "$out.new" "$out"
 exec "$@"

@@ -8,7 +8,22 @@ set -eu
 out=$1
 shift
 
-servers=$(discoctl resolve web) || [ -n "$servers" ] || servers='127.0.0.1:1 down' # nginx answers 502
+# nginx refuses a file with a host name that does not resolve.
+resolvable() {
+    while read -r server; do
+        case ${server%:*} in
+        \[*) ;;
+        *[!0-9.]*) getent ahosts "${server%:*}" >/dev/null || {
+            echo "$server does not resolve: it is left out" >&2
+            continue
+        } ;;
+        esac
+        echo "$server"
+    done
+}
+
+servers=$(discoctl resolve web | resolvable)
+[ -n "$servers" ] || servers='127.0.0.1:1 down' # nginx answers 502
 {
     echo 'upstream web {'
     echo "$servers" | sed 's/.*/    server &;/'

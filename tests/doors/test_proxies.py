@@ -1,6 +1,7 @@
 """The examples for nginx and haproxy, by DNS, template and watch, with these programs."""
 
 import os
+import re
 import sys
 import threading
 import time
@@ -45,6 +46,7 @@ frontend web
     bind :8005
     default_backend web
 """
+RENDER = (sys.executable, "-m", "discoagent.cli", "render")
 LOAD_SECONDS = 4
 BACKENDS = ("127.0.0.2", "127.0.0.3")
 
@@ -114,19 +116,77 @@ def test_haproxy_by_template(host: ProgramHost) -> None:
     """haproxy accepts the file."""
     out = host.directory / "haproxy.cfg"
     with host.disco.register("web", port=8080, address=BACKENDS[0], ttl="1h"):
-        render = [sys.executable, "-m", "discoagent.cli", "render", "--once"]
+        render = [*RENDER, "--once"]
         template = str(EXAMPLES / "haproxy" / "haproxy.cfg.j2")
         host.lab.run(1, [*render, template, str(out), "--check", "haproxy -c -f {}"])
         with host.running("haproxy", "-db", "-f", str(out)):
             wait_until(lambda: host.get(8001) == f"{BACKENDS[0]}:8080")
 
 
+@contextmanager
+def with_a_lost_name(host: ProgramHost) -> Iterator[None]:
+    """Register instances by IPv4, IPv6, a name, and a name that does not resolve.
+
+    The host has a network of its own, so no query leaves it.
+    """
+    host.bind("127.0.0.1 localhost\n127.0.0.3 named.test\n", "/etc/hosts")
+    host.bind("hosts: files\n", "/etc/nsswitch.conf")
+    with ExitStack() as registered:
+        for number, address in enumerate((BACKENDS[0], "::1", "named.test", "gone.test")):
+            options = {"port": 8080, "address": address, "id": f"web-{number}", "ttl": "1h"}
+            registered.enter_context(host.disco.register("web", **options))
+        yield
+
+
+def test_haproxy_with_a_name_that_does_not_resolve(host: ProgramHost) -> None:
+    """The files of the template and of the script load, and the other instances answer."""
+    out, main, backend = (host.directory / f"lost-{it}.cfg" for it in ("out", "main", "backend"))
+    main.write_text(HAPROXY)
+    render = [*RENDER, str(EXAMPLES / "haproxy" / "haproxy.cfg.j2"), str(out), "--once"]
+    check = f"haproxy -c -f {main} -f {backend}"
+    with with_a_lost_name(host):
+        host.lab.run(1, follow("haproxy/backend.sh", backend, "true", "--count", "0"))
+        host.lab.run(1, check.split())
+        host.lab.run(1, [*render, "--check", "haproxy -c -f {}"])
+        with host.running("haproxy", "-db", "-f", str(out)):
+            wait_until(lambda: host.answers(8001) == {f"{it}:8080" for it in BACKENDS})
+
+    assert " [::1]:8080 " in out.read_text()
+    assert " named.test:8080 " in backend.read_text()
+
+
+def test_nginx_with_a_name_that_does_not_resolve(host: ProgramHost) -> None:
+    """Template and script leave the instance out; the template has it once the name resolves."""
+    out, main = host.directory / "lost.conf", host.directory / "lost-main.conf"
+    main.write_text(NGINX.format(directory=host.directory, include=out))
+    check = ["nginx", "-t", "-c", str(main)]
+    others = {f"{BACKENDS[0]}:8080", "[::1]:8080", "named.test:8080"}
+
+    def servers() -> set[str]:
+        return set(re.findall(r"(?m)^ +server ([^ ;]+)", out.read_text()))
+
+    with with_a_lost_name(host):
+        host.lab.run(1, follow("nginx/upstream.sh", out, "true", "--count", "0"))
+        host.lab.run(1, check)
+        assert servers() == others
+
+        with host.running(*RENDER, str(EXAMPLES / "nginx" / "web.conf.j2"), str(out)):
+            wait_until(lambda: "# left out: gone.test:8080 does not resolve" in out.read_text())
+            host.lab.run(1, check)
+            assert servers() == others
+            logs = [it.read_text() for it in host.directory.glob("*.log")]
+            assert any("gone.test does not resolve" in it for it in logs)
+
+            host.bind("127.0.0.1 localhost\n127.0.0.3 named.test gone.test\n", "/etc/hosts")
+            wait_until(lambda: servers() == {*others, "gone.test:8080"})
+            host.lab.run(1, check)
+
+
 def test_nginx_by_template_under_load(host: ProgramHost) -> None:
     """At 10 changes a second there is no failed request, and at most 2 reloads a second."""
     out, log = host.directory / "web.conf", host.directory / "reloads"
     log.touch()
-    render = [sys.executable, "-m", "discoagent.cli", "render"]
-    render += [str(EXAMPLES / "nginx" / "web.conf.j2"), str(out)]
+    render = [*RENDER, str(EXAMPLES / "nginx" / "web.conf.j2"), str(out)]
     ended = threading.Event()
 
     def load() -> list[str]:
