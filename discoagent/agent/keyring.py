@@ -14,7 +14,6 @@ import logging
 import os
 import stat
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -26,10 +25,10 @@ from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.curve import Keys, NodeKey
 from discoagent.model.cluster_key import FILE_BYTES_MAX, ClusterKey, parse_keys
-from discoagent.store.versions import LaterReleaseError, refuse_later_format
+from discoagent.store.files import NODE_KEY, check_node_key
+from discoagent.store.versions import LaterReleaseError
 from discoagent.system import safe_paths
 
-NODE_KEY = "node.key"
 KEY_RING = "keyring"
 KEY_RING_VERSION = 1  # of a file that names none
 
@@ -55,7 +54,16 @@ class Keyring:
         self._accepted = False  # by a peer, so all hosts have the key
         self._stores = True  # the key ring could be written the last time
         self.on_change: Callable[[Keys], None] = lambda _: None
-        self.use_file(self.read_file(config.key_file), insecure=config.insecure)
+        self._file = self.read_file(config.key_file)
+        self.use_file(self._file, insecure=config.insecure)
+
+    def load_node_key(self) -> None:
+        """Read or make the node key, if there is a cluster key.
+
+        Call it after the store is opened, which sets the key of another node name aside.
+        """
+        if self._file:
+            self.keys = self.keys._replace(node=_node_key(self._directory))
 
     def read_file(self, path: str | None) -> tuple[ClusterKey, ...]:
         """Return the keys of the key file, and change nothing. Raises as the constructor."""
@@ -67,8 +75,8 @@ class Keyring:
                 kind="key",
                 field="key_file",
             )
-        if keys and not self._file:
-            _check_node_key(self._directory)
+        if keys and not self._file and self._directory is not None:
+            check_node_key(self._directory / NODE_KEY)
         return keys
 
     def use_file(self, keys: tuple[ClusterKey, ...], *, insecure: bool) -> None:
@@ -76,9 +84,9 @@ class Keyring:
 
         `insecure`: peers without a key have access as well.
         """
-        if keys and not self._file:
-            self.keys = self.keys._replace(node=_node_key(self._directory))
-        self._file = keys
+        former, self._file = self._file, keys
+        if not former:
+            self.load_node_key()
         self._insecure = insecure or not keys
         if self._file and self._file[0].fingerprint != self._first_of_file:
             self._chosen = self._first_of_file = self._file[0].fingerprint
@@ -245,16 +253,8 @@ def _check(path: str, found: os.stat_result) -> None:
     raise Refused(f"key_file: {path} {problem}", kind="key", field="key_file")
 
 
-def _check_node_key(directory: Path | None) -> None:
-    """Raise LaterReleaseError if the stored key of this node has a later format."""
-    if directory is not None:
-        path = directory / NODE_KEY
-        with suppress(OSError), os.fdopen(safe_paths.open_file(path, os.O_RDONLY), "rb") as file:
-            refuse_later_format(path, file.read(KEY_BYTES))
-
-
 def _node_key(directory: Path | None) -> NodeKey:
-    """Return the key pair of this node, which is made at its first start."""
+    """Return the key pair of this node, which is made at the first start under its name."""
     new = NodeKey.new()
     if directory is None:
         return new

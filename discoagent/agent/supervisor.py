@@ -85,6 +85,7 @@ class Supervisor:
             self._keyring = Keyring(self.config, directory.path, self._clock.wall_ms)
             store = self._open_store(directory)
             try:
+                self._keyring.load_node_key()
                 await self._live(bind, host, store)
             finally:
                 store.close()

@@ -1,10 +1,12 @@
 """The state directory: its location, its lock, and its files.
 
-agent.db         the database, with SQLite's own log beside it
-agent.ledger     recent changes that the database does not have yet
-agent.db.behind  a marker: the database lacks further changes
-@CLUSTER/@NODE/  the same files of another node name, which this node had before, or whose
-                 directory it was given by mistake; they are used again when that name returns
+agent.db           the database, with SQLite's own log beside it
+agent.ledger       recent changes that the database does not have yet
+agent.db.behind    a marker: the database lacks further changes
+@CLUSTER/@NODE/    the same files of another node name, which this node had before, or whose
+                   directory it was given by mistake; they are used again when that name returns
+node.key           the node key, which belongs to the name of the database
+@CLUSTER/NODE.key  the node key of another name
 
 The default locations:
 
@@ -32,11 +34,13 @@ from discoagent.errors import Conflict, Refused
 from discoagent.store import ledger
 from discoagent.store.database import Database, check_header
 from discoagent.store.rows import BOUNDS, Bounds, BrokenStoreError, Identity, Read
+from discoagent.store.versions import LATER_FORMAT, refuse_later_format
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError
 
 FILE_NAME = "agent.db"
 LEDGER_NAME = "agent.ledger"
+NODE_KEY = "node.key"
 BROKEN_KEPT = 3
 OTHERS_KEPT = 8  # other node names whose state is preserved
 
@@ -157,6 +161,21 @@ def check_release(directory: Path | None) -> None:
             check_header(directory / FILE_NAME)
 
 
+def check_node_key(path: Path) -> None:
+    """Raise LaterReleaseError if a stored node key has a later format."""
+    with contextlib.suppress(OSError), open(safe_paths.open_file(path, os.O_RDONLY), "rb") as file:
+        refuse_later_format(path, file.read(len(LATER_FORMAT)))
+
+
+def _key_beside(aside: Path) -> Path:
+    """Return the file for the node key of a state that is set aside.
+
+    It is not in that directory, which earlier releases expect to be empty once they have taken
+    their files back.
+    """
+    return aside.with_name(f"{aside.name.removeprefix('@')}.key")
+
+
 class Files:
     """The database, the ledger beside it, and the marker for missing changes."""
 
@@ -177,6 +196,7 @@ class Files:
         self.path = directory / FILE_NAME
         self._wal = directory / f"{FILE_NAME}-wal"
         self._ledger = directory / LEDGER_NAME
+        self._node_key = directory / NODE_KEY
         self._mark = directory / f"{FILE_NAME}.behind"
         self._wall_ms = wall_ms
         self._bounds = bounds
@@ -210,6 +230,7 @@ class Files:
             return db, read
         db.close()
         check_release(ours.parent)
+        check_node_key(_key_beside(ours.parent))
         if whose is not None:
             self._set_other_aside(whose)
         if ours.exists():
@@ -288,6 +309,8 @@ class Files:
         aside = self._aside(whose)
         for directory in (aside.parent, aside):
             directory.mkdir(mode=0o700, exist_ok=True)
+        with contextlib.suppress(FileNotFoundError):  # first: the new name must never get it
+            self._node_key.replace(_key_beside(aside))
         self._move(self.path.parent, aside)
         os.utime(aside)
         ours = self._identity
@@ -306,6 +329,8 @@ class Files:
     def _take_back(self) -> None:
         """Move our own files back that were set aside."""
         aside = self._aside(self._identity)
+        with contextlib.suppress(FileNotFoundError):
+            _key_beside(aside).replace(self._node_key)
         self._move(aside, self.path.parent)
         aside.rmdir()
         self.mark_behind()  # entries may have changed under the other name
@@ -329,6 +354,8 @@ class Files:
         )
         for each in others[OTHERS_KEPT:]:
             shutil.rmtree(each, ignore_errors=True)
+            with contextlib.suppress(OSError):
+                _key_beside(each).unlink()
 
     def read_copy(self) -> Read:
         """Read a copy of a file that cannot be written, which SQLite would do to merge its log.

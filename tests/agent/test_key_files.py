@@ -25,6 +25,7 @@ def test_key_files_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     write_new(key, ClusterKey.new())
     make_directory(state)
     keyring = Keyring(Config("a", key_file=str(key)), state, lambda: 0)
+    keyring.load_node_key()
     keyring.merge(KeyRing(0, "", frozenset({ClusterKey.new().secret})))
 
     assert synced == [

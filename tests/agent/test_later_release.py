@@ -77,6 +77,17 @@ def test_a_file_of_a_later_release(state: Path, later) -> None:
     assert str(code) in final.split()
 
 
+def test_the_node_key_of_a_former_name_stays_where_it_is(state: Path) -> None:
+    begun(state, whose=Identity("b", "test")).close()
+    (state / "@test" / "a.key").write_bytes(b"discoagent format 2\n" + bytes(64))
+    before = contents(state)
+
+    with pytest.raises(LaterReleaseError, match=r"@test/a\.key"):
+        opened(state, A)
+
+    assert contents(state) == before
+
+
 def test_the_state_of_a_former_name_stays_where_it_is(state: Path) -> None:
     begun(state, whose=Identity("b", "test")).close()
     database(state / "@test" / "@a")

@@ -39,3 +39,22 @@ def test_a_release_opens_what_today_wrote(code_of, release, end):
         assert b.ask("status")["key"] == key.fingerprint
         send_change(b, "change", [a])
         assert a.dropped() == b.dropped() == {}
+
+
+@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+def test_a_release_takes_back_the_state_of_a_former_name(code_of, release):
+    with Site(keyed=True) as site:
+        host = site.host("a").start(TODAY)
+        host.ask("register", service="web", lifetime=["static"])
+        names = host.names()
+        host.stop()
+        host.node = "z"
+        host.start(TODAY).stop()
+        key = (host.state / "node.key").read_bytes()
+
+        host.node = "a"
+        host.start(code_of(release))
+
+        assert host.names() == names
+        assert not [line for line in host.agent.lines if "cannot be written" in line]
+        assert (host.state / "node.key").read_bytes() == key

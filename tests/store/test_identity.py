@@ -76,9 +76,12 @@ def test_the_number_of_other_names_is_limited(tmp_path: Path) -> None:
     names = [Identity(f"n{number}", "test") for number in range(files.OTHERS_KEPT + 3)]
     for whose in names:
         begun(tmp_path, row(whose.node), whose=whose).close()
+        (tmp_path / files.NODE_KEY).write_text(whose.node)
 
     aside = {each.name for each in tmp_path.glob("@test/@*")}
     assert aside == {f"@{each.node}" for each in names[2:-1]}
+    keys = {each.name: each.read_text() for each in tmp_path.glob("@test/*.key")}
+    assert keys == {f"{each.node}.key": each.node for each in names[2:-1]}
 
 
 @pytest.mark.parametrize("replaced", [False, True], ids=["removed", "replaced"])
