@@ -76,6 +76,7 @@ def small() -> Responder:
             instance("mixed", "m-2", "10.0.0.9", 1, meta={"long": "x" * 300}),
             instance("ill", "ill-1", "10.0.0.3", state="critical"),
             instance("dots", "dots.1", "10.0.0.4", tags=("v1.2",)),
+            instance("my_db", "my_db_1", "10.0.0.7", tags=("read_only",)),
             instance("mapped", "mapped", "::ffff:10.0.0.5"),
             instance("local", "local", "fe80::1%eth0"),
         )
@@ -137,6 +138,9 @@ def summary(answer: dns.message.Message) -> tuple[str, list[str]]:
         ("web-9.web.instance", "A", "NXDOMAIN", []),
         ("web.instance", "A", "NOERROR", []),
         ("v1.2.dots.service", "A", "NOERROR", ["A 10.0.0.4"]),
+        ("read_only.my_db.service", "A", "NOERROR", ["A 10.0.0.7"]),
+        ("_my_db._tcp.service", "SRV", "NOERROR", ["SRV 1 1 80 0a000007.addr.consul."]),
+        ("my_db_1.my_db.instance", "A", "NOERROR", ["A 10.0.0.7"]),
         ("mapped.service", "A", "NOERROR", ["A 10.0.0.5"]),
         ("local.service", "AAAA", "NOERROR", ["AAAA fe80::1"]),
         ("2.dots.service", "A", "NOERROR", []),
@@ -165,6 +169,38 @@ def test_each_name_has_its_records(
 ) -> None:
     """An unknown name does not exist; a known one may have no records of a type."""
     assert summary(asked(small, f"{name}.consul", kind)) == (code, records)
+
+
+@pytest.mark.parametrize(
+    ("upper", "lower", "address"),
+    [
+        ("alive", "left", "10.0.0.1"),
+        ("down", "restarting", "10.0.0.2"),
+        ("suspect", "down", "10.0.0.1"),
+        ("alive", "restarting", "10.0.0.1"),
+        ("alive", "alive", "10.0.0.2"),
+    ],
+)
+def test_nodes_whose_names_differ_only_by_case(upper, lower, address):
+    members = [
+        Member("WEB-01.Example", 1, "10.0.0.1:7800", upper, 1, 0, None, "0"),
+        Member("web-01.example", 1, "10.0.0.2:7800", lower, 1, 0, None, "0"),
+    ]
+    zone = zone_of()
+    for order in (members, members[::-1]):
+        zone.take_members(order)
+        for member in members:
+            answer = asked(responder(zone), f"{member.node}.node.consul")
+            assert summary(answer) == ("NOERROR", [f"A {address}"])
+
+
+def test_a_node_name_that_another_host_takes_over():
+    zone = zone_of()
+    door = responder(zone)
+    assert summary(asked(door, "gone.node.consul")) == ("NOERROR", [])
+
+    zone.take_members([Member("gone", 2, "10.0.0.7:7800", "alive", 1, 0, None, "0")])
+    assert summary(asked(door, "gone.node.consul")) == ("NOERROR", ["A 10.0.0.7"])
 
 
 @pytest.mark.parametrize("datacenter", ["fra1", "EU.west", "node", "dc"])

@@ -148,6 +148,21 @@ def test_instances_whose_address_is_a_host_name(host: ProgramHost, resolver: str
 
 
 @pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="missing: dnsmasq")
+def test_unusual_names_and_2_500_instances(host: ProgramHost) -> None:
+    """getaddrinfo finds them through dnsmasq; the large answer needs TCP."""
+    host.bind("nameserver 127.0.0.1\n", "/etc/resolv.conf")
+    addresses = [f"10.3.{it >> 8}.{it & 255}" for it in range(2_500)]
+    with host.running(*command(host, "dnsmasq")):
+        wait_until(partial(looked_up, host, "a.node.consul"))
+        for name in ("my_db", "db.prod", "Upper"):
+            register(host, name, "10.1.0.1")
+            for asked in (name, name.swapcase()):
+                assert looked_up(host, f"{asked}.service.consul") == {"10.1.0.1"}
+        register(host, "crowd", *addresses)
+        assert looked_up(host, "crowd.service.consul") == set(addresses)
+
+
+@pytest.mark.skipif(shutil.which("dnsmasq") is None, reason="missing: dnsmasq")
 def test_a_name_that_leads_back_to_the_door(host: ProgramHost) -> None:
     """By a search domain the address `loop` is `loop.service.consul`. That ends, too."""
     host.bind("nameserver 127.0.0.1\nsearch service.consul\n", "/etc/resolv.conf")

@@ -220,7 +220,7 @@ class Zone:
 
     def _node(self, labels: list[str]) -> Hosts | None:
         if self._nodes[0] is not self._members:
-            named = {it.node.lower(): _hosts_of(it) for it in self._members}
+            named = {it.node.lower(): _hosts_of(it) for it in sorted(self._members, key=_rank)}
             self._nodes = self._members, named
         name = ".".join(labels)
         return self._nodes[1].get(name) or _hosts_of_longer(name, self._nodes[1])
@@ -310,6 +310,11 @@ def _hosts_of_longer(name: str, known: Iterable[str]) -> Hosts | None:
 
 def _has(instance: Instance, tag: str) -> bool:
     return any(it.lower() == tag for it in instance.tags)
+
+
+def _rank(member: Member) -> tuple[bool, bool, str]:
+    """Of nodes whose names differ only by case the highest has the name, the same at each door."""
+    return member.state in PRESENT, member.state == "alive", member.node
 
 
 def _hosts_of(member: Member) -> Hosts:
