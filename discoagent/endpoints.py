@@ -129,6 +129,11 @@ def is_literal(host: str) -> bool:
     return _literal(host) is not None
 
 
+def is_localhost_name(name: str) -> bool:
+    """Return whether this is what a host without a name of its own calls itself."""
+    return name.lower().partition(".")[0] in ("localhost", "localhost4", "localhost6")
+
+
 def is_loopback(host: str) -> bool:
     """Return whether this is a loopback address, or `localhost` or a name below it."""
     address = _literal(host)

@@ -19,6 +19,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import tomllib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -143,6 +144,11 @@ def init(
     printer.many(_taken([*steps, _writing(path, text)], dry_run=False), STEPS)
     if key.exists():
         _give_access(key)
+    if endpoints.is_localhost_name(name := socket.gethostname()):
+        printer.info(
+            f"warning: this host is named {name}, like every host without a name of its own, and "
+            f"only one node can have a name: set `node` in {path}"
+        )
     if file is not None:
         output.next_steps("next:", [(f"discoagent --config {file}", "")], quiet=options.quiet)
         return 0

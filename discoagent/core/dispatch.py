@@ -99,7 +99,7 @@ class Dispatcher:
         """Process one message from a peer."""
         message, sender = envelope.message, envelope.sender
         if not self._identities.admits(envelope):
-            return self._identities.refuse(envelope)
+            return self._identities.refuse(envelope, now)
         if isinstance(message, Heartbeat):
             return self._heartbeat(message, now)
         if sender is None:
@@ -108,7 +108,7 @@ class Dispatcher:
         if isinstance(message, KeyRing) and not envelope.key:  # the sender may not have the key
             return self._unknown("keys")
         if isinstance(message, ProbeReply) and (
-            probed := self._detector.endpoint_probed(message, envelope.extensions)
+            probed := self._detector.endpoint_probed(message, sender, envelope.extensions)
         ):
             return [probed]
         effects = self._dispatch(message, sender, now) + self._handshake.greet_back(sender, now)

@@ -169,13 +169,14 @@ class SeenBy:
 
 @dataclass(frozen=True, slots=True)
 class Probed:
-    """A peer answered `Replica.probe`.
+    """The peer `node` answered `Replica.probe`.
 
     `age` is the time in seconds since the peer had evidence that this node is alive, None if it
     does not know this incarnation. `extensions` are those of the answer.
     """
 
     number: int
+    node: str
     age: float | None
     extensions: Mapping[int, bytes]
 

@@ -500,14 +500,16 @@ class FailureDetector:
             del self._endpoint_probes[next(iter(self._endpoint_probes))]
         return self._number, [Send((endpoint,), Probe(self._number, (self._members.id.node,)))]
 
-    def endpoint_probed(self, reply: ProbeReply, extensions: Mapping[int, bytes]) -> Probed | None:
+    def endpoint_probed(
+        self, reply: ProbeReply, sender: ReplicaId, extensions: Mapping[int, bytes]
+    ) -> Probed | None:
         """Return the outcome if this answers an operator's probe, else None."""
         if reply.number not in self._endpoint_probes:
             return None
         del self._endpoint_probes[reply.number]
         own = self._members.id
         ages = [member.age_ms / 1000 for member in reply.members if member.replica == own]
-        return Probed(reply.number, ages[0] if ages else None, extensions)
+        return Probed(reply.number, sender.node, ages[0] if ages else None, extensions)
 
     # ---- nodes that are down
 

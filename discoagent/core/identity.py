@@ -17,6 +17,7 @@ from discoagent.core.effects import (
 )
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import Handshake
+from discoagent.core.member_reports import name_in_use
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
     Envelope,
@@ -85,22 +86,24 @@ class Identities:
         own = self._members.id
         return sender.node == own.node and sender != own and key == self._members.key
 
-    def refuse(self, envelope: Envelope) -> list[Effect]:
+    def refuse(self, envelope: Envelope, now: float) -> list[Effect]:
         """Count a message that is not admitted; answer a Hello with the reason."""
         members, message, sender = self._members, envelope.message, envelope.sender
         members.counters["other-key" if envelope.key else "elsewhere"] += 1
         if not isinstance(message, Hello) or sender is None:
             return []
         peer = members.peers[sender.node]
-        text = (
-            f"node {sender.node} at {message.endpoint} has another node key "
-            f"({fingerprint(envelope.key.encode())}) than the one known at {peer.endpoint} "
-            f"({fingerprint(peer.key.encode())}); if it was reinstalled, run: "
-            f"discoctl forget {sender.node}"
-        )
         # A node that was installed again waits until its former agent is down; a namesake ends.
-        taken = peer.state is NodeState.ALIVE and peer.endpoint != message.endpoint
-        kind = RefusalKind.NAME if taken else RefusalKind.NODE_KEY
+        if peer.state is NodeState.ALIVE and peer.endpoint != message.endpoint:
+            kind, text = RefusalKind.NAME, name_in_use(sender.node, peer.endpoint, now - peer.sign)
+        else:
+            kind = RefusalKind.NODE_KEY
+            text = (
+                f"node {sender.node} at {message.endpoint} has another node key "
+                f"({fingerprint(envelope.key.encode())}) than the one known at {peer.endpoint} "
+                f"({fingerprint(peer.key.encode())}); if it was reinstalled, run: "
+                f"discoctl forget {sender.node}"
+            )
         refusal = Refusal(message.number, kind, members.cluster, text)
         note = HelloRefused(
             refusal.kind, message.endpoint, sender, message.cluster, text, by_us=True

@@ -51,7 +51,10 @@ class ReportBudget:
 
 def name_in_use(node: str, endpoint: str, age: float) -> str:
     """Return the reason for refusing a node name, last seen in use `age` seconds ago."""
-    return f"node name {node} is in use at {endpoint}, last seen {age:.1f} s ago"
+    return (
+        f"node name {node} is in use at {endpoint}, last seen {age:.1f} s ago: a running host has "
+        "this name, so set another `node` on the new one"
+    )
 
 
 def same_address(node: str) -> str:

@@ -242,6 +242,7 @@ def test_a_running_namesake_ends_the_newcomer() -> None:
     ):
         assert second.wait() == Conflict.code
         said = f" error: node name a is in use at {first.bind}, last seen 0.0 s ago"
+        said += ": a running host has this name, so set another `node` on the new one"
         (error,) = (line for line in second.lines if " error: " in line)
         assert error.endswith(said)
 

@@ -202,6 +202,19 @@ def test_a_first_configuration(ask: Ask, tmp_path: Path) -> None:
     assert ask("init", file).code == 6
 
 
+@pytest.mark.parametrize(
+    ("name", "warns"),
+    [("localhost.localdomain", True), ("localhost", True), ("localhost-2.example", False)],
+)
+def test_a_first_configuration_on_a_host_without_a_name(ask, tmp_path, monkeypatch, name, warns):
+    monkeypatch.setattr("socket.gethostname", lambda: name)
+    ran = ask("init", tmp_path / "agent.toml")
+
+    assert ran.code == 0
+    assert (f"this host is named {name}" in ran.err) is warns
+    assert (f"set `node` in {tmp_path}/agent.toml" in ran.err) is warns
+
+
 def test_a_first_configuration_retains_comments(ask: Ask, tmp_path: Path) -> None:
     """Only the settings are added to a file in which nothing is set."""
     file = tmp_path / "agent.toml"

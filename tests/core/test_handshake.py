@@ -302,7 +302,7 @@ class TestRefusing:
         no = self.refusal(handshake, hello(1, "b:1"), ReplicaId("a", 2))
 
         assert no.kind is RefusalKind.NAME
-        assert no.text == "node name a is in use at a:1, last seen 0.0 s ago"
+        assert no.text.startswith("node name a is in use at a:1, last seen 0.0 s ago: ")
 
     def test_a_name_that_a_present_node_has(self, handshake: Handshake) -> None:
         """Elsewhere: refused. Once the other is silent, or from the same endpoint: welcome."""
@@ -311,7 +311,7 @@ class TestRefusing:
 
         no = self.refusal(handshake, hello(1, "x:1"), newer, 1.5)
 
-        assert no.text == "node name b is in use at b:1, last seen 0.5 s ago"
+        assert no.text.startswith("node name b is in use at b:1, last seen 0.5 s ago: ")
         assert handshake.hello(hello(2, "x:1"), newer, 4.0)[0] is not None
 
     @pytest.mark.parametrize(

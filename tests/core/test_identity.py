@@ -101,16 +101,17 @@ def members_report(peer: Peer) -> MemberReport:
 def test_a_hello_with_another_key(
     members: Membership, peer: Peer, state: NodeState, endpoint: str, kind: RefusalKind
 ) -> None:
-    """It is refused with both fingerprints and the solution, and reported."""
+    """It is refused with the solution, and reported. A running node cannot be forgotten."""
     members.set_state(peer, state, "", 11.0)
     identities = Identities(members, Handshake(members))
     hello = Envelope(Hello(1, "home", endpoint, (1, 1)), LATER, key="second")
 
-    answer, note = identities.refuse(hello)
+    answer, note = identities.refuse(hello, 11.0)
     assert isinstance(answer, Answer)
     assert isinstance(answer.message, Refusal)
     assert answer.message.kind is kind
-    assert "discoctl forget b" in answer.message.text
+    assert ("discoctl forget b" in answer.message.text) is (kind is RefusalKind.NODE_KEY)
+    assert ("set another `node`" in answer.message.text) is (kind is RefusalKind.NAME)
     assert isinstance(note, HelloRefused)
     assert members.counters == {"other-key": 1}
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State, StateFacts
 from discoagent.agent.state_log import OVERLOAD_REMEDY
 from discoagent.core.effects import DialOutcome, NodeState
-from discoagent.endpoints import is_loopback, parse
+from discoagent.endpoints import is_localhost_name, is_loopback, parse
 
 DISK_FREE_MIN = 16 * 1024 * 1024
 FILES_BASE, FILES_PER_PEER = 256, 8  # five at rest, and three more while it is dialled
@@ -36,6 +36,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         _limits(facts),
         *_store(facts.store),
         *_services(facts),
+        *_node_names(facts),
         *_refusals(facts),
         *_versions(facts),
         *_clocks(facts),
@@ -204,6 +205,29 @@ def _services(facts: Facts) -> Iterator[Finding]:
         yield Finding("services", State.PROBLEM, problem, advice)
     if not facts.service_problems:
         yield Finding("services", State.OK, "all service files are valid")
+
+
+def _node_names(facts: Facts) -> Iterator[Finding]:
+    """Report names that do not tell one host from another."""
+    if is_localhost_name(facts.node):
+        yield Finding(
+            "name",
+            State.WARNING,
+            f"this node is named {facts.node}, like every host without a name of its own: only "
+            "one of them can join",
+            "set `node`, or the host's name, then restart the agent",
+        )
+    spellings: dict[str, list[str]] = {}
+    for node in sorted(facts.present):
+        spellings.setdefault(node.lower(), []).append(node)
+    for alike in spellings.values():
+        if len(alike) > 1:
+            yield Finding(
+                "name",
+                State.WARNING,
+                f"the names of the nodes {_names(alike)} differ only by case: DNS finds only one",
+                "set another `node` for one of them, then restart its agent",
+            )
 
 
 _REFUSED = {

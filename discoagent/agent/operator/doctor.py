@@ -25,6 +25,7 @@ from discoagent.agent.registry.service_files import ServiceFiles
 from discoagent.config.config import DoorPlace
 from discoagent.core.effects import DialOutcome, HelloRefused, NodeState, Probed
 from discoagent.core.member_reports import MemberView
+from discoagent.core.peer import PRESENT
 from discoagent.endpoints import Endpoint, parse
 from discoagent.mesh.dialling import dial, pause_aware_timeout
 from discoagent.store.store import Store
@@ -37,10 +38,11 @@ ANSWER_SECONDS = 1.5
 REFUSALS_KEPT = 32
 PEERS_MAX = 64  # maximum number of examined peers
 DIALS_AT_ONCE = 32
-INBOUND_LOOKS, INBOUND_PAUSE = 20, 0.15  # 3 seconds in all for an incoming connection
+INBOUND_SECONDS, INBOUND_PAUSE = 3.0, 0.15  # the wait for an incoming connection, and its steps
 
 
 class _Answer(NamedTuple):
+    node: str
     hears_us: float | None
     skew: float | None
 
@@ -96,7 +98,7 @@ class Doctor:
             wall = wall_clock(effect.extensions)
             middle = self._driver.wall_ms() - (self._now() - at) * 500
             skew = None if wall is None else (wall - middle) / 1000
-            waiting.set_result(_Answer(effect.age, skew))
+            waiting.set_result(_Answer(effect.node, effect.age, skew))
 
     async def examine(self) -> list[Finding]:
         """Collect all facts; return the findings."""
@@ -114,6 +116,7 @@ class Doctor:
         found = diagnose(
             Facts(
                 node=own,
+                present=tuple(view.replica.node for view in members if view.state in PRESENT),
                 version=__version__,
                 uptime=status["uptime_ms"] / 1000,
                 boot=record.boot if record else "",
@@ -150,6 +153,8 @@ class Doctor:
         answer, (router, publisher) = await asyncio.gather(
             self._ask(view.endpoint), _both_ports(view.endpoint, limit)
         )
+        if answer is not None and answer.node != view.replica.node:
+            answer = None  # another node has its address now
         return PeerFacts(
             node=view.replica.node,
             endpoint=view.endpoint,
@@ -199,14 +204,18 @@ async def _missed(views: Iterable[MemberView], bind: Endpoint) -> dict[int, set[
     """
     alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
     found = {each: set(alive) for each in (bind.port, bind.port + 1)}
-    for _ in range(INBOUND_LOOKS):
-        found = {
-            port: missed & missed_inbound(alive, bind.host, port) for port, missed in found.items()
-        }
-        if not any(found.values()):
-            break
+    loop = asyncio.get_running_loop()
+    until = loop.time() + INBOUND_SECONDS
+    while True:
+        last = loop.time() >= until
+        for port, missed in found.items():
+            if missed:
+                missed.intersection_update(
+                    await asyncio.to_thread(missed_inbound, alive, bind.host, port)
+                )
+        if last or not any(found.values()):
+            return found
         await asyncio.sleep(INBOUND_PAUSE)
-    return found
 
 
 def _look_at(store: Store) -> StateFacts | None:

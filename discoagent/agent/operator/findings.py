@@ -82,6 +82,7 @@ class Facts(NamedTuple):
     - `key`: the fingerprint of its cluster key. Unless the agent is also `secure`, peers without a
       key are accepted as well.
     - `service_problems`: the errors in its service files.
+    - `present`: the names of all nodes that are alive, suspect or restarting, this one included.
     - `store`: None without a state directory.
     - `overload`: the present one. `lately_overloaded`: there is one, or was within the last minute.
     """
@@ -108,3 +109,4 @@ class Facts(NamedTuple):
     key: str | None = None
     overload: Overload | None = None
     lately_overloaded: bool = False
+    present: tuple[str, ...] = ()

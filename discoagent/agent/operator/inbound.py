@@ -9,8 +9,8 @@ all connect from 127.0.0.1, so these are only counted.
 import ipaddress
 import sys
 from collections import Counter
-from collections.abc import Collection
-from pathlib import Path
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 
 from discoagent.endpoints import IpAddress, is_literal, parse, parse_ip
 
@@ -20,7 +20,10 @@ UNSPECIFIED = ipaddress.ip_address("0.0.0.0")  # noqa: S104 - it is compared onl
 
 
 def missed_inbound(peers: Collection[str], host: str, port: int) -> set[str]:
-    """Return the endpoints of the peers that have no connection to this address of ours."""
+    """Return the endpoints of the peers that have no connection to this address of ours.
+
+    Call it in a thread: on a host with many sockets it takes longer than heartbeats may pause.
+    """
     connected = connected_at(host, port)
     hosts = {peer: parse(peer).host for peer in peers}
     at = {peer: parse_ip(each) for peer, each in hosts.items() if is_literal(each)}
@@ -46,17 +49,20 @@ def connected_at(host: str, port: int) -> Counter[IpAddress]:
 def _established(port: int) -> set[tuple[str, str]]:
     """Return our address and the other end of each connection at a port, as in the tables."""
     found = set()
-    for table in TABLES:
-        try:
-            lines = Path(table).read_text(encoding="ascii").splitlines()[1:]
-        except OSError:
-            continue
-        for line in lines:
-            _, local, remote, state = line.split(None, 4)[:4]
-            at, _, number = local.partition(":")
-            if state == ESTABLISHED and int(number, 16) == port:
-                found.add((at, remote))
+    end = f":{port:04X}"
+    for row in _rows():
+        if end in row:  # quicker than to split each row
+            _, local, remote, state = row.split(None, 4)[:4]
+            if state == ESTABLISHED and local.endswith(end):
+                found.add((local.removesuffix(end), remote))
     return found
+
+
+def _rows() -> Iterator[str]:
+    """Yield a row for each TCP socket of this host, of which there may be a great many."""
+    for table in TABLES:
+        with suppress(OSError), open(table, encoding="ascii") as rows:
+            yield from rows
 
 
 def _read(text: str) -> IpAddress:

@@ -4,11 +4,12 @@ import ipaddress
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 import pytest
 
+from discoagent.agent.operator import inbound
 from discoagent.agent.operator.inbound import connected_at, missed_inbound
+from tests.agent.harness import Cluster
 
 
 @contextmanager
@@ -68,14 +69,24 @@ def test_by_ipv6_and_by_ipv4_at_one_socket() -> None:
 
 @pytest.mark.parametrize("first", [2, 0], ids=["repeated", "skipped"])
 def test_a_row_of_a_table_that_changes_while_it_is_read(first, monkeypatch):
-    read_text, copies = Path.read_text, [first]
+    rows, copies = inbound._rows, [first]
 
-    def disturbed(path, **options):
-        head, *rows = read_text(path, **options).splitlines()
-        return "\n".join([head, *rows * (copies.pop() if copies else 1)])
+    def disturbed():
+        return list(rows()) * (copies.pop() if copies else 1)
 
     with socket.create_server(("127.0.0.1", 0)) as server, connected(server, "127.0.0.2"):
-        monkeypatch.setattr(Path, "read_text", disturbed)
+        monkeypatch.setattr(inbound, "_rows", disturbed)
         found = connected_at(*server.getsockname())
 
     assert found == {ipaddress.ip_address("127.0.0.2"): 1}
+
+
+def test_the_agent_goes_on_while_the_tables_are_read():
+    with Cluster("b") as cluster:
+        agent = cluster.start("a", program="tests.agent.programs.endless_table")
+        cluster.wait_acquainted()
+        with agent.raw() as asker:
+            asker.send("examine")
+            agent.logged("reading the table")
+
+            assert asker.states() == {"a": "alive", "b": "alive"}
