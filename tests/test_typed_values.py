@@ -10,6 +10,7 @@ from discoagent import endpoints
 from discoagent.api import check_rules
 from discoagent.cli.command import real_number, whole_number
 from discoagent.client.calls import moment_ms
+from discoagent.config import config
 from discoagent.doors.http import consul_model
 from discoagent.doors.http.body import BODY_BYTES_MAX, RequestBody
 from discoagent.errors import InvalidRequest, shorten
@@ -139,3 +140,11 @@ def test_numbers_of_flags():
     assert real_number(1).convert(" 0.5", None, None) == 0.5
     with pytest.raises(Exception, match="from 0 to 1, not 'nan'"):
         real_number(1).convert("nan", None, None)
+
+
+def test_settings_from_the_environment(tmp_path):
+    """A file of variables may have CRLF, and spaces after a value."""
+    typed = {"INSECURE": "On\r", "HISTORY__ROWS": " 50000", "BIND": "127.0.0.1:7800 "}
+    (file := tmp_path / "agent.toml").touch()
+    found = config.load(file, {}, {f"DISCOAGENT_{k}": v for k, v in typed.items()})
+    assert (found.insecure, found.history.rows, found.bind) == (True, 50_000, "127.0.0.1:7800")

@@ -292,13 +292,15 @@ def _listed(text: str) -> object:
 
 
 def _number(text: str) -> object:
+    text = text.strip()
     return int(text) if text.isascii() and text.isdigit() and len(text) < 16 else text
 
 
 def _worded(text: str) -> object:
-    return {"true": True, "1": True, "yes": True, "false": False, "0": False, "no": False}.get(
-        text.lower(), text
-    )
+    word = text.strip().lower()
+    if word in ("true", "1", "yes", "on"):
+        return True
+    return False if word in ("false", "0", "no", "off") else text
 
 
 @dataclass(frozen=True, slots=True)

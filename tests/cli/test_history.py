@@ -257,3 +257,12 @@ def test_why_of_a_forgotten_node(tmp_path: Path, ask: Ask) -> None:
         "Clears when: its agent starts again",
         "Incarnation: 7",
     ]
+
+
+def test_durations_in_several_parts(there: str, ask: Ask) -> None:
+    """Flags take days and spaces, and `at` takes them after its dash."""
+    assert len(ask("history", "--since", "7d", "web/1").out.splitlines()) == 3
+    assert "begins later" in ask("at", "-1h30m", "list").err
+    assert ask("register", "job", "--ttl", "1h 0m").code == 0
+    assert "lease 1h 0m" in ask("get", "job/job").out
+    assert ask("maint", "ON", "job/job", "--for", "2d").code == 0

@@ -199,3 +199,14 @@ def test_an_event_source_retries_at_the_limit_of_watches(host: Host) -> None:
             other.ask(load.request(number, "watch", services=["none"]))
         assert "the maximum for one user" in told_to_reconnect(host.door)
         assert host.door.ask("/v1/watch").status == 400
+
+
+def test_parameters_as_people_type_them(host: Host) -> None:
+    """The `+` of an offset needs no escape, and a flag is turned off in any case."""
+    future = host.door.ask("/v1/instances?at=2999-01-01T12:00:00+01:00").json["error"]
+    assert "2999-01-01T11:00:00.000Z is in the future" in future["message"]
+    body = {"ttl": "30s", "checks": ["ttl:20s"]}
+    assert host.door.ask("/v1/instances/unreported/one", "PUT", body).status == 200
+    for flag, count in {"all": 1, "all=Off": 0, "all=%20false": 0}.items():
+        assert len(host.door.ask(f"/v1/instances?service=unreported&{flag}").json) == count
+    assert host.door.ask("/v1/instances/unreported/one", "DELETE").status == 200

@@ -84,6 +84,7 @@ def test_invalid_json(host, method, path):
         (OWN, '{"port": 1,\n "ttl": "1ms"}', "a ttl must be from"),
         (OWN, '{"ttl": "9s", "meta": {"port": "a"},\n "port": "80"}', "port: must be"),
         (OWN, '{"ttl": "9s",\n "checks": ["TCP"]}', "check: must be"),
+        (OWN, json.dumps({"ttl": "9s", "checks": ["?"] * 9}).replace(",", ",\n", 1), "at most 8"),
         (OWN, '{"ttl": "9s",\n "prot": 80}', "'prot': unknown field"),
         (CONSUL, '{\n "Name": " web"}', "Name: must be"),
         (CONSUL, '{"Name": "x", "Check": {"TTL": "9s",\n "Status": "pass"}}', "Status: must be"),

@@ -6,6 +6,7 @@ checks.
 
 import asyncio
 import random
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -15,6 +16,7 @@ from aiohttp import web
 
 from discoagent.aio import AsyncWatch
 from discoagent.api import check_rules
+from discoagent.api.rules import refuse
 from discoagent.client import choice
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import (
@@ -41,6 +43,8 @@ from discoagent.model.check import Check
 from discoagent.model.instance import Event, Instance
 
 FIELDS = ("port", "address", "tags", "meta", "ttl", "checks")  # of a registration
+# A query decodes the `+` of a time's offset as a space.
+_LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 
 
 class Api:
@@ -72,6 +76,7 @@ class Api:
         names, tags = query.all("service"), query.all("tag")
         node, expression, every = query.one("node"), query.one("filter"), query.flag("all")
         if (moment := query.one("at")) is not None:
+            moment = _LOST_PLUS.sub(r"\1+", moment)
             found = await self._follower.disco.at(
                 moment, *names, tag=tags or None, node=node, all=every, filter=expression
             )
@@ -206,6 +211,8 @@ def _checks(value: object) -> list[Check]:
         raise InvalidRequest(
             'checks: must be a list such as ["http:/health,interval=1s"]', field="checks"
         )
+    if len(value) > check_rules.CHECKS_MAX:  # before the work of parsing them
+        refuse("checks", f"at most {check_rules.CHECKS_MAX}", len(value))
     return [
         check_rules.parse(it) if isinstance(it, str) else check_rules.from_table(it) for it in value
     ]

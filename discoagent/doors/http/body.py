@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from itertools import islice
 from typing import Any
 
 from aiohttp import web
@@ -85,7 +86,8 @@ class RequestBody:
     def _where(self, field: str) -> str:
         """Return the places of the keys for a field, as the end of a message."""
         wanted = _stem(field)
-        found = [at for key, at in self._keys() if _stem(key) == wanted]
+        matching = (at for key, at in self._keys() if _stem(key) == wanted)
+        found = list(islice(matching, PLACES_SHOWN + 1))
         places = [_place(self._text, at) for at in found[:PLACES_SHOWN]]
         more = ["later"] if len(found) > PLACES_SHOWN else []
         return f" (at {' or '.join(places + more)})" if places else ""
