@@ -293,6 +293,24 @@ def test_a_file_is_not_emptied_at_once(disco: Disco, out: Path) -> None:
         wait_until(lambda: not out.read_text())
 
 
+def test_a_failing_resolver_does_not_empty_a_file_at_once(
+    disco: Disco, ask: Ask, out: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Instances that are left out count as lost."""
+    monkeypatch.setattr("discoagent.endpoints.looked_up", lambda *_: {})
+    disco.register("web", port=80, address="gone.test", ttl="1h")
+    template(out).write_text("{{ service('web') | resolvable | length }}")
+    out.write_text(FORMER)
+    ran = ask("render", template(out), out, "--once", "--allow-empty", "50ms")
+
+    assert ran.err.splitlines() == [
+        "discoctl: gone.test does not resolve: its instances are left out",
+        f"discoctl: {out} stays as it is for now: no instances of web",
+        f"discoctl: {out} is written",
+    ]
+    assert out.read_text() == "0"
+
+
 def test_a_file_of_all_services_is_not_emptied_at_once(disco: Disco, out: Path) -> None:
     """Its template no longer asks for a service that has no instances."""
     template(out).write_text(
