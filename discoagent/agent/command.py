@@ -168,7 +168,7 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
     if check_config:
         sys.exit(_check_files(loaded))
     logs.set_up(loaded.log_level, loaded.log_format)
-    for warning in config.unknown_names(os.environ):
+    for warning in (*config.unknown_names(os.environ), *loaded.warnings):
         _log.warning("%s", warning)
     if loaded.insecure and config.exposed(loaded):
         _log.warning(
@@ -190,17 +190,23 @@ def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
 def _check_files(loaded: Config) -> int:
     """Print all errors in the key file and the service files; return the exit code."""
     from discoagent.agent.keyring import read_key_file
-    from discoagent.agent.registry.service_reader import read_all
+    from discoagent.agent.registry.service_reader import Problem, read_all
 
-    for warning in config.unknown_names(os.environ):
+    warnings = [*config.unknown_names(os.environ), *loaded.warnings]
+    services, problems = read_all(loaded.services_dir, warnings)
+    for service in services.values():
+        try:
+            service.uid(os.geteuid())
+        except DiscoError as error:
+            problems.append(Problem(service.file, service.line, error.field, error.message))
+    for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
     code = OK
     try:
-        read_key_file(loaded.key_file)
+        read_key_file(loaded)
     except DiscoError as error:
         click.echo(f"discoagent: {error}", err=True)
         code = error.code
-    _, problems = read_all(loaded.services_dir)
     for problem in problems:
         click.echo(f"discoagent: {problem}", err=True)
         code = code or CONFIGURATION

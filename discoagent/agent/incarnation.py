@@ -174,6 +174,7 @@ class Incarnation:
             settings=self._settings,
             services=self.registry.services,
             doors=config.doors,
+            warnings=lambda: self._config.warnings,
         )
         self._replication = ReplicationWait(loop=self._loop, driver=self._driver)
         self._cluster_keys = ClusterKeys(

@@ -9,12 +9,14 @@ its first key. It listens without a key until a peer has accepted the key. That 
 longer is `insecure`, so the key is on all hosts, and this agent listens with it, too.
 """
 
+import errno
 import json
 import logging
 import os
 import stat
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,10 +26,12 @@ from discoagent.core.limits import KEY_BYTES
 from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.curve import Keys, NodeKey
-from discoagent.model.cluster_key import FILE_BYTES_MAX, ClusterKey, parse_keys
+from discoagent.model.cluster_key import ClusterKey, parse_keys
 from discoagent.store.files import NODE_KEY, check_node_key
 from discoagent.store.versions import LaterReleaseError
 from discoagent.system import safe_paths
+from discoagent.system.text_files import TextFileError, read_text
+from discoagent.system.toml_files import clipped
 
 KEY_RING = "keyring"
 KEY_RING_VERSION = 1  # of a file that names none
@@ -54,7 +58,7 @@ class Keyring:
         self._accepted = False  # by a peer, so all hosts have the key
         self._stores = True  # the key ring could be written the last time
         self.on_change: Callable[[Keys], None] = lambda _: None
-        self._file = self.read_file(config.key_file)
+        self._file = self.read_file(config)
         self.use_file(self._file, insecure=config.insecure)
 
     def load_node_key(self) -> None:
@@ -65,9 +69,9 @@ class Keyring:
         if self._file:
             self.keys = self.keys._replace(node=_node_key(self._directory))
 
-    def read_file(self, path: str | None) -> tuple[ClusterKey, ...]:
+    def read_file(self, config: Config) -> tuple[ClusterKey, ...]:
         """Return the keys of the key file, and change nothing. Raises as the constructor."""
-        keys = read_key_file(path)
+        keys = read_key_file(config)
         if keys and not self._valid(keys, self.ring):
             raise Refused(
                 "key_file: all its keys were removed from the cluster: copy the key file from "
@@ -219,23 +223,27 @@ def _read_ring(directory: Path | None) -> tuple[KeyRing, str, str]:
     return EMPTY_RING, "", ""
 
 
-def read_key_file(path: str | None) -> tuple[ClusterKey, ...]:
+def read_key_file(config: Config) -> tuple[ClusterKey, ...]:
     """Read the cluster keys, the one to listen with first; none if no file is named.
 
     Raises Refused if the file cannot be read, or if other users may read or write it;
     InvalidRequest if it has no keys.
     """
+    path = config.key_file
     if path is None:
         return ()
     try:
-        with open(path, "rb", opener=safe_paths.opener) as file:
-            _check(path, os.fstat(file.fileno()))
-            text = file.read(FILE_BYTES_MAX).decode("ascii", "replace")
-    except OSError as error:
-        text = f"key_file: {path} cannot be read by uid {os.geteuid()}: {error.strerror or error}"
-        if isinstance(error, FileNotFoundError):
+        # A comment may be in any encoding.
+        text = read_text(path, errors="replace", check=partial(_check, path))
+    except TextFileError as error:
+        text = str(error)
+        if error.errno is not None:
+            text = f"{path} cannot be read by uid {os.geteuid()}: {error.cause}"
+        if error.errno == errno.ENOENT and config.key_file_tried:
+            text += f"; nor is there {config.key_file_tried}"
+        elif error.errno == errno.ENOENT and not os.path.islink(path):
             text += f"; `discoctl keygen {path}` makes a key, and all hosts need the same one"
-        raise Refused(text, kind="key", field="key_file") from None
+        raise Refused(f"key_file: {clipped(text)}", kind="key", field="key_file") from None
     return parse_keys(text, path)
 
 

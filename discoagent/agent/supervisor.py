@@ -244,22 +244,27 @@ class Supervisor:
         The configuration is read as a whole before it changes, so an error leaves it as it was.
         """
         self._reload_waits = False
-        new, keys, problems = self._read_again()
+        new, keys, problems = await self._read_again()
         differ = differences(self.config, new)
         changed = [key for key in differ if key in LIVE]
         restart = [key for key in differ if key not in LIVE]
         services: Json = {"services": [], "problems": []}
+        warnings = [] if problems else list(new.warnings)
         if not dry_run:
             self._manager.reloading()
-            _log_reload(problems, changed, restart)
+            _log_reload(problems, warnings, changed, restart)
         if not problems:
             if not dry_run:
-                self.config = replace(self.config, **{key: getattr(new, key) for key in LIVE})
+                self.config = replace(
+                    self.config, **{key: getattr(new, key) for key in (*LIVE, "warnings")}
+                )
                 self._keyring.use_file(keys, insecure=self.config.insecure)
                 logs.set_level(self.config.log_level)
                 incarnation.reconfigure(self.config)
             files = incarnation.registry.services
-            services = (await files.apply_in_turns(dry_run=dry_run, actor=actor)).to_json()
+            outcome = await files.apply_in_turns(dry_run=dry_run, actor=actor)
+            services = outcome.to_json()
+            warnings += outcome.warnings
         if not dry_run:
             incarnation.status.when_ready(lambda: self._manager.ready(incarnation.status.line()))
         return {
@@ -267,16 +272,17 @@ class Supervisor:
             "config": {"changed": changed, "restart": restart},
             "services": services["services"],
             "problems": [_problem(each) for each in problems] + services["problems"],
+            **({"warnings": warnings} if warnings else {}),
         }
 
-    def _read_again(self) -> tuple[Config, tuple[ClusterKey, ...], list[str]]:
+    async def _read_again(self) -> tuple[Config, tuple[ClusterKey, ...], list[str]]:
         """Return the configuration, the keys of its key file, and the problems.
 
         If there are any, the configuration is the current one.
         """
         try:
-            new = self._load()
-            return new, self._keyring.read_file(new.key_file), []
+            new = await asyncio.to_thread(self._load)  # large files must not delay heartbeats
+            return new, self._keyring.read_file(new), []
         except ConfigError as error:
             return self.config, (), error.problems
         except DiscoError as error:
@@ -291,7 +297,11 @@ class Supervisor:
             raise InvalidRequest(str(error), field="advertise") from None
 
 
-def _log_reload(problems: list[str], changed: list[str], restart: list[str]) -> None:
+def _log_reload(
+    problems: list[str], warnings: list[str], changed: list[str], restart: list[str]
+) -> None:
+    for warning in warnings:
+        _log.warning("%s", warning)
     for problem in problems:
         _log.error("not reloaded: %s", problem)
     for key in restart:

@@ -9,7 +9,6 @@ The doors read the same sources. The agent ignores their tables, and they ignore
 import difflib
 import os
 import socket
-import tomllib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
@@ -22,13 +21,16 @@ from discoagent.config.settings import DOORS, DnsSettings, DoorSettings
 from discoagent.core import limits
 from discoagent.core.limits import DEFAULT_BUDGETS, Budgets
 from discoagent.core.timing import Timing
+from discoagent.errors import shorten
 from discoagent.store.rows import BOUNDS, Bounds
-from discoagent.system import safe_paths
-from discoagent.system.safe_paths import ExposedError
+from discoagent.system import safe_paths, toml_files
+from discoagent.system.text_files import TextFileError, printable, read_text
+from discoagent.system.toml_files import REPORTS_MAX, clipped
 
 DEFAULT_FILE = Path("/etc/discoagent/agent.toml")
 ENVIRONMENT_PREFIX = "DISCOAGENT_"
-LOOKUP_SECONDS = 0.5  # for host names: a reload blocks the event loop
+LOOKUP_SECONDS = 0.5  # for host names: a start or a reload waits for them
+LOOKUPS_MAX = 64  # of them: each takes a thread
 SHARED = frozenset({"socket", "log_level", "log_format"})  # keys that the doors read, too
 # The keys that a reload can change.
 LIVE = frozenset({"labels", "join", "log_level", "policy", "insecure", "key_file"})
@@ -82,6 +84,8 @@ class Config:
     log_format: str | None = None  # None: journal if stderr is connected to it, else text
     services_dir: str | None = field(default=None, compare=False)  # next to the file; not a key
     doors: Sequence[DoorPlace] = field(default=(), compare=False)  # for `discoctl doctor`
+    warnings: tuple[str, ...] = field(default=(), compare=False)  # about ignored files and keys
+    key_file_tried: str | None = field(default=None, compare=False)  # where it was sought first
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +109,7 @@ class Given:
 
     source: str
     forms: tuple[object, ...]
+    in_file: bool = False
 
 
 def load(config_file: Path | None, flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
@@ -115,17 +120,29 @@ def load(config_file: Path | None, flags: Mapping[str, Any], environ: Mapping[st
     exists. `socket` and `state_dir` become absolute paths.
     """
     problems: list[str] = []
+    warnings: list[str] = []
     host = {"node": Given("this host's name (set --node)", (socket.gethostname(),))}
     given = host | _gathered(
-        lambda key: key not in DOORS, config_file, flags, environ, problems=problems
+        lambda key: key not in DOORS,
+        config_file,
+        flags,
+        environ,
+        problems=problems,
+        warnings=warnings,
     )
+    tried = _seek(given, "key_file", config_file)
     values, broken = _read(given, problems)
     config = _assembled(values)
     problems += _broken_relations(config, broken)
     if problems:
         raise ConfigError(problems)
     main = (config_file or DEFAULT_FILE).absolute()
-    return replace(config, services_dir=str(main.with_name("services.d")))
+    return replace(
+        config,
+        services_dir=str(main.parent / "services.d"),
+        warnings=tuple(warnings),
+        key_file_tried=tried,
+    )
 
 
 def load_door(
@@ -140,7 +157,11 @@ def load_door(
     given = _gathered(
         lambda key: key == table or key in SHARED, config_file, flags, environ, problems=problems
     )
+    tried = _seek(given, "http.token_file", config_file)
     values, broken = _read(given, problems)
+    if tried and (token_file := values.get("http.token_file")) and not os.path.lexists(token_file):
+        source = given["http.token_file"].source
+        problems.append(f"{source}: there is neither {clipped(tried)} nor {clipped(token_file)}")
     door = DOORS[table](**_table(values, table))
     if isinstance(door, DnsSettings):
         # Mistakes in [http] are for its own door to report, and do not stop this one.
@@ -164,7 +185,7 @@ def unknown_names(environ: Mapping[str, str]) -> list[str]:
 
 def differences(old: Config, new: Config) -> list[str]:
     """Return the keys in which two configurations differ, sorted."""
-    names = [each.name for each in fields(Config) if each.name != "timing"]
+    names = [each.name for each in fields(Config) if each.compare and each.name != "timing"]
     changed = [name for name in names if getattr(old, name) != getattr(new, name)]
     changed += [
         f"timing.{each.name}"
@@ -186,14 +207,16 @@ def _gathered(
     environ: Mapping[str, str],
     *,
     problems: list[str],
+    warnings: list[str] | None = None,
 ) -> dict[str, Given]:
     """Return the value of each key, from the best source that has it.
 
     `wanted` decides by a key, or by the name of its table.
     """
     given: dict[str, Given] = {}
-    for path in _files(config_file, problems):
-        given |= _from_file(path, wanted, problems)
+    warnings = [] if warnings is None else warnings
+    for path in _files(config_file, problems, warnings):
+        given |= _from_file(path, wanted, problems, warnings)
     given |= _from_environment(environ)
     given |= _from_sets(flags.get("set") or (), problems)
     given |= {
@@ -204,54 +227,91 @@ def _gathered(
     return {key: value for key, value in given.items() if wanted(key.partition(".")[0])}
 
 
-def _files(config_file: Path | None, problems: list[str]) -> list[Path]:
+def _files(config_file: Path | None, problems: list[str], warnings: list[str]) -> list[Path]:
     """Return the main file, if it was given or exists, and the files in `agent.d` next to it.
 
     Other users must not be able to add a file to `agent.d`, because the agent reads all of them.
     """
     main = config_file or DEFAULT_FILE
-    found = [main] if config_file or os.path.exists(main) else []
+    found = [main] if config_file or os.path.lexists(main) else []
     if main == Path(os.devnull):  # a device, but one that users name for an empty file
         found = []
-    directory = main.with_name("agent.d")
     try:
-        drop_ins = sorted(path for path in directory.iterdir() if path.suffix == ".toml")
-        for path in drop_ins:
+        drop_ins = toml_files.listed(main.parent / "agent.d", warnings)
+    except TextFileError as error:
+        problems.append(str(error))
+        return found
+    for path in drop_ins:
+        try:
             safe_paths.check(path)
-        found += drop_ins
-    except FileNotFoundError:
-        pass
-    except ExposedError as error:
-        problems.append(str(error.strerror))
-    except OSError as error:
-        problems.append(f"{directory}: {error.strerror or error}")
+            found.append(path)
+        except safe_paths.ExposedError as error:
+            problems.append(printable(str(error.strerror)))
+        except OSError as error:
+            problems.append(str(TextFileError.of(path, error)))
     return found
 
 
-def _from_file(path: Path, wanted: Callable[[str], bool], problems: list[str]) -> dict[str, Given]:
+def _from_file(
+    path: Path, wanted: Callable[[str], bool], problems: list[str], warnings: list[str]
+) -> dict[str, Given]:
     try:
-        with open(path, encoding="utf-8-sig", opener=safe_paths.opener) as file:
-            table = tomllib.loads(file.read())
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].count(b"\n") + 1
-        problems.append(f"{path}:{line}: is not UTF-8; save the file as UTF-8")
+        text = read_text(path)
+        table = toml_files.parse(text, path)
+    except TextFileError as error:
+        problems.append(str(error))
         return {}
-    except ExposedError as error:
-        problems.append(str(error.strerror))
-        return {}
-    except OSError as error:
-        problems.append(f"{path}: {error.strerror or error}")
-        return {}
-    except (ValueError, RecursionError) as error:  # not TOML, or nested too deeply
-        problems.append(f"{path}: {error}")
-        return {}
-    given = {}
-    for key, value in _flat({key: it for key, it in table.items() if wanted(key)}):
-        if settings.key_of(key) is None:
-            problems.append(f"{path}: unknown key {key!r}{_nearest(key)}")
-        else:
-            given[key] = Given(f"{path}: {key}", (value,))
+    name, lines = printable(str(path)), toml_files.key_lines(text)
+    given: dict[str, Given] = {}
+    unknown, misplaced = [], []
+    for top, content in table.items():
+        for key, value in _flat({top: content}):
+            line = lines.get(key) or lines.get(top)
+            place = f"{name}:{line}" if line else name
+            if wanted(top) and settings.key_of(key) is None:
+                unknown.append((place, key))
+            elif wanted(top):
+                given[key] = Given(f"{place}: {key}", (value,), in_file=True)
+            elif top in DOORS and (advice := _misplaced(key)):
+                misplaced.append(f"{place}: {advice}")
+    warnings += misplaced[:REPORTS_MAX]
+    problems += _unknown(name, unknown)
     return given
+
+
+def _unknown(file: str, keys: Sequence[tuple[str, str]]) -> Iterator[str]:
+    """Yield the errors for the unknown keys of a file, each given with its place."""
+    for place, key in keys[:REPORTS_MAX]:
+        said = _misplaced(key) or f"unknown key {shorten(key)}{_nearest(key)}"
+        yield f"{place}: {said}"
+    if len(keys) > REPORTS_MAX:
+        yield f"{file}: {len(keys) - REPORTS_MAX} more unknown keys"
+
+
+def _misplaced(key: str) -> str | None:
+    """Return the advice for a key of the agent that stands in a table, as if appended to a file."""
+    table, _, name = key.partition(".")
+    if table not in settings.TABLES or name.lower() not in settings.KEYS:
+        return None
+    return (
+        f"unknown key {shorten(key)}: {name.lower()} has no effect below [{table}]; "
+        "move it above the first table"
+    )
+
+
+def _seek(given: dict[str, Given], key: str, config_file: Path | None) -> str | None:
+    """Point a file's relative path beside the configuration, if the working directory lacks it.
+
+    Returns the place that lacks it, if that is another one.
+    """
+    how = given.get(key)
+    path = how.forms[0] if how and how.in_file else None
+    if how is None or not isinstance(path, str) or not path or os.path.lexists(path):
+        return None
+    beside = os.path.abspath((config_file or DEFAULT_FILE).parent / path)
+    given[key] = replace(how, forms=(beside,))
+    tried = os.path.abspath(path)
+    return None if tried == beside else tried
 
 
 def _flat(table: Mapping[str, object]) -> Iterator[tuple[str, object]]:
@@ -308,13 +368,13 @@ def _from_sets(texts: Iterable[str], problems: list[str]) -> dict[str, Given]:
 
 def _as_toml(text: str) -> object:
     try:
-        return tomllib.loads(f"value = {text}")["value"]
-    except (ValueError, RecursionError):
+        return toml_files.parse(f"value = {text}", "--set")["value"]
+    except TextFileError:
         return text
 
 
 def _nearest(key: str) -> str:
-    close = difflib.get_close_matches(key, settings.KEYS, n=1, cutoff=0.7)
+    close = difflib.get_close_matches(key[:100].lower(), settings.KEYS, n=1, cutoff=0.7)
     return f" (did you mean {close[0]}?)" if close else ""
 
 
@@ -338,8 +398,11 @@ def _read(given: Mapping[str, Given], problems: list[str]) -> tuple[dict[str, An
             except ValueError as error:
                 complaint = str(error)
         else:
-            problems.append(f"{how.source} {complaint}")
             broken.add(key)
+            if len(broken) <= REPORTS_MAX:
+                problems.append(f"{how.source} {clipped(complaint)}")
+    if len(broken) > REPORTS_MAX:
+        problems.append(f"{len(broken) - REPORTS_MAX} more values are invalid")
     return values, broken
 
 
@@ -414,10 +477,10 @@ def _on_loopback(wanted: Sequence[str]) -> list[bool | None]:
     """Return for each endpoint whether it is on the loopback interface; None if unknown."""
     parsed = [endpoints.parse(each, any_port=True) for each in wanted]
     names = [each for each in parsed if not endpoints.is_loopback(each.host)]
-    found = endpoints.looked_up(names, LOOKUP_SECONDS)
+    found = endpoints.looked_up(names[:LOOKUPS_MAX], LOOKUP_SECONDS)
 
     def known(endpoint: endpoints.Endpoint) -> bool | None:
-        if endpoint not in names:
+        if endpoints.is_loopback(endpoint.host):
             return True
         at = found.get(endpoint)
         return all(endpoints.is_loopback(each.host) for each in at) if at else None

@@ -36,7 +36,7 @@ from discoagent.core import limits
 from discoagent.core.limits import NUMBER_MAX
 from discoagent.core.names import is_name
 from discoagent.core.timing import Timing
-from discoagent.errors import InvalidRequest
+from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
 from discoagent.store.rows import EVENTS_LEAST
 
@@ -113,7 +113,7 @@ class SettingError(ValueError):
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise SettingError(f"must be a string, not {value!r}")
+        raise SettingError(f"must be a string, not {shorten(value)}")
     return value
 
 
@@ -121,7 +121,8 @@ def _name(value: object) -> str:
     text = _text(value)
     if not is_name(text):
         raise SettingError(
-            f"must be 1 to {limits.NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ -, not {text!r}"
+            f"must be 1 to {limits.NAME_BYTES_MAX} characters of A-Z a-z 0-9 . _ -, "
+            f"not {shorten(text)}"
         )
     return text
 
@@ -148,13 +149,15 @@ def _listen(value: object) -> str:
 def _reachable(value: object) -> str:
     endpoint = _endpoint(value)
     if endpoints.is_wildcard(endpoint.host):
-        raise SettingError(f"must name one host, not every address: {value!r}")
+        raise SettingError(f"must name one host, not every address: {shorten(value)}")
     return str(endpoint)
 
 
 def _endpoints(value: object) -> tuple[str, ...]:
     if not isinstance(value, list | tuple):
-        raise SettingError(f"must be a list of HOST:PORT, not {value!r}")
+        raise SettingError(f"must be a list of HOST:PORT, not {shorten(value)}")
+    if len(value) > limits.NODES_MAX:
+        raise SettingError(f"must have at most {limits.NODES_MAX} addresses, not {len(value)}")
     return tuple(dict.fromkeys(_reachable(each) for each in value))
 
 
@@ -187,12 +190,12 @@ def _optional_file(value: object) -> str:
 def _domains(value: object) -> tuple[str, ...]:
     """Read names of hosts or domains, which have no case and no dot at the end."""
     if not isinstance(value, list | tuple):
-        raise SettingError(f"must be a list of domain names, not {value!r}")
+        raise SettingError(f"must be a list of domain names, not {shorten(value)}")
     names = []
     for each in value:
         text = _text(each).lower().removesuffix(".")
         if len(text) > 253 or not all(map(_DOMAIN_LABEL.fullmatch, text.split("."))):
-            raise SettingError(f"must be a list of domain names, not of {each!r}")
+            raise SettingError(f"must be a list of domain names, not of {shorten(each)}")
         names.append(text)
     return tuple(dict.fromkeys(names))
 
@@ -209,7 +212,7 @@ def _some(reader: Callable[[object], tuple[str, ...]]) -> Callable[[object], tup
 
 def _mode(value: object) -> int:
     if not isinstance(value, str) or not _MODE.fullmatch(value):
-        raise SettingError(f'must be a string of octal digits such as "0660", not {value!r}')
+        raise SettingError(f'must be a string of octal digits such as "0660", not {shorten(value)}')
     return int(value, 8)
 
 
@@ -222,7 +225,8 @@ def _group(value: object) -> str:
 
 def _flag(value: object) -> bool:
     if not isinstance(value, bool):
-        raise SettingError(f"must be true or false, not {value!r}")
+        quotes = " without quotes" if str(value).lower() in ("true", "false") else ""
+        raise SettingError(f"must be true or false{quotes}, not {shorten(value)}")
     return value
 
 
@@ -239,14 +243,17 @@ def _duration(value: object) -> float:
     if value == 0 and not isinstance(value, bool):
         return 0.0
     if not isinstance(value, str):
-        raise SettingError(f'must be a string such as "200ms", "5s", "2m" or "1h", not {value!r}')
+        raise SettingError(
+            f'must be a string such as "200ms", "5s", "2m" or "1h", not {shorten(value)}'
+        )
     return duration.parse(value)
 
 
 def _whole(low: int, high: int) -> Callable[[object], int]:
     def read(value: object) -> int:
+        value = _number(value) if isinstance(value, str) else value
         if type(value) is not int or not low <= value <= high:
-            raise SettingError(f"must be a whole number from {low} to {high}, not {value!r}")
+            raise SettingError(f"must be a whole number from {low} to {high}, not {shorten(value)}")
         return value
 
     return read
@@ -254,18 +261,19 @@ def _whole(low: int, high: int) -> Callable[[object], int]:
 
 def _size(value: object) -> int:
     """Read a number of bytes, or a text such as 512MiB."""
+    value = _number(value) if isinstance(value, str) else value
     found = _SIZE.fullmatch(value) if isinstance(value, str) else None
     size = int(found[1]) * _UNITS[found[2]] if found else value
     if type(size) is not int or not _UNITS["MiB"] <= size <= NUMBER_MAX:
         raise SettingError(
-            f"must be a size of at least 1MiB, such as 512MiB or 2GiB, not {value!r}"
+            f"must be a size of at least 1MiB, such as 512MiB or 2GiB, not {shorten(value)}"
         )
     return size
 
 
 def _table(value: object) -> None:
     """Reject a value in place of a table, whose keys are read one by one."""
-    raise SettingError(f"must be a table, not {value!r}")
+    raise SettingError(f"must be a table, not {shorten(value)}")
 
 
 def _read(reader: Callable[[object], object]) -> Callable[[object], object]:
@@ -278,11 +286,13 @@ def _read(reader: Callable[[object], object]) -> Callable[[object], object]:
     return read
 
 
-def _one_of(words: Sequence[str]) -> Callable[[object], str]:
+def _one_of(words: Sequence[str], **aliases: str) -> Callable[[object], str]:
     def read(value: object) -> str:
-        if value not in words:
-            raise SettingError(f"must be one of {', '.join(words)}, not {value!r}")
-        return str(value)
+        word = value.strip().lower() if isinstance(value, str) else ""
+        word = aliases.get(word, word)
+        if word not in words:
+            raise SettingError(f"must be one of {', '.join(words)}, not {shorten(value)}")
+        return word
 
     return read
 
@@ -323,19 +333,19 @@ KEYS: Mapping[str, Key] = {
     "state_dir": Key(_directory),
     "insecure": Key(_flag, _worded),
     "key_file": Key(_file),
-    "log_level": Key(_one_of(LOG_LEVELS)),
+    "log_level": Key(_one_of(LOG_LEVELS, warn="warning")),
     "log_format": Key(_one_of(LOG_FORMATS)),
     "policy.verify_ports": Key(_flag, _worded),
     "policy.operators": Key(_read(policy.who), _listed),
     "policy.register": Key(_read(policy.grants)),
     "policy.check_networks": Key(_read(policy.networks), _listed),
-    "history.rows": Key(_whole(EVENTS_LEAST, HISTORY_ROWS_MAX), _number),
-    "history.days": Key(_whole(1, HISTORY_DAYS_MAX), _number),
-    "limits.reported_nodes": Key(_whole(1, limits.NODES_MAX), _number),
-    "limits.node_entries": Key(_whole(1_000, limits.ENTRIES_PER_NODE_MAX), _number),
-    "limits.node_bytes": Key(_size, _number),
-    "limits.memory": Key(_size, _number),
-    "limits.node_messages": Key(_whole(100, 1_000_000), _number),
+    "history.rows": Key(_whole(EVENTS_LEAST, HISTORY_ROWS_MAX)),
+    "history.days": Key(_whole(1, HISTORY_DAYS_MAX)),
+    "limits.reported_nodes": Key(_whole(1, limits.NODES_MAX)),
+    "limits.node_entries": Key(_whole(1_000, limits.ENTRIES_PER_NODE_MAX)),
+    "limits.node_bytes": Key(_size),
+    "limits.memory": Key(_size),
+    "limits.node_messages": Key(_whole(100, 1_000_000)),
     "http.listen": Key(_listen),
     "http.token_file": Key(_optional_file),
     "http.write": Key(_flag, _worded),

@@ -8,9 +8,9 @@ with each in turn, until one is accepted.
 """  # noqa: E501 - the file's own first line
 
 import base64
-import binascii
 import contextlib
 import os
+import re
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -22,7 +22,8 @@ from discoagent.errors import InvalidRequest
 
 PREFIX = "discoagent-key-1:"
 KEYS_MAX = 4
-FILE_BYTES_MAX = 64 * 1024
+
+_LINE_END = re.compile(r"\r\n|[\n\r\v\f]")  # not those of Unicode, which a comment may have
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +63,9 @@ def parse_keys(text: str, source: str) -> tuple[ClusterKey, ...]:
     Raises InvalidRequest if a line is no key, if there is none, or if there are more than four.
     """
     keys: dict[ClusterKey, None] = {}
-    for number, line in enumerate(text.splitlines(), 1):
-        if (word := line.strip()) and not word.startswith("#"):
+    for number, line in enumerate(_LINE_END.split(text), 1):
+        # Files that were joined by `cat` have a byte order mark at the start of each.
+        if (word := line.removeprefix("\ufeff").strip()) and not word.startswith("#"):
             keys[_parse_key(word, f"{source}, line {number}")] = None
     if not 1 <= len(keys) <= KEYS_MAX:
         raise InvalidRequest(
@@ -77,7 +79,7 @@ def parse_keys(text: str, source: str) -> tuple[ClusterKey, ...]:
 def _parse_key(word: str, where: str) -> ClusterKey:
     secret = b""
     if word.startswith(PREFIX):
-        with contextlib.suppress(binascii.Error):
+        with contextlib.suppress(ValueError):
             secret = base64.b64decode(word.removeprefix(PREFIX), validate=True)
     if len(secret) != KEY_BYTES:
         raise InvalidRequest(

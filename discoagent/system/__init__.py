@@ -7,4 +7,5 @@ safe_paths   files and directories that no other user can replace
 streams      standard streams that are closed, or cannot be written
 systemd      readiness, status and the watchdog of the service manager
 text_files   the files that people write: encodings, line ends and a limit of size
+toml_files   the TOML files of a directory, parsed within limits
 """

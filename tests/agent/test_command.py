@@ -57,8 +57,8 @@ def test_every_problem_in_a_line_of_its_own(tmp_path: Path, check: tuple[str, ..
 
     assert (checked.returncode, checked.stdout) == (2, "")
     assert checked.stderr.splitlines() == [
-        f"discoagent: {file}: unknown key 'colour'",
-        (f"discoagent: {file}: node must be 1 to 128 characters of A-Z a-z 0-9 . _ -, not 'a b'"),
+        f"discoagent: {file}:1: unknown key 'colour'",
+        (f"discoagent: {file}:2: node must be 1 to 128 characters of A-Z a-z 0-9 . _ -, not 'a b'"),
         "discoagent: --log-level must be one of debug, info, warning, error, not 'loud'",
         (
             "discoagent: bind 0.0.0.0:1 is open to other hosts, and without a key every host that "

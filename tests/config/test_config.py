@@ -217,16 +217,16 @@ def test_every_problem_at_once_each_with_its_source(tmp_path: Path) -> None:
     found = problems(file, environ, log_format="xml", set=("a=b", "c", "insecure=maybe"))
 
     assert found[:6] == [
-        f"{file}: unknown key 'nod' (did you mean node?)",
-        f"{file}: unknown key 'timing.down_afer' (did you mean timing.down_after?)",
-        f"{file}: unknown key 'web'",
-        f"{broken}: Invalid value (at end of document)",
+        f"{file}:1: unknown key 'nod' (did you mean node?)",
+        f"{file}:4: unknown key 'timing.down_afer' (did you mean timing.down_after?)",
+        f"{file}:5: unknown key 'web'",
+        f"{broken}:1: Invalid value at the end of the file",
         "--set: unknown key 'a'",
         "--set must be KEY=VALUE, not 'c'",
     ]
     assert found[6:] == [
-        f"{file}: bind 'x' has no port: it must be HOST:PORT",
-        f"{drop_in}: cluster must be a string, not 3",
+        f"{file}:2: bind 'x' has no port: it must be HOST:PORT",
+        f"{drop_in}:1: cluster must be a string, not 3",
         "DISCOAGENT_LOG_LEVEL must be one of debug, info, warning, error, not 'loud'",
         "--set insecure must be true or false, not 'maybe'",
         "--log-format must be one of text, json, journal, not 'xml'",
@@ -238,7 +238,7 @@ def test_a_file_that_was_named_must_be_there(tmp_path: Path) -> None:
     missing = tmp_path / "agent.toml"
 
     assert problems(missing) == [f"{missing}: No such file or directory"]
-    assert problems(tmp_path) == [f"{tmp_path} is a directory, not a file: use a file instead"]
+    assert problems(tmp_path) == [f"{tmp_path}: is a directory, not a file: use a file instead"]
     assert load(Path("/dev/null")).cluster == "default"
 
 
@@ -291,7 +291,7 @@ def test_a_file_that_is_not_text(tmp_path: Path) -> None:
         ('socket_mode = "0888"', "socket_mode must be a string of octal digits"),
         ("socket_mode = 660", "socket_mode must be a string of octal digits"),
         ('socket_group = ""', "socket_group must be the name of a group"),
-        ('insecure = "true"', "insecure must be true or false, not 'true'"),
+        ('insecure = "true"', "insecure must be true or false without quotes, not 'true'"),
         ("labels = 3", "labels must be a table, not 3"),
         ("labels = { zone = 3 }", "labels.zone must be a string, not 3"),
         ('labels = { "a b" = "3" }', "unknown key 'labels.a b'"),

@@ -26,7 +26,7 @@ def test_the_length_of_the_history(tmp_path: Path) -> None:
     [
         ("rows = 9999", "rows", "from 10000 to 10000000, not 9999"),
         ("rows = true", "rows", "from 10000 to 10000000, not True"),
-        ('days = "7"', "days", "from 1 to 3650, not '7'"),
+        ('days = "7d"', "days", "from 1 to 3650, not '7d'"),
         ("days = 0", "days", "from 1 to 3650, not 0"),
     ],
 )
@@ -34,4 +34,4 @@ def test_a_record_of_no_use(tmp_path: Path, text: str, key: str, bounds: str) ->
     """Tokens need the last events, whatever the limits are."""
     file = written(tmp_path, f"[history]\n{text}\n")
 
-    assert problems(file) == [f"{file}: history.{key} must be a whole number {bounds}"]
+    assert problems(file) == [f"{file}:2: history.{key} must be a whole number {bounds}"]

@@ -61,7 +61,7 @@ def test_problems_of_the_configuration(tmp_path: Path) -> None:
     """`--check-config` and the door name them; the agent ignores them."""
     file = tmp_path / "agent.toml"
     file.write_text('[http]\nlisten = "0.0.0.0:0"\ntokens = 1\n[dns]\nttl = 5\n')
-    unknown = f"{file}: unknown key 'http.tokens' (did you mean http.token_file?)"
+    unknown = f"{file}:3: unknown key 'http.tokens' (did you mean http.token_file?)"
     exposed = "http.listen 0.0.0.0:0 is open to other hosts, which requires a token; set"
     code, text = ran("-m", "discoagent.doors.http", "--config", str(file))
     assert (code, unknown in text, exposed in text, "ttl" in text) == (2, True, True, False)

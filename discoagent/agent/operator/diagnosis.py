@@ -205,6 +205,9 @@ def _services(facts: Facts) -> Iterator[Finding]:
         yield Finding("services", State.PROBLEM, problem, advice)
     if not facts.service_problems:
         yield Finding("services", State.OK, "all service files are valid")
+    for warning in facts.file_warnings:
+        advice = "correct or remove it, then run `discoctl reload`"
+        yield Finding("files", State.WARNING, warning, advice)
 
 
 def _node_names(facts: Facts) -> Iterator[Finding]:

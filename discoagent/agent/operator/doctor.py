@@ -4,7 +4,7 @@ import asyncio
 import os
 import resource
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -58,10 +58,11 @@ class Doctor:
         store: Store,
         services: ServiceFiles,
         doors: Collection[DoorPlace],
+        warnings: Callable[[], Collection[str]],
     ) -> None:
         """`store` has the state directory; `services` have the errors of service files.
 
-        `doors`: those that this host may run.
+        `doors`: those that this host may run. `warnings` returns those of the configuration.
         """
         self._driver = driver
         self._replica = driver.replica
@@ -70,6 +71,7 @@ class Doctor:
         self._store = store
         self._services = services
         self._doors = doors
+        self._warnings = warnings
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
         self._refusals: deque[tuple[float, str, str]] = deque(maxlen=REFUSALS_KEPT)
 
@@ -136,6 +138,7 @@ class Doctor:
                 store=_look_at(self._store),
                 suspect_after=self._replica.timing.suspect_after,
                 service_problems=tuple(map(str, self._services.problems)),
+                file_warnings=(*self._warnings(), *self._services.warnings),
                 peers=tuple(
                     peer._replace(
                         missed_at=tuple(port for port in missed if peer.endpoint in missed[port])

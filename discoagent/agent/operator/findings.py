@@ -83,6 +83,7 @@ class Facts(NamedTuple):
       key are accepted as well.
     - `service_problems`: the errors in its service files.
     - `present`: the names of all nodes that are alive, suspect or restarting, this one included.
+    - `file_warnings`: what is ignored or doubtful in them, and in the configuration.
     - `store`: None without a state directory.
     - `overload`: the present one. `lately_overloaded`: there is one, or was within the last minute.
     """
@@ -107,6 +108,7 @@ class Facts(NamedTuple):
     peers: tuple[PeerFacts, ...]
     refusals: tuple[RefusalFacts, ...]
     key: str | None = None
+    file_warnings: tuple[str, ...] = ()
     overload: Overload | None = None
     lately_overloaded: bool = False
     present: tuple[str, ...] = ()

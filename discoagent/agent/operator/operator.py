@@ -35,6 +35,7 @@ class Operator:
         settings: Callable[[], Mapping[str, Any]],
         services: ServiceFiles,
         doors: Collection[DoorPlace],
+        warnings: Callable[[], Collection[str]],
     ) -> None:
         """`privileges` decide which users may use them; `send_here` answers on the local socket."""
         self._privileges = privileges
@@ -49,6 +50,7 @@ class Operator:
             store=store,
             services=services,
             doors=doors,
+            warnings=warnings,
         )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:

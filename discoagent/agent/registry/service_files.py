@@ -6,7 +6,6 @@ services stay as they are, and all other files are applied.
 
 import asyncio
 import logging
-import pwd
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -19,7 +18,7 @@ from discoagent.agent.registry.entries import Entries, Ownership
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.service_reader import Problem, Service, read_all
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
-from discoagent.errors import Conflict, DiscoError, InvalidRequest
+from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json, Lifetime, Owner, unpack_owner
 
 FILE = "file"  # the kind of owner for service files, which no client has
@@ -42,6 +41,7 @@ class ReloadOutcome(NamedTuple):
 
     changes: list[ServiceChange]
     problems: list[Problem]
+    warnings: list[str]
 
     @property
     def removed(self) -> list[Key]:
@@ -78,6 +78,7 @@ class ServiceFiles:
     ) -> None:
         """`reload` reloads the configuration with these files. `uid` is the agent's user."""
         self.problems: list[Problem] = []  # the problems of the last reload
+        self.warnings: list[str] = []
         self._directory = directory
         self._entries = entries
         self._instances = instances
@@ -99,8 +100,9 @@ class ServiceFiles:
 
     def apply(self, *, dry_run: bool = False, actor: bytes = b"") -> ReloadOutcome:
         """Apply the differences to the files; with `dry_run` only return them."""
-        wanted, problems = read_all(self._directory)
-        outcome = ReloadOutcome([], problems)
+        warnings: list[str] = []
+        wanted, problems = read_all(self._directory, warnings)
+        outcome = ReloadOutcome([], problems, warnings)
         for _ in self._compare(wanted, outcome, actor, dry_run=dry_run):
             pass
         return outcome
@@ -108,8 +110,9 @@ class ServiceFiles:
     async def apply_in_turns(self, *, dry_run: bool, actor: bytes) -> ReloadOutcome:
         """Do the same, while the agent answers requests and sends heartbeats."""
         loop = asyncio.get_running_loop()
-        wanted, problems = await asyncio.to_thread(read_all, self._directory)
-        outcome = ReloadOutcome([], problems)
+        warnings: list[str] = []
+        wanted, problems = await asyncio.to_thread(read_all, self._directory, warnings)
+        outcome = ReloadOutcome([], problems, warnings)
         until = loop.time() + TURN
         for _ in self._compare(wanted, outcome, actor, dry_run=dry_run):
             if loop.time() >= until:
@@ -142,7 +145,7 @@ class ServiceFiles:
                     self._origins.pop(entry.key, None)
             yield
         if not dry_run:
-            self.problems = outcome.problems
+            self.problems, self.warnings = outcome.problems, outcome.warnings
             yield from _log_changes(outcome)
 
     def _make(self, key: Key, service: Service, actor: bytes, *, dry_run: bool) -> str | None:
@@ -155,24 +158,12 @@ class ServiceFiles:
             if not dry_run:
                 self._entries.make_way(before)
             before = None
-        owner_bytes = credentials.user_owner(FILE, Owner(self._user(service)))
+        owner_bytes = credentials.user_owner(FILE, Owner(service.uid(self._uid)))
         ownership = Ownership(actor, owner_bytes, Lifetime("static"))
         change = self._instances.declare(service.call, key, ownership, before, dry_run=dry_run)
         if not dry_run:
             self._origins[key] = service.file
         return change
-
-    def _user(self, service: Service) -> int:
-        match service.user:
-            case None:
-                return self._uid
-            case int(uid):
-                return uid
-            case name:
-                try:
-                    return pwd.getpwnam(name).pw_uid
-                except KeyError:
-                    raise InvalidRequest(f"user: there is no user {name}", field="user") from None
 
     def _unwanted(self, wanted: Collection[Key], bad: Collection[str]) -> Iterator[Entry | None]:
         """Yield the instances that no file has any more, unless an invalid file may have them.
@@ -197,7 +188,11 @@ def _is_of_a_file(entry: Entry) -> bool:
 
 
 def _log_changes(outcome: ReloadOutcome) -> Iterator[None]:
+    for warning in outcome.warnings:
+        yield
+        _log.warning("%s", warning)
     for problem in outcome.problems:
+        yield
         _log.error("%s; the services of this file stay unchanged", problem)
     for change in outcome.changes:
         yield

@@ -10,9 +10,11 @@ runs its check commands; the default is the agent's own user. So the files need 
 as the agent's configuration: no file is read that other users may write to.
 """
 
+import errno
+import pwd
 import re
-import tomllib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,11 +22,13 @@ from discoagent.agent.local_api.operations import RegisterCall
 from discoagent.api import check_rules, rules
 from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Key, Kind
+from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest, shorten
-from discoagent.system import safe_paths
+from discoagent.system import safe_paths, toml_files
+from discoagent.system.text_files import TextFileError, printable, read_text
+from discoagent.system.toml_files import REPORTS_MAX, clipped
 
-BYTES_MAX = 1024 * 1024
-_at_line = re.compile(r" ?\(at line (\d+), column \d+\)").search
+LIKELY_MILLISECONDS = 1_000  # an interval without a unit, from here on
 _is_header = re.compile(r"\s*\[\[\s*service\s*\]\]").match
 
 
@@ -38,7 +42,7 @@ class Problem(NamedTuple):
 
     def __str__(self) -> str:
         place = self.file if self.line is None else f"{self.file}:{self.line}"
-        return f"{place}: {self.message}"
+        return printable(f"{place}: {self.message}")
 
 
 class Service(NamedTuple):
@@ -49,6 +53,17 @@ class Service(NamedTuple):
     call: RegisterCall
     user: str | int | None
 
+    def uid(self, default: int) -> int:
+        """Return the uid of its user. Raises InvalidRequest if this host has no such user."""
+        if not isinstance(self.user, str):
+            return default if self.user is None else self.user
+        try:
+            return pwd.getpwnam(self.user).pw_uid
+        except (KeyError, ValueError):
+            advice = "; write a uid without quotes" if self.user.isdigit() else ""
+            message = f"user: there is no user {clipped(self.user)}{advice}"
+            raise InvalidRequest(message, field="user") from None
+
     @property
     def id(self) -> str:
         """The id of the instance: `name-port` or `name` if none is given."""
@@ -58,15 +73,15 @@ class Service(NamedTuple):
         return call.service if call.port is None else f"{call.service}-{call.port}"
 
 
-def read(file: str, text: str) -> list[Service]:
-    """Return all services of a file. Raises WrongFileError for the first error."""
+def read(file: str, text: str, warnings: list[str] | None = None) -> list[Service]:
+    """Return all services of a file, and add to `warnings`.
+
+    Raises WrongFileError for the first error.
+    """
     try:
-        table = tomllib.loads(text)
-    except (ValueError, RecursionError) as error:  # not TOML, or nested too deeply
-        found = _at_line(str(error))
-        line = int(found[1]) if found else None
-        message = str(error).replace(found[0], "") if found else str(error)
-        raise WrongFileError(file, line, None, message) from None
+        table = toml_files.parse(text, file)
+    except TextFileError as error:
+        raise WrongFileError(file, error.line, None, error.cause) from None
     for key in table:
         if key != "service":
             raise WrongFileError(
@@ -75,16 +90,33 @@ def read(file: str, text: str) -> list[Service]:
     services = table.get("service", [])
     if not isinstance(services, list) or not all(isinstance(it, dict) for it in services):
         raise WrongFileError(file, 1, "service", "service: must be written [[service]]")
-    headers = [number for number, line in enumerate(text.splitlines()) if _is_header(line)]
+    headers = [number for number, line in enumerate(text.split("\n")) if _is_header(line)]
     starts = headers if len(headers) == len(services) else [0] * len(services)
-    return [_service(file, text, start, it) for start, it in zip(starts, services, strict=True)]
+    found = [_service(file, text, start, it) for start, it in zip(starts, services, strict=True)]
+    if warnings is not None:
+        doubts = ((at, it) for at, one in zip(starts, services, strict=True) for it in _doubts(one))
+        for start, doubt in islice(doubts, REPORTS_MAX):
+            warnings.append(f"{file}:{_line_of(text, 'check', start)}: {doubt}")
+    return found
+
+
+def _doubts(service: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a sentence for each value of a valid service that is hardly meant as it is read."""
+    checks = service.get("check", [])
+    for check in checks if isinstance(checks, list) else [checks]:
+        interval = check.get("interval")
+        if isinstance(interval, int | float) and interval >= LIKELY_MILLISECONDS:
+            yield (
+                f"interval = {interval} is read as seconds, a check every {interval // 60:.0f} "
+                f'minutes; write "{interval}ms" or "{interval}s"'
+            )
 
 
 class WrongFileError(Exception):
     """A file is invalid."""
 
     def __init__(self, file: str, line: int | None, field: str | None, message: str) -> None:
-        self.problem = Problem(file, line, field, message)
+        self.problem = Problem(file, line, field and clipped(field), clipped(message))
         super().__init__(str(self.problem))
 
 
@@ -130,7 +162,16 @@ def _checks(value: object, field: str) -> Any:
         raise InvalidRequest(
             f"{field}: must be tables such as {{ tcp = true }}, not {shorten(value)}", field=field
         )
+    if any(len(str(it.get("exec"))) > ENTRY_BYTES_MAX for it in tables):  # too slow to split
+        limit = check_rules.TARGET_BYTES_MAX
+        raise InvalidRequest(f"{field}: a command must have at most {limit} bytes", field=field)
     return check_rules.read([check_rules.from_table(it).packed() for it in tables], field)
+
+
+def _port(value: object, field: str) -> int | None:
+    if isinstance(value, str) and re.fullmatch(r"[0-9]{1,5}", value):
+        value = int(value)
+    return rules.port(value, field)
 
 
 def _user(value: object, field: str) -> str | int:
@@ -146,7 +187,7 @@ def _user(value: object, field: str) -> str | int:
 _READERS: Mapping[str, Callable[[object, str], Any]] = {
     "name": rules.name,
     "id": rules.name,
-    "port": rules.port,
+    "port": _port,
     "address": rules.address,
     "tags": rules.tags,
     "meta": rules.meta,
@@ -157,8 +198,10 @@ _READERS: Mapping[str, Callable[[object, str], Any]] = {
 
 def _line_of(text: str, field: str, start: int) -> int:
     """Return the line of a key, from 1; the search begins at `start`."""
-    key = re.compile(rf"""\s*(?:\[+\s*)?(?:service\.)?["']?{re.escape(field)}["']?\s*[.=\]]""")
-    for number, line in enumerate(text.splitlines()[start:], start):
+    key = re.compile(
+        rf"""\s*(?:\[+\s*)?(?:service\.)?["']?{re.escape(field[:128])}["']?\s*[.=\]]"""
+    )
+    for number, line in enumerate(text.split("\n")[start:], start):
         if number > start and _is_header(line):
             break
         if key.match(line):
@@ -166,51 +209,61 @@ def _line_of(text: str, field: str, start: int) -> int:
     return start + 1
 
 
-def read_all(directory: str | None) -> tuple[dict[Key, Service], list[Problem]]:
-    """Return the services of all files, and all errors."""
+def read_all(
+    directory: str | None, warnings: list[str] | None = None
+) -> tuple[dict[Key, Service], list[Problem]]:
+    """Return the services of all files, and all errors; add to `warnings`."""
     wanted: dict[Key, Service] = {}
     problems: list[Problem] = []
-    for path in _paths(directory, problems):
+    warnings = [] if warnings is None else warnings
+    for path in _paths(directory, problems, warnings):
         try:
-            found = read(str(path), _text(path))
+            found = _read_file(path, warnings)
         except WrongFileError as error:
             problems.append(error.problem)
             continue
+        twice = []
         for service in found:
             key = (Kind.SERVICE, service.call.service, service.id)
             if key in wanted:
                 first = wanted[key]
                 said = f"id: {key[1]}/{key[2]} is already in {first.file}:{first.line}"
-                problems.append(Problem(service.file, service.line, "id", said))
+                twice.append(Problem(service.file, service.line, "id", said))
             else:
                 wanted[key] = service
+        problems += twice[:REPORTS_MAX]
     return wanted, problems
 
 
-def _paths(directory: str | None, problems: list[Problem]) -> list[Path]:
+def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) -> list[Path]:
     if directory is None:
         return []
     try:
-        safe_paths.check(directory)
-        return sorted(path for path in Path(directory).iterdir() if path.suffix == ".toml")
-    except FileNotFoundError:
-        return []
-    except OSError as error:
-        problems.append(Problem(directory, None, None, error.strerror or str(error)))
+        _check_writers(Path(directory))
+        return toml_files.listed(Path(directory), warnings)
+    except TextFileError as error:
+        if error.errno != errno.ENOENT or Path(directory).is_symlink():
+            problems.append(Problem(directory, None, None, error.cause))
         return []
 
 
-def _text(path: Path) -> str:
-    name = str(path)
+def _read_file(path: Path, warnings: list[str]) -> list[Service]:
+    name = printable(str(path))  # it is sent to clients, and may not be UTF-8
+    try:
+        _check_writers(path)
+        return read(name, read_text(path), warnings)
+    except TextFileError as error:
+        raise WrongFileError(name, error.line, None, error.cause) from None
+    except WrongFileError:
+        raise
+    except Exception as error:  # noqa: BLE001 - whatever one file has, the agent goes on
+        raise WrongFileError(name, None, None, f"cannot be read: {error!r}") from None
+
+
+def _check_writers(path: Path) -> None:
     try:
         safe_paths.check(path)
-        with open(path, "rb", opener=safe_paths.opener) as file:
-            text = file.read(BYTES_MAX + 1)
-        if len(text) > BYTES_MAX:
-            raise WrongFileError(name, None, None, f"is larger than {BYTES_MAX} bytes")
-        return text.decode("utf-8-sig")
+    except safe_paths.ExposedError as error:
+        raise TextFileError(path, None, str(error.strerror)) from None
     except OSError as error:
-        raise WrongFileError(name, None, None, error.strerror or str(error)) from None
-    except UnicodeDecodeError as error:
-        line = error.object[: error.start].count(b"\n") + 1
-        raise WrongFileError(name, line, None, "is not UTF-8; save the file as UTF-8") from None
+        raise TextFileError.of(path, error) from None

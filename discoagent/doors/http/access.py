@@ -21,7 +21,7 @@ from aiohttp import web
 from discoagent import endpoints
 from discoagent.config.settings import DnsSettings
 from discoagent.errors import InvalidRequest, Refused
-from discoagent.system import safe_paths
+from discoagent.system.text_files import TextFileError, read_text
 
 TOKEN_BYTES_MAX = 4_096
 OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
@@ -37,11 +37,10 @@ def read_token(path: str) -> str | None:
     if not path:
         return None
     try:
-        with open(path, "rb", opener=safe_paths.opener) as file:
-            raw = file.read(TOKEN_BYTES_MAX + 1).strip()
-    except OSError as error:
+        raw = read_text(path).encode().strip()
+    except TextFileError as error:
         raise InvalidRequest(
-            f"http.token_file: cannot read {path}: {error.strerror}", field="http.token_file"
+            f"http.token_file: cannot read {error}", field="http.token_file"
         ) from None
     if not raw or len(raw) > TOKEN_BYTES_MAX or not raw.isascii() or len(raw.split()) != 1:
         raise InvalidRequest(

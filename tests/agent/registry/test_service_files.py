@@ -13,6 +13,7 @@ from discoagent.agent.registry.service_reader import WrongFileError
 from discoagent.errors import Refused
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance, Owner, pack_actor
+from discoagent.system.text_files import BYTES_MAX
 from tests.agent.harness import scratch_directory
 from tests.agent.local_world import ME, World, in_world, refusal
 
@@ -51,8 +52,8 @@ def test_a_file() -> None:
     ("text", "line", "field", "said"),
     [
         ("[[service]\n", 1, None, "Expected"),
-        (f"service = {'[' * 9_999}", None, None, "recursion"),
-        (f"service = {'9' * 9_999}", None, None, "digits"),
+        (f"service = {'[' * 9_999}", 1, None, "nested"),
+        (f"service = {'9' * 9_999}", 1, None, "1024 characters"),
         ("name = 'web'\n", 1, "name", "no such key"),
         ("[[service]]\nname = 'a'\n[server]\n", 3, "server", "no such key"),
         ("service = 5\n", 1, "service", r"\[\[service\]\]"),
@@ -343,7 +344,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
     """Each is named; other names are passed by."""
     (tmp_path / "bytes.toml").write_bytes(b"\n\xff")
     (tmp_path / "folder.toml").mkdir()
-    (tmp_path / "large.toml").write_text("#" * (service_reader.BYTES_MAX + 1))
+    (tmp_path / "large.toml").write_text("#" * (BYTES_MAX + 1))
     (tmp_path / "other.txt").write_text("nonsense")
     os.mkfifo(tmp_path / "pipe.toml", 0o600)
     wanted, problems = service_reader.read_all(str(tmp_path))
@@ -355,7 +356,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
         ("large.toml", None),
         ("pipe.toml", None),
     ]
-    assert "pipe.toml is a named pipe, not a file" in problems[-1].message
+    assert "pipe.toml: is a named pipe, not a file" in str(problems[-1])
     assert service_reader.read_all(str(tmp_path / "none")) == ({}, [])
     assert service_reader.read_all(None) == ({}, [])
     assert len(service_reader.read_all(str(tmp_path / "other.txt"))[1]) == 1

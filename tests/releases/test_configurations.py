@@ -1,0 +1,53 @@
+"""Files that a release reads keep their meaning."""
+
+import re
+
+import pytest
+
+from tests.agent.harness import Raw
+from tests.releases.known import RELEASES
+from tests.releases.running import TODAY, Host, Site
+
+pytestmark = pytest.mark.releases
+
+SERVICES = """
+[[service]]  # it's [[[[[[[[[[[[[[[[[[ a.b.c.d.e.f.g.h.i.j.k.l.m.n.o.p.q.r
+name = "web"
+tags = ['a.b.c.d.e.f.g.h.i.j.k.l.m.n.o.p.q.r', "zwölf"]
+meta."a.b" = '''one
+two'''
+[[service.check]]
+exec = "/bin/true"
+interval = 5000
+"""
+
+
+@pytest.mark.parametrize("release", [it for it in RELEASES if it.keys], ids=str)
+def test_the_same_settings_and_services(code_of, release):
+    code = code_of(release)
+    shipped = next(code.root.glob("discoagent/**/agent.toml")).read_text(encoding="utf-8")
+    chosen = re.sub(r"(?m)^#(?=labels|rows|node_bytes|forget_after|operators)", "", shipped)
+    files = {
+        "agent.toml": f'\ufeff{chosen}node = "below a door"\n'.replace("\n", "\r\n"),
+        "agent.d/10.toml": 'log_level = "debug"\rhistory.days = 7\r',
+        "agent.d/20.yaml": "log_level: error",
+        "services.d/web.toml": f"\ufeff{SERVICES}".replace("\n", "\r\n"),
+    }
+    with Site() as site:
+        for name, text in files.items():
+            (site.directory / name).parent.mkdir(exist_ok=True)
+            (site.directory / name).write_bytes(text.encode())
+        host, seen = Host(site, "a"), []
+        for each in (code, TODAY):
+            host.start(each, "--config", str(site.directory / "agent.toml"))
+            with Raw(host.socket) as raw:
+                (web,) = raw.list(usable=None)
+                checks = [(it["kind"], it["interval_ms"]) for it in web.checks]
+                seen.append((raw.ask("settings")["settings"], web.tags, web.meta, checks))
+            host.stop()
+
+    (before, *old), (after, *new) = seen
+    assert new == old
+    kept = ("node", "labels", "log_level", "history", "policy", "services_dir")
+    assert [after[it] for it in kept] == [before[it] for it in kept]
+    assert (after["log_level"], after["labels"]) == ("debug", {"zone": "a"})
