@@ -2,6 +2,7 @@
 
 import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -9,9 +10,11 @@ import click
 
 from discoagent.cli.command import PARTIAL, GlobalOptions, files, subcommand, usage
 from discoagent.cli.views import Column, TableView, words
+from discoagent.errors import InvalidRequest
 from discoagent.model.cluster_key import ClusterKey, parse_keys, write_new
 from discoagent.model.instance import JsonView
 from discoagent.system import output_files
+from discoagent.system.text_files import TextFileError, read_stream
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -122,9 +125,15 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
 
 
 def _read(file: str) -> tuple[ClusterKey, ...]:
-    with output_files.explained(file, "read"):
-        raw = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
-    return parse_keys(raw.decode(errors="replace"), "stdin" if file == "-" else file)
+    name = "stdin" if file == "-" else file
+    try:  # a pipe is read, too: keys may come from a program
+        with (
+            output_files.explained(file, "read"),
+            nullcontext(sys.stdin.buffer) if file == "-" else open(file, "rb") as stream,
+        ):
+            return parse_keys(read_stream(stream, name, errors="replace"), name)
+    except TextFileError as error:
+        raise InvalidRequest(f"key_file: {error}", field="key_file") from None
 
 
 def _changed(disco: "Disco", action: str, key: str, *, force: bool) -> "KeyChange":

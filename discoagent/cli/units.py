@@ -15,13 +15,13 @@ is performed, so that --dry-run can print them.
 """
 
 import contextlib
+import errno
 import json
 import os
 import re
 import shutil
 import socket
 import subprocess
-import tomllib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from fnmatch import fnmatch
 from functools import partial
@@ -37,7 +37,8 @@ from discoagent.cli.command import Completer, GlobalOptions, files, subcommand, 
 from discoagent.cli.views import Column, TableView
 from discoagent.errors import Conflict, DiscoError, Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
-from discoagent.system import output_files
+from discoagent.system import output_files, toml_files
+from discoagent.system.text_files import TextFileError, read_text
 
 BESIDE, CHECKOUT = "units", "systemd"  # in the installed package, and next to it in a checkout
 MAN_PAGES = "manual/man"
@@ -227,12 +228,17 @@ def _unset_configuration(path: Path) -> str:
 
     Raises Conflict if the file has settings.
     """
-    former = output_files.OutputFile(path).read()
-    if former is None:
-        return configuration()
-    with contextlib.suppress(UnicodeDecodeError):  # not a configuration
-        if is_unset(text := former.decode().replace("\r\n", "\n")):
-            return text
+    try:
+        text = read_text(path)
+    except TextFileError as error:
+        if error.errno == errno.ENOENT:
+            return configuration()
+        if error.errno is not None:
+            with output_files.explained(path, "read"):
+                raise OSError(error.errno, error.cause) from None
+        raise Conflict(str(error), kind="file", field="file") from None
+    if is_unset(text):
+        return text
     message = f"{path}: has settings already; edit it, or remove it first"
     raise Conflict(message, kind="file", field="file")
 
@@ -240,8 +246,8 @@ def _unset_configuration(path: Path) -> str:
 def is_unset(text: str) -> bool:
     """Return whether a configuration has only comments, and tables without a value."""
     try:
-        return not any(tomllib.loads(text).values())
-    except tomllib.TOMLDecodeError:
+        return not any(toml_files.parse(text, CONFIG).values())
+    except TextFileError:
         return False
 
 
@@ -312,10 +318,11 @@ def install_units(
         printer.info(f"{AGENT}-{doors[0]} would not start: its unit {obstacle}")
     elif not dry_run:
         commands = _starting([AGENT, *(f"{AGENT}-{door}" for door in doors)])
-        if is_unset((root / CONFIG).read_text(encoding="utf-8")):
-            first = "discoctl init" if (root / KEY).exists() else "discoctl init --keygen"
-            text = "on the first host; on each other host: --join HOST"
-            commands = [(first, text), *commands]
+        with contextlib.suppress(TextFileError):  # the agent reports that
+            if is_unset(read_text(root / CONFIG)):
+                first = "discoctl init" if (root / KEY).exists() else "discoctl init --keygen"
+                text = "on the first host; on each other host: --join HOST"
+                commands = [(first, text), *commands]
         output.next_steps("next:", commands, quiet=options.quiet)
     return 0
 

@@ -107,4 +107,5 @@ def _wide_encoding(raw: bytes) -> str | None:
             return "UTF-16"
         case [False, True, True, True] | [True, True, True, False]:
             return "UTF-32"
-    return None
+        case _:
+            return None

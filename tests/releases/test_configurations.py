@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.agent.harness import Raw
+from tests.agent.harness import Raw, wait_until
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Host, Site
 
@@ -41,7 +41,7 @@ def test_the_same_settings_and_services(code_of, release):
         for each in (code, TODAY):
             host.start(each, "--config", str(site.directory / "agent.toml"))
             with Raw(host.socket) as raw:
-                (web,) = raw.list(usable=None)
+                (web,) = wait_until(raw.list)
                 checks = [(it["kind"], it["interval_ms"]) for it in web.checks]
                 seen.append((raw.ask("settings")["settings"], web.tags, web.meta, checks))
             host.stop()
