@@ -8,6 +8,7 @@ import heapq
 from collections.abc import Callable, Iterable, Sequence
 
 from discoagent.agent.host.processes import Process, Processes
+from discoagent.agent.private_options import PrivateOptions
 from discoagent.core.entry import CauseWord, Entry, Key
 
 WRAPPER_PATIENCE = 0.025  # seconds for a running wrapper to report how its process ended
@@ -177,6 +178,7 @@ class Lifetimes:
         self.leases = Leases(loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
         self.tombstones = Tombstones()
         self._wrappers: dict[Key, Process] = {}
+        self.private = PrivateOptions()
         self._waiting: dict[Key, asyncio.TimerHandle] = {}
 
     def bind(self, key: Key, process: Process, wrapper: Process | None) -> None:

@@ -150,9 +150,13 @@ class Persistence:
             for key in leases.renewed:
                 changed.setdefault(key, self._find(key))
             leases.renewed.clear()
+        private = self._lifetimes.private
+        while private.changed and not self._over:
+            key = private.changed.pop()
+            changed.setdefault(key, self._find(key))
         if changed:
             rows, self._changed = changed, {}
-            for key in self._lifetimes.leased_or_wrapped(rows):
+            for key in (*self._lifetimes.leased_or_wrapped(rows), *private.among(rows)):
                 entry = self._find(key)
                 if entry is not None:
                     rows[key] = self._row(entry)
@@ -178,6 +182,11 @@ class Persistence:
         self._store.hand_over()
 
     def _row(self, entry: Entry) -> StoredEntry:
+        row = self._row_with_lifetime(entry)
+        private = self._lifetimes.private.get(entry.key)
+        return row._replace(private=private) if private else row
+
+    def _row_with_lifetime(self, entry: Entry) -> StoredEntry:
         assert isinstance(entry.body, bytes)
         key = entry.key
         lease = self._lifetimes.leases.get(key)

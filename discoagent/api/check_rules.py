@@ -5,15 +5,15 @@ API, which alone are validated as a whole.
 """
 
 import re
-import shlex
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NoReturn
 
-from discoagent.api import rules
+from discoagent.api import check_commands, check_headers, rules
+from discoagent.api.check_commands import TEXT_MAX
 from discoagent.api.rules import refuse
 from discoagent.core.names import has_control
 from discoagent.errors import InvalidRequest, shorten
-from discoagent.model.check import TTL_FALL, WORDS, Check
+from discoagent.model.check import TTL_FALL, WORDS, Check, without_user
 
 KINDS = ("http", "tcp", "exec", "ttl")
 CHECKS_MAX = 8  # of one instance
@@ -23,18 +23,20 @@ COUNT_MAX = 100
 TARGET_BYTES_MAX = 2_048
 WORDS_MAX = 64
 MATCH_BYTES_MAX = 256
+HEADER_BYTES_MAX = 8_192  # of all checks of one instance
 NOTE_MAX = 4_096
 
 _stray = re.compile(r".*,([a-z]{3,}|tls_[a-z_]+)=[^,/&]*", re.DOTALL).fullmatch
 _is_url = re.compile(r"https?://[^/\s@?#]+([/?]\S*)?").fullmatch
 _is_own_url = re.compile(r"https?:/(?!/)\S*").fullmatch
+_has_no_port = re.compile(r"https?://[^/?:\[]*:[0-9]*[^0-9/?].*@").match  # but a password
 _report = rules.one_of(WORDS)
 
 
 def read(value: object, field: str) -> tuple[Check, ...]:
     """Validate a list of maps. Raises InvalidRequest."""
     if not isinstance(value, list | tuple):
-        refuse(field, "a list of maps", value)
+        _refuse_discreetly(field, "a list of maps", value)
     if len(value) > CHECKS_MAX:
         raise InvalidRequest(f"{field}: at most {CHECKS_MAX}, not {len(value)}", field=field)
     checks = tuple(read_one(each, field) for each in value)
@@ -43,7 +45,29 @@ def read(value: object, field: str) -> tuple[Check, ...]:
             f"{field}: at most one ttl check, because `discoctl ttl` cannot choose between several",
             field=field,
         )
+    size = sum(len((name + text).encode()) for each in checks for name, text in each.header)
+    if size > HEADER_BYTES_MAX:
+        raise InvalidRequest(
+            f"{field}: the headers have {size} bytes, the maximum is {HEADER_BYTES_MAX}",
+            field=field,
+        )
     return checks
+
+
+def shown(value: object) -> str:
+    """Return a check in any notation for an error message, without headers and passwords."""
+    if isinstance(value, Mapping):
+        return f"a map with the keys {shorten(list(value))}"
+    if isinstance(value, list | tuple):
+        return "a list"
+    if isinstance(value, str):
+        value = re.sub(r"(?is)(head\w{0,3}\W).*", r"\1...", value)
+        value = re.sub(r"(?s)^(\w+://?)?.*@", r"\1...@", value)
+    return shorten(value)
+
+
+def _refuse_discreetly(field: str, rule: str, value: object) -> NoReturn:
+    raise InvalidRequest(f"{field}: must be {rule}, not {shown(value)}", field=field)
 
 
 def word(value: object, field: str) -> str:
@@ -61,7 +85,7 @@ def note(value: object, field: str) -> str:
 def read_one(value: object, field: str) -> Check:
     """Validate one map. Raises InvalidRequest, which names the limit."""
     if not isinstance(value, Mapping) or value.get("kind") not in KINDS:
-        refuse(field, f"a map with a kind of {', '.join(KINDS)}", value)
+        _refuse_discreetly(field, f"a map with a kind of {', '.join(KINDS)}", value)
     kind = value["kind"]
     unknown = [name for name in value if name not in _KEYS[kind]]
     if unknown:
@@ -77,20 +101,24 @@ def read_one(value: object, field: str) -> Check:
     }
     if kind == "ttl":
         numbers["fall"] = TTL_FALL
+    target, header = value.get("target"), check_headers.read(value.get("header", ()), field)
+    if kind == "http" and isinstance(target, str):
+        target, header = without_user(target, header)
     return Check(
         kind,
-        target=_TARGETS[kind](value.get("target"), field),
+        target=_TARGETS[kind](target, field),
         command=_command(value.get("command"), field) if kind == "exec" else (),
         match=_match(value.get("match"), field),
         tls_server_name=_server_name(value.get("tls_server_name"), field),
         tls_skip_verify=_skip_verify(value.get("tls_skip_verify", False), field),
+        header=header,
         **numbers,
     )
 
 
 _TIMED = frozenset({"kind", "interval_ms", "timeout_ms", "rise", "fall"})
 _KEYS: Mapping[str, frozenset[str]] = {
-    "http": _TIMED | {"target", "match", "tls_server_name", "tls_skip_verify"},
+    "http": _TIMED | {"target", "match", "tls_server_name", "tls_skip_verify", "header"},
     "tcp": _TIMED | {"target"},
     "exec": _TIMED | {"command"},
     "ttl": frozenset({"kind", "interval_ms"}),
@@ -115,24 +143,21 @@ def count(value: object, field: str, name: str, low: int, high: int) -> int:
 
 def _text(value: object, field: str, rule: str, bytes_max: int) -> str:
     if type(value) is not str or not value or has_control(value) or len(value) > bytes_max:
-        refuse(field, rule, value)
+        _refuse_discreetly(field, rule, value)
     if not value.isascii() and len(value.encode(errors="replace")) > bytes_max:
         raise InvalidRequest(f"{field}: at most {bytes_max} bytes", field=field)
     return value
 
 
 def _url(value: object, field: str) -> str:
-    rule = "http:/PATH, https:/PATH or a URL without a user"
+    rule = "http:/PATH, https:/PATH or a URL"
     text = _text(value, field, rule, TARGET_BYTES_MAX)
-    if not (_is_url(text) or _is_own_url(text)):
-        refuse(field, rule, text)
+    if _has_no_port(text) or not (_is_url(text) or _is_own_url(text)):
+        hint = " (in a password write /, ? and # as %2F, %3F and %23)" if "@" in text else ""
+        _refuse_discreetly(field, rule + hint, text)
     stray = _stray(text)
-    if stray is not None:
-        raise InvalidRequest(
-            f"{field}: there is no option {stray[1][:60]}, only {', '.join(_OPTIONS['http'])} "
-            "(write a comma in the URL as %2C)",
-            field=field,
-        )
+    if stray is not None and stray[1] == "header":  # the entry would publish it
+        raise InvalidRequest(f"{field}: header must be a key, not a part of the URL", field=field)
     return text
 
 
@@ -212,29 +237,35 @@ def _skip_verify(value: object, field: str) -> bool:
 
 # -- as text and as tables -------------------------------------------------------------------------
 
-TEXT_MAX = 16 * 1024  # characters of a `--check`, or of a command with its quotes
-
 _OPTION = r"(?:interval|timeout|rise|fall|match)=.*"
 _TLS_OPTION = r"tls_(?:server_name|skip_verify)(?:=.*)?"
 _is_option = re.compile(f"{_OPTION}|{_TLS_OPTION}", re.DOTALL).fullmatch
 # The arguments of a command may look like the options for TLS.
 _is_command_option = re.compile(_OPTION, re.DOTALL).fullmatch
+_begins_header = re.compile(r" *header=([^:/&]*:.*)", re.DOTALL | re.IGNORECASE).fullmatch
+_like_a_header = re.compile(r",headers?[=.][^,&]*(?:[: ,]|\Z)", re.IGNORECASE).search
 
 
 def parse(text: str) -> Check:
     """Parse the text of a `--check`. Raises InvalidRequest."""
     if len(text) > TEXT_MAX:
-        refuse("check", f"at most {TEXT_MAX} characters", text)
-    body, tail = _split_options(text)
+        _refuse_discreetly("check", f"at most {TEXT_MAX} characters", text)
+    plain, headers = (text, []) if text.startswith("exec:") else _split_headers(text)
+    body, tail = _split_options(plain)
     options = dict(map(_option, tail))
+    if headers:
+        options["header"] = [_header(each) for each in headers]
     kind, colon, rest = body.partition(":")
     if kind not in {"https", *KINDS}:
-        refuse("check", "http:/PATH, a URL, tcp, tcp:HOST:PORT, exec:CMD or ttl:10s", text)
+        rule = "http:/PATH, a URL, tcp, tcp:HOST:PORT, exec:CMD or ttl:10s"
+        _refuse_discreetly("check", rule, text)
     if kind in ("exec", "ttl") and not rest:
         missing = "a command, such as exec:pg_isready" if kind == "exec" else "a time: ttl:10s"
         raise InvalidRequest(f"check: {kind} needs {missing}", field="check")
     if kind in ("http", "https"):
-        return from_table({"http": body, **options})
+        check = from_table({"http": body, **options})
+        _refuse_stray_option(str(check.target))
+        return check
     return from_table({kind: rest if colon else True, **options})
 
 
@@ -250,6 +281,51 @@ def _split_options(text: str) -> tuple[str, list[str]]:
             break
         end -= 1
     return ",".join(parts[:end]), parts[end:]
+
+
+def _split_headers(text: str) -> tuple[str, list[str]]:
+    """Return the text of a `--check` without its headers, and these.
+
+    A value may have commas: it ends at the next option.
+    """
+    first, *parts = text.split(",")
+    rest, within = [first], False
+    headers: list[str] = []
+    for part in parts:
+        name, equals, value = part.partition("=")
+        if found := _begins_header(part):
+            headers.append(found[1])
+            within = True
+        elif within and not _is_option(name.strip().lower() + equals + value):
+            headers[-1] += f",{part}"
+        else:
+            rest.append(part)
+            within = False
+    return ",".join(rest), headers
+
+
+def _header(text: str) -> tuple[str, str]:
+    if _stray(text):
+        raise InvalidRequest(
+            f"check: a header is followed by an unknown option; there are {_HTTP_OPTIONS} "
+            "(within a value, put a space after the comma)",
+            field="check",
+        )
+    name, _, value = text.partition(":")
+    return name, value
+
+
+def _refuse_stray_option(url: str) -> None:
+    """Refuse the URL of a `--check` if a part of it was probably meant as an option."""
+    if _like_a_header(url):
+        raise InvalidRequest("check: write a header as ,header=NAME:VALUE", field="check")
+    stray = _stray(url)
+    if stray is not None:
+        raise InvalidRequest(
+            f"check: there is no option {stray[1][:60]}, only {_HTTP_OPTIONS} "
+            "(write a comma in the URL as %2C)",
+            field="check",
+        )
 
 
 def _option(text: str) -> tuple[str, object]:
@@ -270,9 +346,9 @@ def from_table(table: Mapping[str, Any]) -> Check:
     if kind == "exec" and isinstance(what, list):
         return Check.exec(what, **options)
     if not isinstance(what, str):
-        raise InvalidRequest(f"check: {kind} must be a text, not {shorten(what)}", field="check")
+        raise InvalidRequest(f"check: {kind} must be a text, not {shown(what)}", field="check")
     if kind == "exec":
-        return Check.exec(_words(what), **options)
+        return Check.exec(check_commands.words(what), **options)
     makers: Mapping[str, Any] = {"http": Check.http, "tcp": Check.tcp, "ttl": Check.ttl}
     made: Check = makers[kind](what, **options)
     return made
@@ -282,8 +358,8 @@ def _read_options(kind: str, options: dict[str, Any]) -> dict[str, Any]:
     unknown = [name for name in options if name not in _OPTIONS[kind]]
     if unknown:
         takes = ", ".join(_OPTIONS[kind]) or "no options"
-        shown = shorten(unknown[0]).strip("'")
-        raise InvalidRequest(f"check: {kind} has no option {shown}; it has {takes}", field="check")
+        name = shorten(unknown[0]).strip("'")
+        raise InvalidRequest(f"check: {kind} has no option {name}; it has {takes}", field="check")
     for name in ("rise", "fall"):
         if name in options:
             options[name] = _count(options[name], name)
@@ -296,23 +372,15 @@ def _read_options(kind: str, options: dict[str, Any]) -> dict[str, Any]:
 
 _TIMES = ("interval", "timeout", "rise", "fall")
 _OPTIONS: Mapping[str, tuple[str, ...]] = {
-    "http": (*_TIMES, "match", "tls_server_name", "tls_skip_verify"),
+    "http": (*_TIMES, "match", "tls_server_name", "tls_skip_verify", "header"),
     "tcp": _TIMES,
     "exec": _TIMES,
     "ttl": (),
 }
+_HTTP_OPTIONS = ", ".join(_OPTIONS["http"])
 
 
 def _count(value: object, name: str) -> int:
     if isinstance(value, str) and len(value) < 10 and value.isascii() and value.strip().isdigit():
         value = int(value.strip())
     return count(value, "check", name, 1, COUNT_MAX)
-
-
-def _words(text: str) -> list[str]:
-    if len(text) > TEXT_MAX:  # `shlex` takes quadratic time
-        refuse("check", f"a command of at most {TEXT_MAX} characters", text)
-    try:
-        return shlex.split(text)
-    except ValueError as error:
-        raise InvalidRequest(f"check: exec: {error}: {shorten(text)}", field="check") from None

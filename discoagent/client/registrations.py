@@ -11,7 +11,7 @@ import os
 import threading
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from itertools import count, islice
@@ -133,6 +133,11 @@ class Spec(LifetimeSpec):
     checks: "Check | Iterable[Check]" = ()
     verify: bool = False
 
+    def __post_init__(self) -> None:
+        LifetimeSpec.__post_init__(self)
+        if isinstance(self.checks, Iterator):  # `restore_call` reads them again
+            object.__setattr__(self, "checks", tuple(self.checks))
+
     def register_call(self) -> Call[Row]:
         """Return `register`."""
         arguments: dict[str, Any] = {
@@ -158,9 +163,10 @@ class Spec(LifetimeSpec):
 
     def restore_call(self, row: Row, *, lapsed: bool) -> Call[Row]:
         """Return `register`, with the previous ref and times unless the lease has expired."""
-        from discoagent.model.check import PORT, of
+        from discoagent.model.check import PORT, completed
 
         body = Body.unpack(row[5])
+        held = (each for each in body.checks if each["kind"] != PORT)
         spec = replace(
             self,
             id=row[1],
@@ -168,7 +174,7 @@ class Spec(LifetimeSpec):
             tags=body.tags,
             meta=body.meta,
             replace=False,
-            checks=tuple(of(each) for each in body.checks if each["kind"] != PORT),
+            checks=completed(held, calls.packed_checks(self.checks)),  # a row has no headers
         )
         return _restored(spec.register_call(), body, body.registered_ms, lapsed=lapsed)
 
@@ -185,9 +191,12 @@ class Spec(LifetimeSpec):
         return f"{row[0]}/{row[1]}@{row[2]}"
 
     def changed(self, call: Call[Row]) -> Self:
-        """Return it with the address that the application has set."""
-        address = call.arguments.get("address")
-        return replace(self, address=address) if address else self
+        """Return it with the address and the checks that the application has set."""
+        from discoagent.model.check import whole
+
+        address, checks = call.arguments.get("address"), call.arguments.get("checks")
+        spec = replace(self, address=address) if address else self
+        return spec if checks is None else replace(spec, checks=[whole(it, it) for it in checks])
 
 
 @dataclass(frozen=True, slots=True)

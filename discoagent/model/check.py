@@ -1,4 +1,7 @@
-"""Health checks as values, and their packed form in the local API and in entries. Pure."""
+"""Health checks as values, and their packed form in the local API and in entries. Pure.
+
+The *private* options of a check may be secrets. They stay on its host, so an entry lacks them.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -10,10 +13,13 @@ PASSING, WARNING, PENDING, CRITICAL = "passing", "warning", "pending", "critical
 RANK = {PASSING: 0, WARNING: 1, PENDING: 2, CRITICAL: 3}  # the highest counts
 WORDS = {"pass": PASSING, "warn": WARNING, "fail": CRITICAL}  # the reports for a `ttl` check
 USER_AGENT = "discoagent"  # of `http` checks
+CHECK_HEADER = "Discoagent-Check"  # marks their requests, whatever headers their owner sets
 PORT = "port"  # checks that the process listens on its port; only the agent adds it
 TTL_FALL = 1  # a reported failure counts at once
+PRIVATE = ("header",)  # the private options
 
 Json = dict[str, Any]
+Header = tuple[tuple[str, str], ...]  # names and values, in the order in which they are sent
 
 
 class Check(NamedTuple):
@@ -33,6 +39,7 @@ class Check(NamedTuple):
     match: str | None = None
     tls_server_name: str | None = None
     tls_skip_verify: bool = False
+    header: Header = ()
 
     @classmethod
     def http(  # noqa: PLR0917 - the order that users were promised
@@ -46,14 +53,18 @@ class Check(NamedTuple):
         *,
         tls_server_name: str | None = None,
         tls_skip_verify: bool = False,
+        header: Mapping[str, str] | Sequence[tuple[str, str]] = (),
     ) -> "Check":
         """GET a path of the instance, or a URL. 2xx passes, 429 warns, everything else fails.
 
         `match`: a text that must occur in the first 64 KiB of the response.
         `tls_server_name`: the name to ask for by SNI and to verify, in place of the URL's host.
         `tls_skip_verify`: accept any certificate.
+        `header`: headers to send, such as {"Host": "shop.example"}. `USER:PASSWORD@` in a URL
+        becomes the header `Authorization`. No other agent gets them.
         """
         target = f"http:{path_or_url}" if path_or_url.startswith("/") else path_or_url
+        target, pairs = without_user(target, header_of(header, "check"))
         return _timed(
             "http",
             interval,
@@ -64,6 +75,7 @@ class Check(NamedTuple):
             match=match,
             tls_server_name=tls_server_name,
             tls_skip_verify=tls_skip_verify,
+            header=pairs,
         )
 
     @classmethod
@@ -120,11 +132,11 @@ class Check(NamedTuple):
             packed["tls_server_name"] = self.tls_server_name
         if self.tls_skip_verify:
             packed["tls_skip_verify"] = self.tls_skip_verify
-        return packed
+        return packed | _private(self)
 
     @property
     def same_thing(self) -> tuple[object, ...]:
-        """The target without the timing: a check with an unchanged target preserves its state."""
+        """The target without timing and headers: while it is unchanged, the state is preserved."""
         tls = (self.tls_server_name, self.tls_skip_verify)
         return (self.kind, self.target, self.command, self.match, *tls)
 
@@ -133,6 +145,10 @@ class Check(NamedTuple):
         """True if the check connects to the instance's own port."""
         own_url = self.kind == "http" and "://" not in str(self.target)
         return own_url or (self.kind == "tcp" and self.target is None)
+
+    def __repr__(self) -> str:
+        shown = self._replace(header=tuple((name, "...") for name, _ in self.header))._asdict()
+        return f"Check({', '.join(f'{name}={value!r}' for name, value in shown.items())})"
 
     def __str__(self) -> str:
         if self.kind == "exec":
@@ -164,9 +180,68 @@ def _milliseconds(value: str | float, name: str) -> int:
         raise InvalidRequest(f"check: {name} {error}", field="check") from None
 
 
+def header_of(value: object, field: str) -> Header:
+    """Return a map of headers, or a list of pairs, as pairs. Raises InvalidRequest."""
+    pairs = list(value.items()) if isinstance(value, Mapping) else value
+    if not isinstance(pairs, list | tuple) or not all(map(_is_pair, pairs)):
+        raise InvalidRequest(
+            f'{field}: header must be a map of texts, such as {{ Host = "shop.example" }}',
+            field=field,
+        )
+    return tuple((name, text.strip(" ")) for name, text in pairs)
+
+
+def _is_pair(value: object) -> bool:
+    return isinstance(value, list | tuple) and [isinstance(it, str) for it in value] == [True, True]
+
+
+def without_user(url: str, header: Header) -> tuple[str, Header]:
+    """Move the `USER:PASSWORD@` of a URL into the headers, unless they have `Authorization`."""
+    if "@" not in url:
+        return url, header
+    import re  # here, because `discoctl list` needs none of these
+    from base64 import b64encode
+    from urllib.parse import unquote_to_bytes
+
+    found = re.fullmatch(r"(https?://)([^/?#\x00-\x1f]*)@(.*)", url)
+    if found is None:
+        return url, header
+    scheme, credentials, rest = found.groups()
+    if all(name.lower() != "authorization" for name, _ in header):
+        user, _, password = credentials.encode(errors="replace").partition(b":")
+        basic = b64encode(unquote_to_bytes(user + b":" + password)).decode()
+        header = (*header, ("Authorization", f"Basic {basic}"))
+    return scheme + rest, header
+
+
+def _private(check: Check) -> Json:
+    """Return the private options that are set, packed. Agents without them refuse their keys."""
+    return {"header": [list(it) for it in check.header]} if check.header else {}
+
+
+def private_of(checks: Iterable[Check]) -> tuple[Json, ...]:
+    """Return the private options of each check; nothing if none has any."""
+    maps = tuple(map(_private, checks))
+    return maps if any(maps) else ()
+
+
+def whole(held: Mapping[str, Any], private: Mapping[str, Any]) -> Check:
+    """Return the check of an entry's map, with the private options of another map."""
+    return of(held)._replace(header=tuple(map(tuple, private.get("header", ()))))
+
+
+def completed(held_checks: Iterable[Json], known: Iterable[Json]) -> tuple[Check, ...]:
+    """Return the checks of an entry, with the private options of those `known` in packed form."""
+    left, checks = list(known), []
+    for each in held_checks:
+        at = next((at for at, it in enumerate(left) if of(it) == of(each)), None)
+        checks.append(whole(each, {} if at is None else left.pop(at)))
+    return tuple(checks)
+
+
 def of(held: Mapping[str, Any]) -> Check:
-    """Return the check described by an entry's map, without its state."""
-    known = {name: held[name] for name in Check._fields if name in held}
+    """Return the check described by an entry's map, without its state and its private options."""
+    known = {name: held[name] for name in Check._fields if name in held and name not in PRIVATE}
     if "command" in known:
         known["command"] = tuple(known["command"])
     if known["kind"] == "ttl":
@@ -182,15 +257,19 @@ def held(
     Agents without this field ignore it, and a passing check is packed as they pack it.
     """
     known = {"reason": reason} if reason else {}
-    return {**check.packed(), "state": state, "flapping": flapping, **known}
+    public = {name: value for name, value in check.packed().items() if name not in PRIVATE}
+    return {**public, "state": state, "flapping": flapping, **known}
 
 
 def carried(wanted: Iterable[Check], before: Sequence[Json]) -> tuple[Json, ...]:
     """Return the maps of these checks for an entry. With the same target the state is preserved."""
-    states = {of(each).same_thing: each for each in before}
+    states: dict[object, list[Json]] = {}  # several may differ in their headers alone
+    for each in before:
+        states.setdefault(of(each).same_thing, []).append(each)
     maps = []
     for check in wanted:
-        known = states.get(check.same_thing, {})
+        same = states.get(check.same_thing, [{}])
+        known = same.pop(0) if len(same) > 1 else same[0]
         maps.append(
             held(
                 check,

@@ -64,6 +64,7 @@ class StoredEntry(NamedTuple):
     wrapper_start: int | None = None
     uptime_ms: int | None = None
     boot: int | None = None
+    private: Sequence[dict[str, Any]] | None = None  # see `agent/private_options.py`
 
     @property
     def key(self) -> Key:

@@ -1,5 +1,6 @@
 """Checks as users write them, as they travel, and what is refused by name."""
 
+import shlex
 from typing import Any
 
 import pytest
@@ -35,6 +36,24 @@ from discoagent.model.check import Check
         ("exec:sh -c 'a, b=1'", Check.exec(["sh", "-c", "a, b=1"])),
         ("exec:x a,interval=1s,fall=1", Check.exec(["x", "a"], interval=1, fall=1)),
         ("ttl:10s", Check.ttl("10s")),
+        (
+            "http:/h,header=Host:shop.example,fall=3,header=Accept: a/b,c/d, e=f,match=x",
+            Check.http(
+                "/h", fall=3, match="x", header={"Host": "shop.example", "Accept": "a/b,c/d, e=f"}
+            ),
+        ),
+        (
+            "http://u:p%2Fw@d@h/a@b",
+            Check.http("http://h/a@b", header={"Authorization": "Basic dTpwL3dAZA=="}),
+        ),
+        ("http://u@h/", Check.http("http://h/", header={"Authorization": "Basic dTo="})),
+        (
+            "http://u:p@h/,header=authorization:x",
+            Check.http("http://h/", header={"authorization": "x"}),
+        ),
+        ("http://[::1]:80/@a?b=1,header=c&d", Check.http("http://[::1]:80/@a?b=1,header=c&d")),
+        ("exec:x a,header=b:c", Check.exec(["x", "a,header=b:c"])),
+        ("exec:a | b,fall=1", Check.exec(["/bin/sh", "-c", "a | b"], fall=1)),
     ],
 )
 def test_the_command_line(text: str, check: Check) -> None:
@@ -55,11 +74,103 @@ def test_the_command_line(text: str, check: Check) -> None:
         ({"exec": ["a", "b c"]}, Check.exec(["a", "b c"])),
         ({"exec": "a 'b c'"}, Check.exec(["a", "b c"])),
         ({"ttl": "1m"}, Check.ttl("1m")),
+        ({"exec": ["a", "|", "b"]}, Check.exec(["a", "|", "b"])),
+        ({"exec": "a |\n  b 'c  d'"}, Check.exec(["/bin/sh", "-c", "a | b 'c  d'"])),
+        ({"http": "/h", "header": {"A": "b"}}, Check("http", "http:/h", header=(("A", "b"),))),
+        ({"http": "/?mbean=a:name=x,type=Memory"}, Check.http("/?mbean=a:name=x,type=Memory")),
     ],
 )
 def test_service_files(table: dict[str, Any], check: Check) -> None:
     """The tables of TOML."""
-    assert check_rules.from_table(table) == check
+    assert check_rules.read_one(check_rules.from_table(table).packed(), "check") == check
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        "| b",
+        "|| b",
+        "&& b",
+        "; b",
+        "> f",
+        ">> f",
+        "< f",
+        "2> f",
+        "2>&1",
+        ">&2",
+        ">/dev/null",
+        "2>'/a b'",
+    ],
+)
+def test_a_command_with_an_operator_runs_in_a_shell(rest):
+    text = f"a  'x y' {rest}"
+    assert check_rules.from_table({"exec": text}).command == ("/bin/sh", "-c", text)
+
+
+@pytest.mark.parametrize(
+    "word", ["up|ok", "'|'", '"&&"', r"\;", "'a | b'", r'"a \" | b"', "b;", ">5", "</html>", "$X"]
+)
+def test_what_is_no_operator_stays_an_argument(word):
+    assert check_rules.from_table({"exec": f"a {word}"}).command == ("a", *shlex.split(word))
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ({"header": {"A": "s3cret\r\nB: c"}}, "the value of A has a line break"),
+        ({"header": {"A": "s3cret\n"}}, "the value of A has a line break"),
+        ({"header": {"A: s3cret": ""}}, "a name must be one word"),
+        ({"header": {"A\n": "s3cret"}}, "a name must be one word"),
+        ({"header": {"": "s3cret"}}, "a name must be one word"),
+        ({"header": {"A": "s3cret", "a": "x"}}, "a is given twice"),
+        ({"header": {"A": ["s3cret"]}}, "must be a map of texts"),
+        ({"header": "A: s3cret"}, "must be a map of texts"),
+        ({"header": {"Host": "s3cret/x"}}, "must be HOST or HOST:PORT"),
+        ({"header": {"Host": "s3cret:99999"}}, "must be HOST or HOST:PORT"),
+        ({"header": {"Content-Length": "1"}}, "cannot be set"),
+        ({"header": {"connection": "Discoagent-Check"}}, "cannot be set"),
+        ({"header": {"discoagent-check": ""}}, "cannot be set"),
+        ({"header": {"A": "s3cret" * 2000}}, "the maximum is 8192"),
+        ({"header": {f"A{n}": "s3cret" for n in range(33)}}, "at most 32"),
+        ({"http": {"header": {"A": "s3cret"}}}, "must be a text"),
+        ({"http": "/h,header=A:s3cret"}, "header must be a key"),
+        ("http://u:s3cret/x@h/", "%2F"),
+        ("http://u:s3cret#x@h/", "%23"),
+        ("http://u:s3cret@h/a b", "or a URL"),
+        ("http://u:s3cret\n@h/", "or a URL"),
+        ("htp://u:s3cret@h/,header=A:s3cret", "a URL, tcp"),
+        ("htp:/h,header=A:s3cret", "a URL, tcp"),
+        ("http:/h,header=s3cret", "header=NAME:VALUE"),
+        ("http:/h,headers=A:s3cret/x", "header=NAME:VALUE"),
+        ("http:/h,header.A=s3cret", "header=NAME:VALUE"),
+        ("http:/h,header=A:s3cret,intervall=1s", "followed by an unknown option"),
+        ("tcp,header=A:s3cret", "tcp has no option header"),
+    ],
+)
+def test_a_refusal_names_the_cause_and_no_secret(given, said):
+    is_text = isinstance(given, str)
+    read = check_rules.parse if is_text else check_rules.from_table
+    with pytest.raises(InvalidRequest) as caught:
+        check_rules.read([read(given if is_text else {"http": "/h", **given}).packed()], "check")
+
+    assert said in caught.value.message
+    assert "s3cret" not in caught.value.message
+
+
+def test_headers_are_in_the_packed_form_alone():
+    check = check_rules.read_one({"kind": "http", "target": "http://u:p@h/"}, "check")
+
+    assert check.packed()["header"] == [["Authorization", "Basic dTpw"]]
+    assert spec.held(check) == spec.held(Check.http("http://h/"))
+    assert "dTpw" not in f"{check} {check!r}"
+
+
+def test_checks_that_differ_in_their_headers_alone_keep_their_own_states():
+    one, two = (Check.http("/", header={"Host": name}) for name in "ab")
+    before = (spec.held(one, "critical"), spec.held(two, "passing"))
+
+    assert spec.carried([one, two], before) == before
+    assert spec.completed(before, [one.packed(), two.packed()]) == (one, two)
 
 
 @pytest.mark.parametrize(
@@ -75,7 +186,6 @@ def test_service_files(table: dict[str, Any], check: Check) -> None:
         ("tcp:::1:80", "tcp:HOST:PORT"),
         ("tcp,match=x", "tcp has no option match"),
         ("http:health", "http:/PATH"),
-        ("http://user@h/", "without a user"),
         ("http:/a b", "http:/PATH"),
         ("http:/a,intervall=1s", "there is no option intervall"),
         ("https:/a,tls_verify=false", "there is no option tls_verify"),
@@ -156,6 +266,7 @@ CHECKS = st.one_of(
         match=st.none(),
         tls_server_name=st.none(),
         tls_skip_verify=st.just(False),
+        header=st.just(()),
     ),
     st.builds(
         Check.exec,

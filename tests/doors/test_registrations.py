@@ -1,6 +1,7 @@
 """Registrations over HTTP: the resulting instances, and the users that may change them."""
 
 import os
+import re
 import signal
 import socket
 from collections.abc import Iterator
@@ -10,7 +11,8 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.doors.http.registrations import uid_of_peer
-from tests.agent.harness import AgentProcess, scratch_directory, start_agent
+from discoagent.model.check import Check
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.doors.door import Answer, Host, HttpDoor, ask
 
@@ -165,6 +167,22 @@ def test_the_output_of_a_check(shared: AgentProcess) -> None:
         assert door.ask(path, "DELETE").status == 200
         door.signal(signal.SIGTERM)
         door.code()
+
+
+def test_a_check_has_no_rights_at_the_door(shared):
+    """The agent asks as its own user, whoever owns the check and whatever its headers are."""
+    path = "/v1/instances/victim/one"
+    with HttpDoor(shared.socket) as door, Disco(shared.socket) as disco:
+        assert door.ask(path, "PUT", {**LEASE, "checks": ["ttl:1h"]}).status == 200
+        disco.ttl("victim/one", "pass", "a secret")
+        header = {"User-Agent": "curl", "Host": "localhost"}
+        url = f"http://127.0.0.1:{door.port}{path}"
+        disco.register("spy", check=Check.http(url, timeout="60s", header=header))
+        output = wait_until(lambda: disco.get("spy").checks[0]["output"])
+
+        assert re.search(r'"output": ?null', output)
+        assert door.ask(path, "DELETE", Discoagent_Check="1").status == 403
+        assert door.ask(path, "DELETE").status == 200
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])

@@ -19,6 +19,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 AGENT: tuple[tuple[str, ...], ...] = (
     ("state_log",),
     ("effect_log", "host"),
+    ("private_options",),
     ("lifetimes",),
     ("persistence",),
     ("driver",),

@@ -43,3 +43,33 @@ def test_the_options_for_tls(code_of, release):
             new.start(code)
             wait_until(lambda: new.ask("get", id=name)["checks"][0]["output"])
             assert "refused" in new.ask("get", id=name)["checks"][0]["output"]
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_headers(code_of, release):
+    """Its agent refuses them, and does not publish those in the store after a rollback."""
+    code = code_of(release)
+    with Site() as site:
+        new, old = site.cluster(TODAY, code)
+        at = f"{new.bind.rpartition(':')[0]}:1/"  # this test's own address, and no server
+        for check in (
+            Check.http(f"http://ann:s3cret@{at}"),
+            Check.http(f"http://{at}", header={"X-Key": "s3cret"}),
+        ):
+            what = {"service": "shop", "lifetime": ["static"], "checks": [check.packed()]}
+            with pytest.raises(InvalidRequest, match="'header'"):
+                old.ask("register", **what)
+        new.ask("register", **what)
+        send_change(new, "mark", [old])
+
+        if release.rollback:
+            new.stop()
+            assert b"s3cret" in (new.state / "agent.db").read_bytes()
+            new.start(code)
+            wait_until(lambda: new.ask("get", id="shop/shop@a")["checks"][0]["output"])
+            send_change(new, "later", [old])
+        for host in (new, old):
+            assert "s3cret" not in repr(host.ask("get", id="shop/shop@a"))
+        old.stop()
+        assert not any(b"s3cret" in it.read_bytes() for it in old.state.iterdir() if it.is_file())
+        assert "s3cret" not in repr(site.logs)

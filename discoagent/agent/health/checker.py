@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 from discoagent.agent.health.exec_check import Running, Users
@@ -18,7 +19,7 @@ from discoagent.agent.host.threads import Workers
 from discoagent.agent.lifetimes import LATE, Leases
 from discoagent.api.check_rules import split_host_port
 from discoagent.core.entry import Key
-from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, of
+from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, whole
 from discoagent.model.instance import Body
 
 LANES = {"tcp": 64, "http": 64, "exec": 8, PORT: 64}  # maximum number at a time
@@ -117,10 +118,18 @@ class Checker:
 
     # -- entries
 
-    def bind(self, key: Key, uid: int, body: Body, hurry: Hurry = Hurry.SOON) -> None:
+    def bind(
+        self,
+        key: Key,
+        uid: int,
+        body: Body,
+        hurry: Hurry = Hurry.SOON,
+        private: Sequence[Json] = (),
+    ) -> None:
         """Start the checks of an entry. Unchanged ones continue.
 
-        `hurry` determines when new checks run for the first time.
+        `hurry` determines when new checks run for the first time. `private` has their private
+        options, in their order.
         """
         before = self._entries.get(key)
         if not body.checks:
@@ -130,8 +139,8 @@ class Checker:
         kept = {it.health.check: it for it in before.checks} if before is not None else {}
         if not entry.same_place(before):
             kept = {}
-        for each in body.checks:
-            check = of(each)
+        for each, options in zip_longest(body.checks, private):
+            check = whole(each, options or {})
             one = kept.pop(check, None) or self._new(entry, check, each, hurry)
             one.entry = entry
             entry.checks.append(one)
@@ -143,14 +152,14 @@ class Checker:
         self._arm()
 
     def start_first_checks(
-        self, key: Key, uid: int, body: Body, looked: Callable[[], object]
+        self, key: Key, uid: int, body: Body, private: Sequence[Json], looked: Callable[[], object]
     ) -> bool:
         """Run the checks of an entry before it is registered; return False if there are none.
 
         `looked` is called when each has run. Then the caller registers the entry, or releases the
         checks.
         """
-        self.bind(key, uid, body, Hurry.NOW)
+        self.bind(key, uid, body, Hurry.NOW, private)
         entry = self._entries.get(key)
         if entry is None or all(it.slot is None for it in entry.checks):
             self.release(key)

@@ -16,6 +16,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from discoagent.agent.health import scripts
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.agent.health.state import OUTPUT_BYTES, UNKNOWN, CheckOutcome
 from discoagent.agent.host import capabilities
@@ -28,6 +29,7 @@ READ_BYTES = 64 * 1024
 LAST_WAIT = 0.2  # seconds to wait for a killed command when the agent ends
 FLOOD_PAUSE = 0.05  # seconds between two reads of excess output
 NOBODY_S_GROUP = 65_534
+NOT_FOUND = 127  # the exit code of `env` and of a shell without the program
 
 Done = Callable[[CheckOutcome], None]
 
@@ -143,7 +145,18 @@ class Running:
     def _begun(self, user: User, environment: Mapping[str, str]) -> "subprocess.Popen[bytes]":
         """Start the command in a thread, because a slow disk or file server may delay it."""
         self._guard.begin()
-        process = subprocess.Popen(
+        try:
+            process = self._spawn(user, environment)
+        except OSError as error:
+            scripts.explain(error, self._command[0], SEARCH_PATH, user.uid)
+            raise
+        self._guard.watch(process.pid)
+        self._spawned = process
+        self._began.set()
+        return process
+
+    def _spawn(self, user: User, environment: Mapping[str, str]) -> "subprocess.Popen[bytes]":
+        return subprocess.Popen(
             self._command,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -156,10 +169,6 @@ class Running:
             extra_groups=user.groups,
             start_new_session=True,
         )
-        self._guard.watch(process.pid)
-        self._spawned = process
-        self._began.set()
-        return process
 
     def _take_start(self, start: "asyncio.Future[subprocess.Popen[bytes]]") -> None:
         self._starting, self._spawned = False, None
@@ -167,6 +176,10 @@ class Running:
             process = start.result()
         except NoUserError as error:
             self._end(CheckOutcome(UNKNOWN, str(error)))
+            return
+        except scripts.ScriptError as error:
+            what = f"cannot run {self._command[0]}: "
+            self._end(CheckOutcome(CRITICAL, what + error.detail, what + error.reason))
             return
         except (OSError, ValueError, subprocess.SubprocessError) as error:
             self._end(CheckOutcome.of_error(error, f"cannot run {self._command[0]}: "))
@@ -268,6 +281,8 @@ class Running:
 def _verdict(code: int, output: str) -> CheckOutcome:
     state = {0: PASSING, 1: WARNING}.get(code, CRITICAL)
     how = f"exit code {code}" if code >= 0 else f"ended by {_signal_name(-code)}"
+    if code == NOT_FOUND and scripts.is_crlf_complaint(output):
+        output += f" ({scripts.CRLF})"
     if state == CRITICAL and output:
         return CheckOutcome(state, f"{how}: {output}", how)
     return CheckOutcome(state, output or how, how)

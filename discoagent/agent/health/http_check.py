@@ -18,27 +18,24 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from errno import EACCES, ECONNREFUSED
 from socket import AF_INET, AF_INET6, SOCK_NONBLOCK, SOCK_STREAM, socket
-from urllib.parse import SplitResult, quote, urljoin, urlsplit
+from urllib.parse import SplitResult, urlsplit
 
+from discoagent.agent.health.http_request import PORTS, Request
 from discoagent.agent.health.http_response import Body, Head, read_head
 from discoagent.agent.health.state import OUTPUT_BYTES, CheckOutcome, error_text
 from discoagent.agent.health.targets import Barred
 from discoagent.agent.health.tcp_check import addresses_of, is_to_itself
 from discoagent.agent.host.threads import Workers
 from discoagent.endpoints import is_literal
-from discoagent.model.check import CRITICAL, PASSING, USER_AGENT, WARNING, Check
+from discoagent.model.check import CRITICAL, PASSING, WARNING, Check
 
 REDIRECTS_MAX = 5
 BODY_BYTES_MAX = 64 * 1024
 TOO_MANY_REQUESTS = 429
 REDIRECTS = (301, 302, 303, 307, 308)
-PORTS = {"http": 80, "https": 443}
 OUTPUT_SECONDS = 0.25  # the wait for a body that only the output needs
 GOODBYE_SECONDS = 1.0  # for the end of a TLS connection
-REQUEST = (
-    "GET {target} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: {user_agent}\r\nAccept: */*\r\n"
-    "Accept-Encoding: identity\r\nConnection: close\r\n\r\n"
-)
+HIDDEN_LENGTH_MIN = 6  # shorter values of headers occur in an output by chance
 
 Done = Callable[[CheckOutcome], None]
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -80,30 +77,29 @@ class HttpChecks:
             outcome = CheckOutcome.of_error(error)
         except Exception as error:  # noqa: BLE001 - no response may end the agent
             outcome = CheckOutcome(CRITICAL, error_text(error), "no valid response")
-        done(outcome)
+        state, output, reason = outcome
+        done(CheckOutcome(state, _without_headers(output, check), _without_headers(reason, check)))
 
     async def _get(
         self, check: Check, url: str, barred: Barred, workers: Workers, deadline: float
     ) -> CheckOutcome:
         """Run the check once. Raises an exception if there is no valid response."""
-        own_host = urlsplit(url).hostname
+        request = Request(urlsplit(url), check.header)
+        own_host = request.at.hostname
         for _ in range(REDIRECTS_MAX + 1):
-            at = urlsplit(url)
-            if at.scheme not in PORTS or not at.hostname:
-                raise ValueError(f"redirected to {url}, which is not a URL of http or https")
+            at = request.at
             # Another host is verified by its own name.
             asked = check if at.hostname == own_host else check._replace(tls_server_name=None)
             async with asyncio.timeout_at(deadline):
                 reader, writer = await self._connect(asked, at, barred, workers)
             with closing(writer):
-                writer.write(_request(at))
+                writer.write(request.encode())
                 async with asyncio.timeout_at(deadline):
                     head = await read_head(reader)
                 where = head.headers.get("location")
                 if head.status not in REDIRECTS or where is None:
                     return await self._judge(reader, head, check.match, deadline)
-            # Servers send raw UTF-8 here. Other bytes are preserved, for `_request` to quote.
-            url = urljoin(url, where.encode("latin-1").decode(errors="surrogateescape"))
+            request = request.redirected(where)
         return CheckOutcome.failed(f"more than {REDIRECTS_MAX} redirects")
 
     async def _judge(
@@ -192,9 +188,11 @@ def _load_unverified() -> ssl.SSLContext:
     return context
 
 
-def _request(at: SplitResult) -> bytes:
-    target = f"{at.path or '/'}?{at.query}".removesuffix("?")
-    target = quote(target, safe="%/?:@!$&'()*+,;=~[]", errors="surrogateescape")
-    host = at.netloc.rpartition("@")[2]
-    host = host if host.isascii() else host.encode("idna").decode()
-    return REQUEST.format(target=target, host=host, user_agent=USER_AGENT).encode()
+def _without_headers(text: str, check: Check) -> str:
+    """Hide the values of headers that a server has repeated: operators read the output, too."""
+    values = {it for _, value in check.header for it in (value, value.rpartition(" ")[2])}
+    public = f"{check.target} {check.tls_server_name} {check.match}"
+    for value in sorted(values, key=len, reverse=True):
+        if len(value) >= HIDDEN_LENGTH_MIN and value not in public:
+            text = text.replace(value, "(hidden)")
+    return text

@@ -79,6 +79,7 @@ class Entries:
         self._lifetimes = lifetimes
         self.tombstones = lifetimes.tombstones
         self.wall_ms = driver.wall_ms
+        self.private = lifetimes.private
         self._uid = uid
         self._gone = gone
         self._last_own: tuple[ClientCredentials, Ownership] | None = None
@@ -311,6 +312,7 @@ class Entries:
         self._shares.count(entry, None)
         self._lifetimes.release(entry)
         self._gone(entry.key)
+        self.private.drop(entry.key)
         self._driver.withdraw(entry.key, cause)
 
     def _bind(self, key: Key, ownership: Ownership) -> None:

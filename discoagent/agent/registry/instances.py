@@ -22,6 +22,7 @@ from discoagent.agent.local_api.operations import (
     UpdateCall,
 )
 from discoagent.agent.local_api.queries import Queries, Row, body_of, name_of
+from discoagent.agent.private_options import Private
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
 from discoagent.api import rules
@@ -29,7 +30,7 @@ from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.replica import Shown
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused
-from discoagent.model.check import PASSING, PORT, Json, carried, of, worst
+from discoagent.model.check import PASSING, PORT, Json, carried, of, private_of, worst
 from discoagent.model.instance import DRAINING, Body, unpack_owner
 
 _OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on
@@ -170,10 +171,13 @@ class Instances:
                 self._declare(call, key, ownership)
             return "added"
         body = self._requested_body(call, ownership, Body.unpack(body_of(before)))
-        if body.pack() == before.body and credentials.same_identity(before.owner, ownership.owner):
+        private = private_of(call.checks)
+        if self._is_as(before, body, private) and credentials.same_identity(
+            before.owner, ownership.owner
+        ):
             return None
         if not dry_run:
-            self._overwrite(body, before, ownership, CauseWord.RELOAD)
+            self._overwrite(body, private, before, ownership, CauseWord.RELOAD)
         return "updated"
 
     def _declare(self, call: RegisterCall, key: Key, ownership: Ownership) -> None:
@@ -231,7 +235,7 @@ class Instances:
         rules.entry_size(key[1], key[2], body.pack())
         uid = unpack_owner(ownership.owner).uid
         if not body.checks or not self._checking.start_first_checks(
-            key, uid, body, lambda: self._looked(key)
+            key, uid, body, private_of(call.checks), lambda: self._looked(key)
         ):
             return False
         self._looking[key] = [then]
@@ -256,7 +260,7 @@ class Instances:
         stamp = self._entries.stamp(call, at_ms)
         body = self._new(call, key, ownership, stamp)
         row = self._entries.add(key, body.pack(), ownership, at_ms, word)
-        self._checking.bind(key, unpack_owner(ownership.owner).uid, body)
+        self._bind(key, ownership.owner, body, private_of(call.checks))
         return row, stamp.again
 
     def _new(self, call: RegisterCall, key: Key, ownership: Ownership, stamp: Stamp) -> Body:
@@ -284,11 +288,15 @@ class Instances:
         if call.ref == held.ref and call.updated_ms and call.updated_ms < held.updated_ms:
             # The client has missed a later change.
             body = held._replace(lifetime=ownership.lifetime)
-        if body.pack() == before.body and (
+        private = private_of(call.checks)
+        restated = call.ref == held.ref and 0 < (call.updated_ms or 0) <= held.updated_ms
+        if restated and body.checks == held.checks:
+            private = self._entries.private.get(before.key)  # another client may have set them
+        if self._is_as(before, body, private) and (
             ownership.process is None or ownership.owner == before.owner
         ):
             return self._entries.hold(before, ownership)
-        return self._overwrite(body, before, ownership, CauseWord.UPDATED)
+        return self._overwrite(body, private, before, ownership, CauseWord.UPDATED)
 
     def _replace(self, call: RegisterCall, before: Entry, ownership: Ownership) -> Row:
         """Replace the owner of an instance. The checks start again, because the process differs."""
@@ -296,17 +304,29 @@ class Instances:
         if held.mode is not None and held.mode.state == DRAINING:
             held = held._replace(mode=None)  # draining applied to the former process
         body = self._requested_body(call, ownership, held)
-        row = self._overwrite(body, before, ownership, CauseWord.REPLACED)
+        private = private_of(call.checks)
+        row = self._overwrite(body, private, before, ownership, CauseWord.REPLACED)
         self._checking.release(before.key)
-        self._checking.bind(before.key, unpack_owner(ownership.owner).uid, body)
+        self._bind(before.key, ownership.owner, body, private)
         return row
 
-    def _overwrite(self, body: Body, before: Entry, ownership: Ownership, word: str) -> Row:
+    def _overwrite(
+        self, body: Body, private: Private, before: Entry, ownership: Ownership, word: str
+    ) -> Row:
         at_ms = self._entries.wall_ms()
         body = body._replace(updated_ms=max(at_ms, body.registered_ms))
         row = self._entries.overwrite(before, body.pack(), ownership, word, at_ms)
-        self._checking.bind(before.key, unpack_owner(ownership.owner).uid, body)
+        self._bind(before.key, ownership.owner, body, private)
         return row
+
+    def _is_as(self, entry: Entry, body: Body, private: Private) -> bool:
+        """Return whether an entry already has this body and these private options."""
+        return body.pack() == entry.body and private == self._entries.private.get(entry.key)
+
+    def _bind(self, key: Key, owner: bytes, body: Body, private: Private) -> None:
+        """Run the checks of an entry that was just added or changed."""
+        self._entries.private.set(key, private)
+        self._checking.bind(key, unpack_owner(owner).uid, body, private=private)
 
     def _requested_body(self, call: RegisterCall, ownership: Ownership, held: Body) -> Body:
         """Return the requested body; the mode and the states of checks are preserved."""
@@ -346,12 +366,14 @@ class Instances:
             tags=_changed_tags(held.tags, call),
             meta=_changed_meta(held.meta, call),
         )
+        private = self._entries.private.get(entry.key)
         if call.checks is not KEEP:
+            private = private_of(call.checks)
             checks = carried(call.checks, held.checks) + _port_checks(held)
             changed = changed._replace(checks=checks)
         if self._moves(held, changed.port):
             changed = changed._replace(checks=self._port_anew(changed, port_check))
-        if changed == held:
+        if changed == held and private == self._entries.private.get(entry.key):
             return self._entries.row(entry)
         if (changed.checks, changed.port) != (held.checks, held.port):
             uid = unpack_owner(entry.owner).uid
@@ -360,7 +382,7 @@ class Instances:
             self._admission.check_checks(wanted, uid, changed.port, here=here)
         self._entries.check_size(entry, replace(entry, body=changed.pack()))
         cause = Cause(CauseWord.UPDATED, self._entries.actor(asker), self._entries.wall_ms())
-        return self.alter(entry, changed, cause)
+        return self.alter(entry, changed, cause, private)
 
     def _moves(self, held: Body, port: int | Keep | None) -> bool:
         """Return whether an instance gets another port, on which its process must listen."""
@@ -374,11 +396,13 @@ class Instances:
             return others
         return (*others, self._admission.port_check(body.lifetime.pid, body.port, port_check))
 
-    def alter(self, entry: Entry, body: Body, cause: Cause) -> Row:
-        """Change the body of an entry; its owner stays the same."""
+    def alter(self, entry: Entry, body: Body, cause: Cause, private: Private | None = None) -> Row:
+        """Change the body of an entry, and its private options if given; its owner stays."""
+        if private is None:
+            private = self._entries.private.get(entry.key)
         body = body._replace(state=_state(body), updated_ms=max(cause.at, body.registered_ms))
         row = self._entries.alter(entry, body.pack(), cause)
-        self._checking.bind(entry.key, unpack_owner(entry.owner).uid, body)
+        self._bind(entry.key, entry.owner, body, private)
         return row
 
     def checked(self, key: Key, actor: bytes = b"") -> Row | None:

@@ -104,7 +104,8 @@ class LocalRegistry:
         raw = entry.body
         if entry.kind is Kind.SERVICE and isinstance(raw, bytes) and not is_plain(raw):
             body = Body.unpack(raw)
-            self.checking.bind(entry.key, unpack_owner(entry.owner).uid, body, Hurry.NONE)
+            uid, private = unpack_owner(entry.owner).uid, self.lifetimes.private.get(entry.key)
+            self.checking.bind(entry.key, uid, body, Hurry.NONE, private)
             self.maintenance.revive(entry, body)
 
     def _ended(self, keys: Sequence[Key], word: str) -> None:
@@ -155,6 +156,7 @@ def restore(
             _log.warning("%s/%s is not restored: %s", entry.name, entry.id, error)
             bound = False
         if bound:
+            lifetimes.private.restore(entry.key, row.private)
             driver.restore(entry, back)
             revive(entry)
             restored.kept.append(row)

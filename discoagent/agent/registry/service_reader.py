@@ -160,7 +160,8 @@ def _checks(value: object, field: str) -> Any:
     tables: list[Any] = value if isinstance(value, list) else [value]
     if not all(isinstance(it, dict) for it in tables):
         raise InvalidRequest(
-            f"{field}: must be tables such as {{ tcp = true }}, not {shorten(value)}", field=field
+            f"{field}: must be tables such as {{ tcp = true }}, not {check_rules.shown(value)}",
+            field=field,
         )
     if any(len(str(it.get("exec"))) > ENTRY_BYTES_MAX for it in tables):  # too slow to split
         limit = check_rules.TARGET_BYTES_MAX

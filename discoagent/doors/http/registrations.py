@@ -24,7 +24,7 @@ from discoagent.client.calls import CheckReport
 from discoagent.doors.follower import Follower
 from discoagent.endpoints import parse_ip
 from discoagent.errors import AgentUnavailable, NoInstance, Refused
-from discoagent.model.check import USER_AGENT, Check
+from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
 from discoagent.model.instance import Instance
 
 VIA = "via"  # the key of the meta with the requester
@@ -52,6 +52,8 @@ class Registrar:
             raise Refused(
                 "discoagent-http is read-only: `write` is false in [http]", kind="read-only"
             )
+        if _is_a_check(request):
+            raise Refused("the request of a health check may not change anything", kind="owner")
         user = _user_of(request)
         if user is None:
             raise Refused("the kernel does not report which user sends this request", kind="owner")
@@ -193,9 +195,17 @@ class Registrar:
 
 def sees_output(request: web.BaseRequest, instance: Instance) -> bool:
     """Return whether the user of a request may read the output of an instance's checks."""
-    if request.headers.get("User-Agent") == USER_AGENT:  # the agent runs any user's `http` check
+    if _is_a_check(request):
         return False
     return _user_of(request) in {owner_of(instance), ROOT, f"http/{os.geteuid()}"}
+
+
+def _is_a_check(request: web.BaseRequest) -> bool:
+    """Return whether this is an `http` check, which the agent makes as itself for any user.
+
+    Agents up to 0.2.0 do not send the mark, and no user can change their `User-Agent`.
+    """
+    return CHECK_HEADER in request.headers or request.headers.get("User-Agent") == USER_AGENT
 
 
 def _user_of(request: web.BaseRequest) -> str | None:

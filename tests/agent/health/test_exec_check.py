@@ -306,3 +306,34 @@ def test_a_cancelled_command_has_no_outcome() -> None:
     """Before it began, and while it runs."""
     assert _cancelled_after(lambda _: True) == []
     assert _cancelled_after(lambda running: running._process is not None) == []
+
+
+@pytest.mark.parametrize(
+    ("script", "said"),
+    [
+        (b"#!/bin/sh\r\nexit 0\r\n", "ends in a carriage return"),
+        (b"#!/usr/bin/env sh\r\nexit 0\r\n", "ends in a carriage return"),
+        (b"#! /opt/gone/python -u\n", "its interpreter /opt/gone/python does not exist"),
+        (b"exit 0\n", "does not begin with a #! line"),
+    ],
+)
+def test_a_script_that_cannot_start(script, said, tmp_path):
+    """The output names the cause. All nodes have the reason, so it has no text of the file."""
+    path = tmp_path / "probe.sh"
+    path.write_bytes(script)
+    path.chmod(0o700)
+    outcome = outcome_of(str(path))
+
+    assert outcome.state == "critical"
+    assert said in outcome.output
+    assert "/opt/gone" not in outcome.reason
+
+
+@pytest.mark.root
+def test_a_script_that_its_user_may_not_read_is_not_quoted():
+    with scratch_directory() as directory:
+        path = directory / "probe.sh"
+        path.write_text("#!/opt/gone/python\n")
+        path.chmod(0o711)
+
+        assert outcome_of(str(path), uid=USER).output.endswith("No such file or directory")

@@ -4,11 +4,13 @@ import asyncio
 import errno
 import ssl
 from collections.abc import Callable
+from urllib.parse import urlsplit
 
 import pytest
 
 from discoagent.agent.health import http_check
 from discoagent.agent.health.http_check import BODY_BYTES_MAX, HttpChecks
+from discoagent.agent.health.http_request import Request
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.agent.health.targets import Barred
 from discoagent.agent.host.threads import Workers
@@ -155,6 +157,51 @@ def test_what_is_asked() -> None:
     first, host, *_ = asked[0].splitlines()
     assert first == "GET /h%C3%A9%20th?full=1&a=b HTTP/1.1"
     assert host.startswith("Host: localhost:")
+
+
+def test_headers_replace_those_of_the_agent_and_are_hidden_in_the_output():
+    heard = []
+
+    async def echo(reader, writer):
+        heard.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(b"HTTP/1.1 401 No\r\n\r\n" + heard[0] + b"bad token s3cret")
+
+    header = {"host": "shop.example", "User-Agent": "mine", "Authorization": "Bearer s3cret"}
+    outcome = outcome_of(echo, header=header)
+
+    assert heard[0].decode().split("\r\n")[1:-2] == [
+        "Accept: */*",
+        "Accept-Encoding: identity",
+        "Discoagent-Check: 1",
+        *(f"{name}: {value}" for name, value in header.items()),
+        "Connection: close",
+    ]
+    assert "Authorization: (hidden)" in outcome.output
+    assert outcome.output.endswith("bad token (hidden)")
+
+
+@pytest.mark.parametrize(
+    ("start", "locations", "url", "with_headers"),
+    [
+        ("http://h:81/", ["/b"], "http://h:81/b", True),
+        ("http://h/", ["http://H:80/b"], "http://H:80/b", True),
+        ("http://h/", ["https://h/b"], "https://h/b", True),
+        ("http://h:81/", ["http://shop.example/b"], "http://h:81/b", True),
+        ("http://h:81/", ["http://shop.example:81/b"], "http://h:81/b", True),
+        ("http://h:81/", ["http://shop.example:82/b"], "http://shop.example:82/b", False),
+        ("https://h/", ["http://shop.example/b"], "http://shop.example/b", False),
+        ("http://h:81/", ["http://h:82/b"], "http://h:82/b", False),
+        ("https://h/", ["http://h/b"], "http://h/b", False),
+        ("http://h/", ["http://h@other/b"], "http://h@other/b", False),
+        ("http://h/", ["//other/", "//h/b"], "http://h/b", False),
+    ],
+)
+def test_headers_follow_a_redirect_within_their_site_alone(start, locations, url, with_headers):
+    request = Request(urlsplit(start), (("Host", "shop.example"), ("X-Key", "s3cret")))
+    for location in locations:
+        request = request.redirected(location)
+
+    assert (request.at.geturl(), b"s3cret" in request.encode()) == (url, with_headers)
 
 
 def test_redirects_are_followed() -> None:

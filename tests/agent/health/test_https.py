@@ -39,7 +39,17 @@ http {{
     proxy_temp_path {directory}/temp;
     scgi_temp_path {directory}/temp;
     uwsgi_temp_path {directory}/temp;
-    server {{ listen 127.0.0.1:{port} ssl default_server; ssl_reject_handshake on; }}
+    server {{ listen 127.0.0.1:{port} ssl default_server; ssl_reject_handshake on; return 444; }}
+    server {{
+        listen 127.0.0.1:{port} ssl;
+        server_name admin.example;
+        ssl_certificate {pem};
+        ssl_certificate_key {pem};
+        auth_basic admin;
+        auth_basic_user_file {directory}/users;
+        location = /old {{ return 302 /users; }}
+        location = /users {{ root {directory}; }}
+    }}
     server {{
         listen 127.0.0.1:{port} ssl;
         server_name shop.example 127.0.0.1;
@@ -133,7 +143,10 @@ def test_an_agent_that_starts_as_on_a_host(monkeypatch):
 @pytest.mark.doors
 @pytest.mark.skipif(not NGINX_PROGRAM, reason="missing: nginx")
 def test_nginx(monkeypatch):
-    """It refuses a handshake without its name, redirects in raw UTF-8, and stalls in a body."""
+    """It refuses a handshake without its name, redirects in raw UTF-8, and stalls in a body.
+
+    A second site is chosen by `Host`, needs a password, and redirects to its own name.
+    """
     monkeypatch.setenv("SSL_CERT_FILE", str(PRIVATE_CA))
     port = free_port()
 
@@ -142,6 +155,7 @@ def test_nginx(monkeypatch):
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
     with scratch_directory() as directory:
+        (directory / "users").write_text("ann:{PLAIN}p/w\n")
         config = directory / "nginx.conf"
         config.write_text(
             NGINX.format(directory=directory, port=port, pem=SHOP, padding="." * 3000)
@@ -160,6 +174,21 @@ def test_nginx(monkeypatch):
             ]
             disco.register("shop", address="127.0.0.1", port=port, check=checks)
             *passing, unnamed = (output for _, output in outcomes(disco, "shop"))
+            checks = [
+                Check.http(
+                    f"https://{user}127.0.0.1:{port}/old", timeout="60s", header=header, **NAMED
+                )
+                for user, header in (
+                    ("ann:p%2Fw@", {"Host": "admin.example"}),
+                    ("", {"Host": "admin.example", "Authorization": "Basic YW5uOnAvdw=="}),
+                    ("ann:wrong@", {"Host": "admin.example"}),
+                    ("ann:p%2Fw@", {"Host": "other.example"}),
+                )
+            ]
+            disco.register("admin", check=checks)
+            *statuses, refused = (output for _, output in outcomes(disco, "admin"))
 
+    assert [it[:3] for it in statuses] == ["200", "200", "401"], statuses
+    assert "closed before the end" in refused
     assert [it[:9] for it in passing] == ["200 OK\nok"] * 3
     assert "unrecognized name" in unnamed

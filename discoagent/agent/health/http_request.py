@@ -1,0 +1,63 @@
+"""The requests of an `http` check: the first, and those after redirects. Pure.
+
+The headers of a check go to its own site alone: the scheme, host and port of its URL. Another port
+of the same host may belong to another user.
+"""
+
+from typing import NamedTuple
+from urllib.parse import SplitResult, quote, urljoin, urlsplit
+
+from discoagent.model.check import CHECK_HEADER, USER_AGENT, Header
+
+PORTS = {"http": 80, "https": 443}
+
+
+class Request(NamedTuple):
+    """A GET of a URL, with the headers of its check that may be sent there."""
+
+    at: SplitResult
+    header: Header
+
+    def encode(self) -> bytes:
+        """Return the request as it is sent."""
+        target = f"{self.at.path or '/'}?{self.at.query}".removesuffix("?")
+        target = quote(target, safe="%/?:@!$&'()*+,;=~[]", errors="surrogateescape")
+        host = self.at.netloc.rpartition("@")[2]
+        defaults = (
+            ("Host", host if host.isascii() else host.encode("idna").decode()),
+            ("User-Agent", USER_AGENT),
+            ("Accept", "*/*"),
+            ("Accept-Encoding", "identity"),
+        )
+        given = {name.lower() for name, _ in self.header}
+        fields = [it for it in defaults if it[0].lower() not in given]
+        fields += [(CHECK_HEADER, "1"), *self.header, ("Connection", "close")]
+        lines = [f"GET {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields)]
+        return "\r\n".join([*lines, "", ""]).encode()
+
+    def redirected(self, location: str) -> "Request":
+        """Return the request that follows a `Location`. Raises ValueError."""
+        # Servers send raw UTF-8 here. Other bytes are preserved, for `encode` to quote.
+        url = urljoin(self.at.geturl(), location.encode("latin-1").decode(errors="surrogateescape"))
+        to = urlsplit(url)
+        if to.scheme not in PORTS or not to.hostname:
+            raise ValueError(f"redirected to {url}, which is not a URL of http or https")
+        if _site(to) in self._sites_by_name():
+            return Request(to._replace(netloc=self.at.netloc), self.header)
+        here, host = _site(self.at), self.at.hostname
+        upgraded = (here, _site(to)) == (("http", host, 80), ("https", host, 443))
+        return Request(to, self.header if _site(to) == here or upgraded else ())
+
+    def _sites_by_name(self) -> list[tuple[str, str | None, int]]:
+        """Return what a server calls itself that takes its name from the header `Host`.
+
+        That name may resolve to a load balancer, but the check is of this server.
+        """
+        scheme, _, port = _site(self.at)
+        names = (value for name, value in self.header if name.lower() == "host")
+        named = [self.at._replace(netloc=it) for it in names]
+        return [site for it in named for site in (_site(it), (scheme, it.hostname, port))]
+
+
+def _site(at: SplitResult) -> tuple[str, str | None, int]:
+    return at.scheme, at.hostname, at.port or PORTS[at.scheme]

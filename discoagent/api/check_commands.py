@@ -1,0 +1,36 @@
+"""The command of an `exec` check that is given as one text. Pure."""
+
+import re
+import shlex
+
+from discoagent.api.rules import refuse
+from discoagent.core.names import has_control
+from discoagent.errors import InvalidRequest, shorten
+
+SHELL = ("/bin/sh", "-c")
+TEXT_MAX = 16 * 1024  # characters of a `--check`, or of a command with its quotes
+
+# The words with their quotes, which `shlex` removes.
+_raw_words = re.compile(r"""(?:[^ \t\r\n'"\\]|\\.|'[^']*'|"(?:\\.|[^"\\])*")+""", re.DOTALL).findall
+# A file in the same word must be an absolute path: `>5` and `</html>` are likely to be arguments.
+_is_operator = re.compile(
+    r"""\|\|? | && | ; | \d?[<>]&[\d-] | (?: \d?>>? | \d?< | <<<? ) (?: ["']?/[^<>]* )?""",
+    re.VERBOSE,
+).fullmatch
+
+
+def words(text: str) -> list[str]:
+    """Return the program and its arguments: a shell, if the text has one of its operators.
+
+    Raises InvalidRequest.
+    """
+    if len(text) > TEXT_MAX:  # `shlex` takes quadratic time
+        refuse("check", f"a command of at most {TEXT_MAX} characters", text)
+    try:
+        split = shlex.split(text)
+    except ValueError as error:
+        raise InvalidRequest(f"check: exec: {error}: {shorten(text)}", field="check") from None
+    raw = _raw_words(text)
+    if not any(map(_is_operator, raw)):
+        return split
+    return [*SHELL, " ".join(raw) if has_control(text) else text]
