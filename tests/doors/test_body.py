@@ -87,7 +87,6 @@ def test_invalid_json(host, method, path):
         (OWN, json.dumps({"ttl": "9s", "checks": ["?"] * 9}).replace(",", ",\n", 1), "at most 8"),
         (OWN, '{"ttl": "9s",\n "prot": 80}', "'prot': unknown field"),
         (CONSUL, '{\n "Name": " web"}', "Name: must be"),
-        (CONSUL, '{"Name": "x", "Check": {"TTL": "9s",\n "Status": "pass"}}', "Status: must be"),
     ],
 )
 def test_an_invalid_field(host, path, body, cause):
@@ -95,6 +94,13 @@ def test_an_invalid_field(host, path, body, cause):
     found = message(host.door.ask(path, "PUT", body))
     assert cause in found
     assert found.endswith(" (at line 2, column 2)")
+
+
+def test_an_unknown_first_status_sets_none(host):
+    """Releases accept such a registration."""
+    bare = {"Name": "typed", "Check": {"TTL": "90s"}}
+    unknown = {"Name": "typed", "Check": {"TTL": "90s", "Status": "unknown"}}
+    assert registered(host, CONSUL, unknown) == registered(host, CONSUL, bare)
 
 
 def test_two_spellings_of_a_field(host):

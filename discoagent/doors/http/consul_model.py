@@ -242,8 +242,16 @@ def read_registration(value: object) -> ConsulRegistration:
         meta={**meta, **own},
         ttl=max(ttls) + min(ends, default=GRACE_SECONDS) if ttls else None,
         checks=[_check_of(each) for each in tables],
-        status=next((read_status(each["status"]) for each in tables if each.get("status")), ""),
+        status=next((_first_status(each["status"]) for each in tables if each.get("status")), ""),
     )
+
+
+def _first_status(value: object) -> str:
+    """Return the first state of a check. An unknown word sets none, as in all releases."""
+    try:
+        return read_status(value)
+    except InvalidRequest:
+        return ""
 
 
 def read_status(value: object) -> str:
