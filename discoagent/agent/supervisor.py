@@ -272,7 +272,7 @@ class Supervisor:
             "config": {"changed": changed, "restart": restart},
             "services": services["services"],
             "problems": [_problem(each) for each in problems] + services["problems"],
-            **({"warnings": warnings} if warnings else {}),
+            "warnings": warnings,
         }
 
     async def _read_again(self) -> tuple[Config, tuple[ClusterKey, ...], list[str]]:

@@ -97,7 +97,7 @@ def reload(options: GlobalOptions, *, dry_run: bool) -> int:
             printer.line(line)
         for problem in problems:
             printer.info(plain(_where(problem) + problem["message"]))
-        for warning in found.get("warnings", ()):
+        for warning in found["warnings"]:
             printer.info(plain(f"warning: {warning}"))
     if any(problem["file"] is None for problem in problems):
         return REFUSED

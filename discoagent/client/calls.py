@@ -485,7 +485,11 @@ def settings() -> Call[Json]:
 
 def reload(*, dry_run: bool) -> "Call[results.ReloadResult]":
     """Apply changes of the configuration and service files; the result has the differences."""
-    return Call("reload", {"dry_run": dry_run}, _whole, extra_seconds=RELOAD_SECONDS)
+
+    def read(rows: Any, body: Any) -> Any:
+        return {**_whole(rows, body), "warnings": body.get("warnings", [])}  # not from 0.2.0
+
+    return Call("reload", {"dry_run": dry_run}, read, extra_seconds=RELOAD_SECONDS)
 
 
 def log_level(level: LogLevel | None) -> Call[LogLevel]:

@@ -3,7 +3,7 @@
 They are dictionaries: `disco.status()["ready"]`. `discoctl schema COMMAND` explains the fields.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
 from discoagent.model.instance import InstanceState, MemberState
 
@@ -226,4 +226,4 @@ class ReloadResult(TypedDict):
     config: ConfigChanges
     services: list[ServiceFileChange]
     problems: list[ReloadProblem]
-    warnings: NotRequired[list[str]]
+    warnings: list[str]

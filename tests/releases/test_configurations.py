@@ -44,6 +44,9 @@ def test_the_same_settings_and_services(code_of, release):
                 (web,) = wait_until(raw.list)
                 checks = [(it["kind"], it["interval_ms"]) for it in web.checks]
                 seen.append((raw.ask("settings")["settings"], web.tags, web.meta, checks))
+            assert (TODAY.discoctl(host, "reload", "-o", "json").count("20.yaml")) == (
+                each is TODAY
+            )
             host.stop()
 
     (before, *old), (after, *new) = seen
