@@ -1,4 +1,4 @@
-"""Endpoints, `host:port` with IPv6 in brackets: parsing, DNS lookups, and the address to advertise.
+"""Endpoints, `host:port` with IPv6 in brackets: parsing and DNS lookups.
 
 An endpoint stands for two ports: that of the ROUTER, which is written, and the next one for the
 PUB.
@@ -10,7 +10,7 @@ import queue
 import socket
 import threading
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import TYPE_CHECKING, NamedTuple
 
 from discoagent.core.limits import ENDPOINT_BYTES_MAX
@@ -24,12 +24,6 @@ IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 PORT_MAX = 65_534  # the PUB listens on the port after it
 LOOKUP_TIMEOUT = 5.0  # seconds for one DNS lookup
-
-# Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
-_ELSEWHERE = (
-    (socket.AF_INET, ("198.51.100.1", 9)),
-    (socket.AF_INET6, ("2001:db8::1", 9)),
-)
 
 
 class Endpoint(NamedTuple):
@@ -252,70 +246,6 @@ def _settle(
         answer.set_result(found)
 
 
-async def advertised(bind: Endpoint, seeds: Sequence[Endpoint]) -> Endpoint:
-    """Return the address at which peers reach a ROUTER bound to `bind` (with its real port).
-
-    This is the bound address itself. For 0.0.0.0 and [::] it is the source address of the route to
-    the first seed that has one, else of the default route; never loopback unless all seeds are.
-    Raises ValueError with a sentence that names the flag to use if there is no such route.
-    """
-    if not is_wildcard(bind.host):
-        return bind
-    import asyncio
-
-    found = await asyncio.gather(*map(_addresses_or_none, seeds))
-    reached = [address for of_one in found for address in of_one]
-    distant = [address for address in reached if not is_loopback(address.host)]
-    only_ipv4 = ":" not in bind.host
-    for address in distant or reached:
-        source = _route(*_target(address), only_ipv4=only_ipv4)
-        if source is not None and not (distant and is_loopback(source)):
-            return Endpoint(source, bind.port)
-    source = usual_source(only_ipv4=only_ipv4)
-    if source is not None:
-        return Endpoint(source, bind.port)
-    if seeds:
-        raise ValueError(
-            f"bind {bind} means all addresses of this host, and no route to a seed determines "
-            "which one to advertise: set --advertise HOST:PORT"
-        )
-    return Endpoint("127.0.0.1" if only_ipv4 else "::1", bind.port)
-
-
-def usual_source(*, only_ipv4: bool = False) -> str | None:
-    """Return this host's address on the default route; None if there is no such route."""
-    sources = (_route(family, target, only_ipv4=only_ipv4) for family, target in _ELSEWHERE)
-    return next((source for source in sources if source is not None), None)
-
-
-async def _addresses_or_none(seed: Endpoint) -> list[Endpoint]:
-    try:
-        return await resolve(seed)
-    except OSError:
-        return []  # the route to the next seed will do
-
-
-def _target(address: Endpoint) -> tuple[int, tuple[str | int, ...]]:
-    """Return the address family and socket address for looking up the route."""
-    host, _, zone = address.host.partition("%")
-    if ":" not in host:
-        return socket.AF_INET, (host, address.port)
-    if not zone or zone.isdigit():
-        return socket.AF_INET6, (host, address.port, 0, int(zone or 0))
-    with contextlib.suppress(OSError):
-        return socket.AF_INET6, (host, address.port, 0, socket.if_nametoindex(zone))
-    return socket.AF_INET6, (host, address.port)
-
-
-def _route(family: int, target: tuple[str | int, ...], *, only_ipv4: bool) -> str | None:
-    """Return the source address of the route to `target`, if peers can use it."""
-    if only_ipv4 and family == socket.AF_INET6:
-        return None
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(target)
-            source = str(probe.getsockname()[0])
-    except OSError:
-        return None
-    # A link-local address is only valid together with an interface of the peer's host.
-    return None if ipaddress.ip_address(source.partition("%")[0]).is_link_local else source
+def preferred(found: Collection[Endpoint]) -> Endpoint:
+    """Return the address of a name on which to listen: its first IPv4 address, else its first."""
+    return min(found, key=lambda it: ":" in it.host)

@@ -6,7 +6,7 @@
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -30,7 +30,7 @@ from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
 from discoagent.agent.peers.discovery import Discovery
-from discoagent.agent.peers.known_peers import KnownPeers
+from discoagent.agent.peers.known_peers import KnownPeers, last_present
 from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
@@ -91,11 +91,13 @@ class Incarnation:
         reload: Reloads,
         keyring: Keyring,
         may_rise: Callable[[], bool],
+        moved_for: Collection[str],
     ) -> None:
         """Open the local socket and the ports; `host` is the address at which peers reach us.
 
         `former` has the data of the previous incarnation. `may_rise` returns whether peers may make
-        this agent begin another one now. Raises DiscoError if something is not available.
+        this agent begin another one now. `moved_for`: see `Reachability`. Raises DiscoError if
+        something is not available.
         """
         self._config, self._store = config, store
         self._keyring, self._may_rise = keyring, may_rise
@@ -158,6 +160,8 @@ class Incarnation:
             driver=self._driver,
             bound=self.bound,
             seeds=lambda: self._config.join,
+            former=last_present(former.peers),
+            moved_for=moved_for,
             advertise=config.advertise,
             spawn=self.spawn,
             changed=self._begin_another,
@@ -329,6 +333,7 @@ class Incarnation:
         self._events.open(restored.kept, self._settling.incomplete_until)
         self._driver.run(Emit(event) for event in restored.events)
         removed = self.registry.services.apply().removed
+        self.registry.instances.follow_node()
         reason = Cause(CauseWord.RELOAD, b"", self._clock.wall_ms())
         self._settling.begin({**restored.ended, **dict.fromkeys(removed, reason)})
         self._discovery.readiness.wait(WAIT_MS_MAX, self._settling.trust_store)

@@ -159,6 +159,23 @@ class Tombstones:
         return f"{key[1]}/{key[2]} {ref[0]}.{ref[1]}"
 
 
+class GivenAddresses:
+    """The instances that were given an address; all others have that of the node.
+
+    This is stored, but never replicated.
+    """
+
+    def __init__(self) -> None:
+        self.keys: set[Key] = set()
+        self.changed: set[Key] = set()  # since they were last persisted
+
+    def note(self, key: Key, address: str | None) -> None:
+        """Record the address that was requested for an instance."""
+        if bool(address) != (key in self.keys):
+            self.keys ^= {key}
+            self.changed.add(key)
+
+
 class Lifetimes:
     """Detects the end of each entry's process or lease, and reports it."""
 
@@ -177,6 +194,7 @@ class Lifetimes:
         self.processes = Processes(loop, self._process_ended, boot)
         self.leases = Leases(loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
         self.tombstones = Tombstones()
+        self.given = GivenAddresses()
         self._wrappers: dict[Key, Process] = {}
         self.private = PrivateOptions()
         self._waiting: dict[Key, asyncio.TimerHandle] = {}

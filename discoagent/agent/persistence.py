@@ -145,18 +145,16 @@ class Persistence:
 
         In any case they are written to the file soon.
         """
-        changed, leases = self._changed, self._lifetimes.leases
-        if leases.renewed and not self._over:
-            for key in leases.renewed:
+        changed, lifetimes = self._changed, self._lifetimes
+        private, given = lifetimes.private, lifetimes.given
+        for without_event in (lifetimes.leases.renewed, private.changed, given.changed):
+            while without_event and not self._over:
+                key = without_event.pop()
                 changed.setdefault(key, self._find(key))
-            leases.renewed.clear()
-        private = self._lifetimes.private
-        while private.changed and not self._over:
-            key = private.changed.pop()
-            changed.setdefault(key, self._find(key))
         if changed:
             rows, self._changed = changed, {}
-            for key in (*self._lifetimes.leased_or_wrapped(rows), *private.among(rows)):
+            with_address = given.keys.intersection(rows)
+            for key in {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}:
                 entry = self._find(key)
                 if entry is not None:
                     rows[key] = self._row(entry)
@@ -183,6 +181,8 @@ class Persistence:
 
     def _row(self, entry: Entry) -> StoredEntry:
         row = self._row_with_lifetime(entry)
+        if entry.key in self._lifetimes.given.keys:
+            row = row._replace(address_given=True)
         private = self._lifetimes.private.get(entry.key)
         return row._replace(private=private) if private else row
 
@@ -249,12 +249,17 @@ def mark(clock: int, incomplete_until: int = 0) -> StoredEntry:
     in milliseconds since the epoch. It takes the place of an owner.
     """
     until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
-    return StoredEntry(*MEMBER_KEY, until, clock.to_bytes(8, "big"))
+    return StoredEntry(*MEMBER_KEY, until, clock.to_bytes(8, "big"), address_given=False)
 
 
 def incomplete_until(rows: Iterable[StoredEntry]) -> int:
     """Return the time that was stored with `mark`; 0 if the entries are complete."""
     return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
+
+
+def marks_given_addresses(rows: Iterable[StoredEntry]) -> bool:
+    """Return whether the rows say which addresses were given; up to 0.2.0 they do not."""
+    return any(row.address_given is False for row in rows if row.key == MEMBER_KEY)
 
 
 def clock_of(rows: Iterable[StoredEntry]) -> int | None:

@@ -12,8 +12,9 @@ import logging
 import os
 import resource
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from dataclasses import replace
+from functools import partial
 
 from discoagent import endpoints
 from discoagent.agent.driver import Clock
@@ -21,19 +22,20 @@ from discoagent.agent.host import capabilities
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
 from discoagent.agent.keyring import Keyring
+from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.reachability import AddressChanged
 from discoagent.config.config import LIVE, Config, ConfigError, differences
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
-from discoagent.errors import Conflict, DiscoError, InvalidRequest
+from discoagent.errors import Conflict, DiscoError
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
-from discoagent.store.rows import Identity
+from discoagent.store.rows import Identity, KnownPeer
 from discoagent.store.store import Store
-from discoagent.system import logs
+from discoagent.system import logs, network
 from discoagent.system.systemd import Manager, host_stops
 
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
@@ -69,7 +71,7 @@ class Supervisor:
         self._reload_waits = False  # a signal's reload, which has not read anything yet
 
     async def run(self) -> int:
-        """Run until the agent is stopped; return the exit code.
+        """Wait for the network, and run until the agent is stopped; return the exit code.
 
         Raises DiscoError: Conflict if a port, the socket, the state directory or the node name is
         in use, Refused without a permission, InvalidRequest if the configuration cannot be used
@@ -77,8 +79,6 @@ class Supervisor:
         """
         _prepare_process()
         await asyncio.to_thread(int)  # so that the executor has a thread from now on
-        bind = endpoints.parse(self.config.bind, field="bind", any_port=True)
-        host = await self._advertised_host(bind)
         directory = StateDirectory(self.config.state_dir)
         try:
             check_release(directory.path)  # before any file is written
@@ -86,7 +86,10 @@ class Supervisor:
             store = self._open_store(directory)
             try:
                 self._keyring.load_node_key()
-                await self._live(bind, host, store)
+                look = partial(self._addresses, store.recalled.peers)
+                found = await network.wait_for(look, self._manager, lambda: self._stop is not None)
+                if found is not None:
+                    await self._live(*found, store)
             finally:
                 store.close()
         finally:
@@ -113,6 +116,7 @@ class Supervisor:
     async def _live(self, bind: endpoints.Endpoint, host: str, store: Store) -> None:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
+        moved_for: set[str] = set()
         while True:
             began = self._clock.now()
             random = int.from_bytes(os.urandom(8), "big") % RANDOM_BELOW
@@ -128,6 +132,7 @@ class Supervisor:
                 reload=self._reload,
                 keyring=self._keyring,
                 may_rise=self._may_rise,
+                moved_for=moved_for,
             )
             try:
                 incarnation.start()
@@ -148,6 +153,7 @@ class Supervisor:
             bind = incarnation.bound
             if isinstance(why, AddressChanged):
                 host = why.host
+                moved_for |= why.peers
                 continue
             if self._clock.now() - began > RISES_SECONDS:
                 rivals = 0  # a rival answers within seconds; a restored snapshot looks like one
@@ -288,13 +294,18 @@ class Supervisor:
         except DiscoError as error:
             return self.config, (), [error.message]
 
-    async def _advertised_host(self, bind: endpoints.Endpoint) -> str:
-        """Return the address at which peers reach this host."""
-        try:
-            seeds = [endpoints.parse(seed, field="join") for seed in self.config.join]
-            return (await endpoints.advertised(bind, seeds)).host
-        except ValueError as error:
-            raise InvalidRequest(str(error), field="advertise") from None
+    async def _addresses(self, peers: Collection[KnownPeer]) -> tuple[endpoints.Endpoint, str]:
+        """Return where to listen, and the address at which peers reach this host.
+
+        Raises NoAddressError while the network is not ready for either.
+        """
+        bind = endpoints.parse(self.config.bind, field="bind", any_port=True)
+        listening = await network.listenable(bind, "bind")
+        if self.config.advertise is not None:
+            return listening, endpoints.parse(self.config.advertise).host
+        seeds = [endpoints.parse(seed, field="join") for seed in self.config.join]
+        known = map(endpoints.parse, last_present(peers).values())
+        return listening, (await network.advertised(bind, seeds, known)).host
 
 
 def _log_reload(

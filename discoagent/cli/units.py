@@ -37,7 +37,7 @@ from discoagent.cli.command import Completer, GlobalOptions, files, subcommand, 
 from discoagent.cli.views import Column, TableView
 from discoagent.errors import Conflict, DiscoError, Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
-from discoagent.system import output_files, toml_files
+from discoagent.system import network, output_files, toml_files
 from discoagent.system.text_files import TextFileError, read_text
 
 BESIDE, CHECKOUT = "units", "systemd"  # in the installed package, and next to it in a checkout
@@ -54,7 +54,7 @@ DROP_IN = ".conf"
 CONFIG = Path("etc/discoagent/agent.toml")
 KEY, KEY_SETTING = CONFIG.with_name("cluster.key"), Path("etc/discoagent/agent.d/key.toml")
 PORT = 7800
-EVERY_ADDRESS = f"0.0.0.0:{PORT}"
+EVERY_ADDRESS, WITH_IPV6 = f"0.0.0.0:{PORT}", f"[::]:{PORT}"
 UNITS_OF_DROP_INS = {"10-port-53.conf": "discoagent-dns"}  # the other ones are for the agent's unit
 AGENT, DOOR_USER = "discoagent", "discoagent-door"
 DOOR = re.compile(r"discoagent-([a-z]+)[.]service")
@@ -120,7 +120,8 @@ def shipped_doors() -> list[str]:
 @click.option(
     "--bind",
     metavar="HOST[:PORT]",
-    help=f"Address for other agents.  [default: {EVERY_ADDRESS} with a cluster key, else loopback]",
+    help=f"Address for other agents.  [default: {EVERY_ADDRESS} with a cluster key ({WITH_IPV6} "
+    "for IPv6), else loopback]",
 )
 @click.option("--keygen", is_flag=True, help="Make the cluster key, unless it exists.")
 def init(
@@ -157,7 +158,8 @@ def init(
     install = [] if unit.exists() else [("discoctl install-units", "the systemd unit")]
     output.next_steps("next:", [*install, *_starting([AGENT])], quiet=options.quiet)
     if "key_file" in settings:
-        here = endpoints.usual_source() or "THIS-HOST"
+        here = network.usual_source() or "THIS-HOST"
+        here = f"[{here}]" if ":" in here else here
         commands = [
             ("discoctl install-units", ""),
             (f"scp -p root@{here}:{key} {key}", "the cluster key"),
@@ -185,11 +187,18 @@ def first_settings(
             "keygen",
         )
     if bound is None and key is not None:
-        bound = EVERY_ADDRESS
+        bound = WITH_IPV6 if _needs_ipv6(join) else EVERY_ADDRESS
     if bound is not None and _is_here(bound) and any(not _is_here(it) for it in join):
         usage(f"--bind: {bound} cannot be reached by {join[0]}; leave out --bind", "bind")
     found = {"bind": bound, "join": join, "key_file": str(key) if key else None}
     return {name: value for name, value in found.items() if value}
+
+
+def _needs_ipv6(seeds: Iterable[str]) -> bool:
+    """Return whether this host or one of the seeds has only IPv6."""
+    found = endpoints.looked_up([endpoints.parse(it) for it in seeds], endpoints.LOOKUP_TIMEOUT)
+    hosts = [endpoints.preferred(it).host for it in found.values()]
+    return network.is_ipv6_only() or any(":" in host for host in hosts)
 
 
 def _address(text: str, option: str) -> str:

@@ -14,20 +14,21 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Never
 
 import click
 
-from discoagent import __version__
+from discoagent import __version__, endpoints
 from discoagent.aio import AsyncDisco
 from discoagent.config import config
 from discoagent.config.config import ConfigError, DoorConfig
 from discoagent.config.settings import DOORS
 from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, Refused
-from discoagent.system import logs, streams
+from discoagent.system import logs, network, streams
 from discoagent.system.extras import missing
 from discoagent.system.systemd import Manager
 
@@ -146,6 +147,10 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager) -> None:
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopped.set)
+    listen = endpoints.parse(loaded.door.listen, any_port=True, port_max=65_535)
+    look = partial(network.listenable, listen, "listen")
+    if await network.wait_for(look, manager, stopped.is_set) is None:
+        return
     async with AsyncDisco(loaded.socket) as disco:
         follower = Follower(disco, max_stale=loaded.door.max_stale)
         async with serve(follower, loaded.door) as address:

@@ -11,7 +11,7 @@ import socket
 
 import zmq
 
-from discoagent.endpoints import PORT_MAX, Endpoint, addresses, is_literal
+from discoagent.endpoints import PORT_MAX, Endpoint, addresses, is_literal, preferred
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
 from discoagent.mesh.curve import serve
 from discoagent.model.cluster_key import ClusterKey
@@ -88,7 +88,7 @@ def _bind_address(bind: Endpoint) -> str:
         found = addresses(bind)
     except OSError as error:
         raise InvalidRequest(f"bind: cannot listen on {bind}: {error}", field="bind") from error
-    return next((address.host for address in found if ":" not in address.host), found[0].host)
+    return preferred(found).host
 
 
 def _listen(host: str, port: int, role: str) -> socket.socket:

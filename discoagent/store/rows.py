@@ -51,6 +51,9 @@ class StoredEntry(NamedTuple):
     `uptime_ms` is the same deadline on the clock since boot, which no clock change affects; it is
     valid only for that `boot` (a hash). The wrapper is the process that may report how the owner
     ended: its pid, and its start time in clock ticks.
+
+    `address_given` is True if an instance keeps its address when the node gets another one. The row
+    of the member record has False, which tells these rows from those of releases without the field.
     """
 
     kind: int
@@ -65,6 +68,7 @@ class StoredEntry(NamedTuple):
     uptime_ms: int | None = None
     boot: int | None = None
     private: Sequence[dict[str, Any]] | None = None  # see `agent/private_options.py`
+    address_given: bool | None = None
 
     @property
     def key(self) -> Key:

@@ -100,6 +100,11 @@ class Manager:
         if not self._is_ready_lost:
             self._status = status
 
+    def waiting(self, status: str) -> None:
+        """Report what the start waits for. The watchdog does not run before `ready`."""
+        if status != self._status and self._say({"STATUS": status}):
+            self._status = status
+
     def tick(self, status: Callable[[], str]) -> None:
         """Report that the event loop is running, and the status if it has changed.
 

@@ -185,12 +185,12 @@ def test_the_port_is_taken(tmp_path: Path) -> None:
 
 
 def test_an_address_that_this_host_lacks(tmp_path: Path) -> None:
-    """That is a mistake in the configuration, not a conflict."""
-    found = ran(*flags(tmp_path), "--insecure", "--bind", "192.0.2.77:7800")
+    """It may still come, so the agent names it and waits, until it is stopped."""
+    with Running(agent(*flags(tmp_path, "--insecure", "--bind", "192.0.2.77:7800"))) as running:
+        running.line("warning: waiting for the network: bind 192.0.2.77:7800: this host does not")
+        running.signal(signal.SIGTERM)
 
-    assert found.returncode == 2
-    assert "bind: cannot listen on 192.0.2.77:7800 (ROUTER)" in found.stderr
-    assert "Traceback" not in found.stderr
+        assert running.code() == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])

@@ -215,6 +215,11 @@ def test_a_first_configuration_on_a_host_without_a_name(ask, tmp_path, monkeypat
     assert (f"set `node` in {tmp_path}/agent.toml" in ran.err) is warns
 
 
+def test_a_first_configuration_with_a_seed_of_ipv6(ask: Ask, tmp_path: Path) -> None:
+    assert ask("init", tmp_path / "agent.toml", "--keygen", "--join", "[fd77::1]").code == 0
+    assert load(tmp_path / "agent.toml", {}, {}).bind == "[::]:7800"
+
+
 def test_a_first_configuration_retains_comments(ask: Ask, tmp_path: Path) -> None:
     """Only the settings are added to a file in which nothing is set."""
     file = tmp_path / "agent.toml"

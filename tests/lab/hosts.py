@@ -124,11 +124,14 @@ class Host:
 
     def start(self, seeds: Iterable[str], *flags: str) -> None:
         """Start the agent, with more flags; do not wait for it."""
+        joins = [word for seed in seeds for word in ("--join", seed)]
+        self.start_with("--insecure", "--bind", self.endpoint, *joins, *self._flags, *flags)
+
+    def start_with(self, *flags: str) -> None:
+        """Start the agent with only these flags and its state directory; do not wait for it."""
         assert self._agent is None
-        argv = [sys.executable, "-m", "discoagent.agent", "--insecure", "--bind", self.endpoint]
-        argv += ["--state-dir", STATE]
-        argv += [word for seed in seeds for word in ("--join", seed)]
-        self._agent = Running(self._lab.command(self.number, [*argv, *self._flags, *flags]))
+        argv = [sys.executable, "-m", "discoagent.agent", "--state-dir", STATE, *flags]
+        self._agent = Running(self._lab.command(self.number, argv))
 
     def start_app(self, *services: str) -> None:
         """Start the application; do not wait for it."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import ALONE_AFTER, Readiness
+from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.seeds import NOT_OF_US, JoinOutcome, Joins, Seeds
 from discoagent.core.effects import Greeted, HelloRefused
 from discoagent.errors import DiscoError
@@ -49,8 +50,7 @@ class Discovery:
         self._driver = driver
         self._replica = driver.replica
         self._former = tuple(former)
-        last = max((peer.seen_ms for peer in self._former), default=0)  # the last save
-        self._missed = {it.node: it.endpoint for it in self._former if it.seen_ms == last}
+        self._missed = last_present(self._former)
         self._caught_up = caught_up
         self._catching_up: asyncio.TimerHandle | None = None
         self._is_caught_up = False

@@ -1,6 +1,6 @@
 """Storing the peers, so that the next start finds them without a seed."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.persistence import Persistence
@@ -34,3 +34,9 @@ class KnownPeers:
             members = self._driver.members()
             self._stored = {it.replica for it in members}
             self._persistence.know(members, self._driver.replica.id.node, self._awaited())
+
+
+def last_present(stored: Collection[KnownPeer]) -> dict[str, str]:
+    """Return the endpoints of the peers that were present at the last save, by node."""
+    last = max((peer.seen_ms for peer in stored), default=0)
+    return {it.node: it.endpoint for it in stored if it.seen_ms == last}

@@ -5,16 +5,16 @@ reason is a firewall, a wrong `advertise`, or a changed address of the host (DHC
 report it.
 """
 
-import errno
 import logging
-import socket
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from discoagent import endpoints
 from discoagent.agent.driver import Driver
-from discoagent.core.effects import ReportedDown
+from discoagent.core.dispatch import PLACE_UNKNOWN
+from discoagent.core.effects import NodeState, ReportedDown
 from discoagent.endpoints import Endpoint
+from discoagent.system import network
 
 _log = logging.getLogger("discoagent")
 
@@ -26,6 +26,7 @@ class AddressChanged(NamedTuple):
     """The host has another address, which the next incarnation must advertise."""
 
     host: str
+    peers: frozenset[str]  # for which it changes: those that reported, else the present ones
 
 
 class Reachability:
@@ -37,12 +38,16 @@ class Reachability:
         driver: Driver,
         bound: Endpoint,
         seeds: Callable[[], Sequence[str]],
+        former: Mapping[str, str],
+        moved_for: Collection[str],
         advertise: str | None,
         spawn: Callable[[Coroutine[Any, Any, None]], None],
         changed: Callable[[AddressChanged], None],
     ) -> None:
         """`advertise` is the configured endpoint, None if the agent chose it by itself.
 
+        `former` has the endpoints of the previous incarnation's peers, by node. `moved_for` are the
+        peers for which the address has changed before.
         `changed` is called with each address that is not the advertised one.
         """
         self._driver = driver
@@ -52,10 +57,13 @@ class Reachability:
         self._host = endpoints.parse(driver.replica.endpoint).host
         self._verify_at = 0.0
         self._seeds = seeds
+        self._former = former
+        self._moved_for = moved_for
         self._spawn = spawn
         self._changed = changed
         self._reports: dict[str, float] = {}
         self._looking = False
+        self._awaits_peer = self._chosen and not moved_for
 
     @property
     def reported_by(self) -> list[str]:
@@ -74,7 +82,12 @@ class Reachability:
 
         Peers may never report it: they may have moved too, or reach the original of this clone.
         """
-        if not self._configured and not _is_lost(self._host):
+        if self._awaits_peer and self._present():
+            # Its report may take long: behind NAT it may have the same address, and reach itself.
+            self._awaits_peer = self._looking
+            self._look_soon()
+        provisional = self._chosen and endpoints.is_loopback(self._host)
+        if not (self._configured or provisional or network.lacks(self._host)):
             return
         if self._chosen:
             self._look_soon()
@@ -82,34 +95,40 @@ class Reachability:
             self._verify_at = now + VERIFY_INTERVAL
             self._driver.verify_endpoint()
 
+    def _present(self) -> frozenset[str]:
+        replica = self._driver.replica
+        return frozenset(replica.reached().values()) - {replica.id.node}
+
     def _look_soon(self) -> None:
         if self._chosen and not self._looking:
             self._looking = True
             self._spawn(self._look())
 
     async def _look(self) -> None:
-        """Look up the address of the route to the seeds again, as at the start."""
+        """Choose the address again, as at the start."""
+        reported_by = frozenset(self.reported_by)
         try:
             seeds = [endpoints.parse(seed) for seed in self._seeds()]
-            host = (await endpoints.advertised(self._bound, seeds)).host
-        except ValueError as error:
+            host = (await network.advertised(self._bound, seeds, self._deciding(reported_by))).host
+        except network.NoAddressError as error:
             _log.debug("looking for this host's address: %s", error)
             return
         finally:
             self._looking = False
         if host != self._host and not endpoints.is_loopback(host):
             _log.warning("this host's address has changed from %s to %s", self._host, host)
-            self._changed(AddressChanged(host))
+            self._changed(AddressChanged(host, reported_by or self._present()))
 
+    def _deciding(self, reported_by: frozenset[str]) -> list[Endpoint]:
+        """Return the peers whose routes count: those that cannot reach this node, else all.
 
-def _is_lost(address: str) -> bool:
-    """Return whether no interface of this host has that address; False for a host name."""
-    if not endpoints.is_literal(address):
-        return False
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((address, 0))
-    except OSError as error:
-        return error.errno == errno.EADDRNOTAVAIL
-    return False
+        A peer has this precedence once. Otherwise peers in two separate networks would move the
+        address back and forth for ever.
+        """
+        peers = dict(self._former)
+        for view in self._driver.members():
+            peers[view.replica.node] = view.endpoint
+            if view.state is NodeState.LEFT or view.replica == self._driver.replica.id:
+                del peers[view.replica.node]
+        nodes = reported_by.intersection(peers).difference(self._moved_for) or peers
+        return [endpoints.parse(peers[node]) for node in nodes if peers[node] != PLACE_UNKNOWN]

@@ -78,6 +78,7 @@ class Entries:
         self._replica = driver.replica
         self._lifetimes = lifetimes
         self.tombstones = lifetimes.tombstones
+        self.given = lifetimes.given
         self.wall_ms = driver.wall_ms
         self.private = lifetimes.private
         self._uid = uid
@@ -311,6 +312,7 @@ class Entries:
     def _withdraw(self, entry: Entry, cause: Cause) -> None:
         self._shares.count(entry, None)
         self._lifetimes.release(entry)
+        self.given.keys.discard(entry.key)
         self._gone(entry.key)
         self.private.drop(entry.key)
         self._driver.withdraw(entry.key, cause)

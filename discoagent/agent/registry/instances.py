@@ -80,7 +80,9 @@ class Instances:
         entries.check_room("service", ownership.owner)
         address, at_ms, ref = address or self._address, entries.wall_ms(), entries.next_ref
         body = Body(address, port, tags, meta, PASSING, ownership.lifetime, at_ms, at_ms, ref)
-        return entries.add(key, body.pack(), ownership, at_ms)
+        row = entries.add(key, body.pack(), ownership, at_ms)
+        entries.given.note(key, call.address)
+        return row
 
     def start_port_check(
         self, call: RegisterCall | UpdateCall, asker: ClientCredentials
@@ -172,13 +174,13 @@ class Instances:
             return "added"
         body = self._requested_body(call, ownership, Body.unpack(body_of(before)))
         private = private_of(call.checks)
-        if self._is_as(before, body, private) and credentials.same_identity(
-            before.owner, ownership.owner
-        ):
-            return None
+        ours = credentials.same_identity(before.owner, ownership.owner)
+        differs = not (ours and self._is_as(before, body, private))
         if not dry_run:
-            self._overwrite(body, private, before, ownership, CauseWord.RELOAD)
-        return "updated"
+            if differs:
+                self._overwrite(body, private, before, ownership, CauseWord.RELOAD)
+            self._entries.given.note(key, call.address)
+        return "updated" if differs else None
 
     def _declare(self, call: RegisterCall, key: Key, ownership: Ownership) -> None:
         def add() -> None:
@@ -260,6 +262,7 @@ class Instances:
         stamp = self._entries.stamp(call, at_ms)
         body = self._new(call, key, ownership, stamp)
         row = self._entries.add(key, body.pack(), ownership, at_ms, word)
+        self._entries.given.note(key, call.address)
         self._bind(key, ownership.owner, body, private_of(call.checks))
         return row, stamp.again
 
@@ -285,8 +288,8 @@ class Instances:
         """Repeat a registration of the same owner: nothing happens if nothing differs."""
         held = Body.unpack(body_of(before))
         body = self._requested_body(call, ownership, held)
-        if call.ref == held.ref and call.updated_ms and call.updated_ms < held.updated_ms:
-            # The client has missed a later change.
+        missed_change = call.ref == held.ref and 0 < (call.updated_ms or 0) < held.updated_ms
+        if missed_change:
             body = held._replace(lifetime=ownership.lifetime)
         private = private_of(call.checks)
         restated = call.ref == held.ref and 0 < (call.updated_ms or 0) <= held.updated_ms
@@ -295,8 +298,12 @@ class Instances:
         if self._is_as(before, body, private) and (
             ownership.process is None or ownership.owner == before.owner
         ):
-            return self._entries.hold(before, ownership)
-        return self._overwrite(body, private, before, ownership, CauseWord.UPDATED)
+            row = self._entries.hold(before, ownership)
+        else:
+            row = self._overwrite(body, private, before, ownership, CauseWord.UPDATED)
+        if not missed_change:
+            self._entries.given.note(before.key, call.address)
+        return row
 
     def _replace(self, call: RegisterCall, before: Entry, ownership: Ownership) -> Row:
         """Replace the owner of an instance. The checks start again, because the process differs."""
@@ -306,6 +313,7 @@ class Instances:
         body = self._requested_body(call, ownership, held)
         private = private_of(call.checks)
         row = self._overwrite(body, private, before, ownership, CauseWord.REPLACED)
+        self._entries.given.note(before.key, call.address)
         self._checking.release(before.key)
         self._bind(before.key, ownership.owner, body, private)
         return row
@@ -373,8 +381,16 @@ class Instances:
             changed = changed._replace(checks=checks)
         if self._moves(held, changed.port):
             changed = changed._replace(checks=self._port_anew(changed, port_check))
-        if changed == held and private == self._entries.private.get(entry.key):
-            return self._entries.row(entry)
+        same = changed == held and private == self._entries.private.get(entry.key)
+        row = self._entries.row(entry) if same else self._update(entry, changed, private, asker)
+        if call.address is not KEEP:
+            self._entries.given.note(entry.key, call.address)
+        return row
+
+    def _update(
+        self, entry: Entry, changed: Body, private: Private, asker: ClientCredentials
+    ) -> Row:
+        held = Body.unpack(body_of(entry))
         if (changed.checks, changed.port) != (held.checks, held.port):
             uid = unpack_owner(entry.owner).uid
             here = self._entries.is_here(asker)
@@ -404,6 +420,14 @@ class Instances:
         row = self._entries.alter(entry, body.pack(), cause)
         self._bind(entry.key, entry.owner, body, private)
         return row
+
+    def follow_node(self) -> None:
+        """Move the restored instances that were given no address to the node's present one."""
+        cause = Cause(CauseWord.UPDATED, b"", self._entries.wall_ms())
+        for entry in self._entries.services():
+            body = Body.unpack(body_of(entry))
+            if body.address != self._address and entry.key not in self._entries.given.keys:
+                self.alter(entry, body._replace(address=self._address), cause)
 
     def checked(self, key: Key, actor: bytes = b"") -> Row | None:
         """Update an entry after the state of one of its checks has changed."""

@@ -6,7 +6,7 @@ An entry is registered again if its owner is still running. Otherwise it ends, w
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -20,7 +20,7 @@ from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.persistence import TOMBSTONE, boot_of
+from discoagent.agent.persistence import TOMBSTONE, boot_of, marks_given_addresses
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
@@ -130,7 +130,7 @@ class Restored(NamedTuple):
 
 
 def restore(
-    rows: Iterable[StoredEntry],
+    rows: Sequence[StoredEntry],
     *,
     driver: Driver,
     lifetimes: Lifetimes,
@@ -143,6 +143,7 @@ def restore(
     wall_ms = driver.wall_ms()
     back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
     boot = boot_of(driver.replica.own)
+    all_given = not marks_given_addresses(rows)  # any address may have been given, so each stays
     for row in rows:
         if row.kind == Kind.MEMBER:
             if row[:2] == TOMBSTONE:
@@ -159,7 +160,10 @@ def restore(
             lifetimes.private.restore(entry.key, row.private)
             driver.restore(entry, back)
             revive(entry)
-            restored.kept.append(row)
+            given = entry.kind is Kind.SERVICE and (all_given or row.address_given)
+            if given:
+                lifetimes.given.keys.add(entry.key)
+            restored.kept.append(row._replace(address_given=True) if given else row)
         else:
             cause = Cause(_ending(entry), b"", wall_ms)
             restored.ended[entry.key] = cause

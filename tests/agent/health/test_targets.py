@@ -11,8 +11,9 @@ from discoagent.agent.health.state import CheckOutcome
 from discoagent.config import config
 from discoagent.config.config import ConfigError
 from discoagent.config.policy import Policy
-from discoagent.endpoints import advertised, parse
+from discoagent.endpoints import parse
 from discoagent.model.check import Check
+from discoagent.system.network import advertised
 from tests.agent.health.servers import Handler, says, serving
 from tests.agent.health.test_checker import output, until
 from tests.agent.health.test_http_check import asked

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from discoagent import endpoints
 from discoagent.agent.driver import Driver
 from discoagent.agent.peers.reachability import REPORT_LIFE, AddressChanged, Reachability
 from discoagent.core.effects import ReportedDown
 from discoagent.endpoints import Endpoint
+from discoagent.system import network
 from tests.agent.harness import Cluster, wait_until
 from tests.agent.virtual_clock import VirtualClock
 from tests.core import cluster as core
@@ -23,7 +23,7 @@ QUICK = {
     "timing.down_after": "2500ms",
     "timing.restart_grace": "3s",
 }
-NEW = [AddressChanged("10.0.0.9")]
+NEW = [AddressChanged("10.0.0.9", frozenset("bc"))]
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_peers_that_have_this_node_down(
     async def found(*_: object) -> Endpoint:
         return Endpoint(address, 7800)
 
-    monkeypatch.setattr(endpoints, "advertised", found)
+    monkeypatch.setattr(network, "advertised", found)
 
     async def story() -> None:
         cluster, seen = core.Cluster(), list[AddressChanged]()
@@ -63,6 +63,8 @@ def test_peers_that_have_this_node_down(
                 driver=Driver(cluster.running["a"], VirtualClock(lambda: cluster.now)),
                 bound=Endpoint(bind, 7800),
                 seeds=lambda: (),
+                former={},
+                moved_for=(),
                 advertise=advertise,
                 spawn=spawn,
                 changed=seen.append,

@@ -6,11 +6,12 @@ At first it advertises ::1, where an agent that is bound to 0.0.0.0 is not reach
 from discoagent import endpoints
 from discoagent.agent.command import main
 from discoagent.endpoints import Endpoint
+from discoagent.system import network
 
 HOSTS = iter(["::1"])
 
 
-async def advertised(bind: Endpoint, _: object) -> Endpoint:
+async def advertised(bind: Endpoint, *_: object) -> Endpoint:
     """Return the next address; the second one counts as one of a network."""
     host = next(HOSTS, "127.0.0.1")
     if host == "127.0.0.1":
@@ -19,5 +20,5 @@ async def advertised(bind: Endpoint, _: object) -> Endpoint:
 
 
 if __name__ == "__main__":
-    vars(endpoints)["advertised"] = advertised
+    vars(network)["advertised"] = advertised
     main()
