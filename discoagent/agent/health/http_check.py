@@ -130,6 +130,7 @@ class HttpChecks:
         """Connect to the first address of the host that accepts."""
         host, port = at.hostname or "", at.port or PORTS[at.scheme]
         found = [host] if is_literal(host) else await workers.do(lambda: addresses_of(host, port))
+        context = await self._context(check) if at.scheme == "https" else None
         problem = OSError(f"{host} has no address")
         for address in found:
             if why := barred(address):
@@ -139,27 +140,21 @@ class HttpChecks:
                 AF_INET6 if ":" in address else AF_INET, SOCK_STREAM | SOCK_NONBLOCK
             )
             try:
-                await self._loop.sock_connect(connection, (address, port))
-                if is_to_itself(connection):
-                    raise OSError(ECONNREFUSED, os.strerror(ECONNREFUSED))  # noqa: TRY301
-                return await self._open(check, connection, host if at.scheme == "https" else None)
+                await self._reach(connection, (address, port))
+                return await _open(connection, context, check.tls_server_name or host)
             except OSError as error:
-                connection.close()
                 problem = error
-            except BaseException:
-                connection.close()
-                raise
         raise problem
 
-    async def _open(self, check: Check, connection: socket, tls_host: str | None) -> Streams:
-        if tls_host is None:
-            return await asyncio.open_connection(sock=connection)
-        return await asyncio.open_connection(
-            sock=connection,
-            ssl=await self._context(check),
-            server_hostname=(check.tls_server_name or tls_host).removesuffix("."),
-            ssl_shutdown_timeout=GOODBYE_SECONDS,
-        )
+    async def _reach(self, connection: socket, where: tuple[str, int]) -> None:
+        """Connect a socket, or close it."""
+        try:
+            await self._loop.sock_connect(connection, where)
+            if is_to_itself(connection):
+                raise OSError(ECONNREFUSED, os.strerror(ECONNREFUSED))  # noqa: TRY301
+        except BaseException:
+            connection.close()
+            raise
 
     async def _context(self, check: Check) -> ssl.SSLContext:
         """Return the TLS settings for a check. They are loaded once, unless that fails."""
@@ -171,6 +166,22 @@ class HttpChecks:
         except Exception:
             self._contexts.pop(load, None)
             raise
+
+
+async def _open(connection: socket, context: ssl.SSLContext | None, name: str) -> Streams:
+    """Hand a socket to the event loop, with TLS if there is a context."""
+    try:
+        if context is None:
+            return await asyncio.open_connection(sock=connection)
+        return await asyncio.open_connection(
+            sock=connection,
+            ssl=context,
+            server_hostname=name.removesuffix("."),
+            ssl_shutdown_timeout=GOODBYE_SECONDS,
+        )
+    except Exception:  # not if cancelled: then the loop still uses the socket to end TLS
+        connection.close()
+        raise
 
 
 def _load() -> ssl.SSLContext:

@@ -500,3 +500,27 @@ def test_a_cancelled_check_has_no_outcome() -> None:
         return outcomes
 
     assert asyncio.run(story()) == []
+
+
+def test_a_check_that_is_cancelled_in_any_turn_does_not_fail_the_next():
+    """The next one may get the same file descriptor, so the loop must have let go of it."""
+
+    async def story():
+        loop = asyncio.get_running_loop()
+        workers = Workers(loop)
+        web, outcomes = HttpChecks(loop, workers), asyncio.Queue()
+        async with serving(says("200 OK"), certified()) as port:
+            url = f"https://127.0.0.1:{port}/"
+            check = Check.http(url, timeout=PATIENT, tls_skip_verify=True)
+            said = set()
+            for turns in range(30):
+                cancel = web.ask(check, url, nowhere, workers, lambda _: None)
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                cancel()
+                web.ask(check, url, nowhere, workers, outcomes.put_nowait)
+                said.add((await outcomes.get()).output)
+        workers.close()
+        return said
+
+    assert asyncio.run(story()) == {"200 OK"}

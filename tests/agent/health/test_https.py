@@ -188,7 +188,7 @@ def test_nginx(monkeypatch):
             disco.register("admin", check=checks)
             *statuses, refused = (output for _, output in outcomes(disco, "admin"))
 
-    assert [it[:3] for it in statuses] == ["200", "200", "401"], statuses
+    assert [it[:3] for it in statuses] == ["200", "200", "401"]
     assert "closed before the end" in refused
     assert [it[:9] for it in passing] == ["200 OK\nok"] * 3
     assert "unrecognized name" in unnamed
