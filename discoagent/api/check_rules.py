@@ -169,7 +169,7 @@ def _host_port(value: object, field: str) -> str | None:
     try:
         split_host_port(text)
     except ValueError:
-        refuse(field, rule, text)
+        _refuse_discreetly(field, rule, text)
     return text
 
 

@@ -145,6 +145,7 @@ def test_what_is_no_operator_stays_an_argument(word):
         ("http:/h,header.A=s3cret", "header=NAME:VALUE"),
         ("http:/h,header=A:s3cret,intervall=1s", "followed by an unknown option"),
         ("tcp,header=A:s3cret", "tcp has no option header"),
+        ("tcp:http://u:s3cret@h/", "tcp:HOST:PORT"),
     ],
 )
 def test_a_refusal_names_the_cause_and_no_secret(given, said):
