@@ -148,6 +148,7 @@ def test_a_peer_that_cannot_reach_the_first_host_moves_it_once(site):
     site[1].agent.line("address has changed from 127.0.0.1 to 10.77.0.1")
     site[3].start([f"10.88.0.1:{PORT}"], *flags)
 
+    site[1].agent.line("node h3 considers this node down")
     site[1].agent.line("address has changed from 10.77.0.1 to 10.88.0.1")
     site[1].agent.line("address has changed from 10.88.0.1 to 10.77.0.1")
     assert not watched(lambda: site.moves(1) > 3, 5.0)
@@ -157,6 +158,9 @@ def test_an_idle_docker0_and_a_seed_whose_name_resolves_late(site):
     for host in (1, 2):
         site.add_interface(host, "docker0", "172.17.0.1/16")
         site.ip(host, "route add default via 10.77.0.254")
+    # Without DNS, whose queries would time out at that gateway.
+    Path(site.lab.path(2, "/run/nsswitch.conf")).write_text("hosts: files\n")
+    site.lab.run(2, ["mount", "--bind", "/run/nsswitch.conf", "/etc/nsswitch.conf"])
     site.set_up_with_web(1)
     site.set_up(2, "--join", "seed.lab")
     site[2].agent.line("seed seed.lab:7800: cannot look up")

@@ -11,18 +11,10 @@ from discoagent.agent.peers.reachability import REPORT_LIFE, AddressChanged, Rea
 from discoagent.core.effects import ReportedDown
 from discoagent.endpoints import Endpoint
 from discoagent.system import network
-from tests.agent.harness import Cluster, wait_until
 from tests.agent.virtual_clock import VirtualClock
 from tests.core import cluster as core
 from tests.core.vocabulary import B, C, record
-from tests.mesh.peers import needs_ipv6
 
-QUICK = {
-    "timing.heartbeat_interval": "200ms",
-    "timing.suspect_after": "1s",
-    "timing.down_after": "2500ms",
-    "timing.restart_grace": "3s",
-}
 NEW = [AddressChanged("10.0.0.9", frozenset("bc"))]
 
 
@@ -78,24 +70,3 @@ def test_peers_that_have_this_node_down(
         assert reachability.reported_by == []
 
     asyncio.run(story())
-
-
-@needs_ipv6
-@pytest.mark.soak  # ten seconds, nearly all of them of silence
-def test_an_agent_goes_on_at_its_new_address() -> None:
-    """Its entries come with it, and no peer reports it as down any more."""
-    with Cluster("b", settings=QUICK) as cluster:
-        moving = cluster.start(
-            "a", program="tests.agent.programs.moving", bind="0.0.0.0:0", arguments=["--insecure"]
-        )
-        with moving.raw() as raw:
-            raw.register("db", lifetime=["static"])
-        change = "address has changed from ::1 to 127.0.0.1"
-        wait_until(lambda: any(change in line for line in moving.lines), 30)
-        assert any("node b considers this node down" in line for line in moving.lines)
-        with cluster["b"].raw() as raw:
-            wait_until(lambda: [it.service for it in raw.list()] == ["db"])
-
-        status = moving.status()
-        assert status["advertise"].startswith("127.0.0.1:")
-        assert status["reported_down_by"] == []
