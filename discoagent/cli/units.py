@@ -15,7 +15,6 @@ is performed, so that --dry-run can print them.
 """
 
 import contextlib
-import errno
 import json
 import os
 import re
@@ -237,11 +236,11 @@ def _unset_configuration(path: Path) -> str:
 
     Raises Conflict if the file has settings.
     """
+    if not os.path.isfile(path):  # the writer refuses a wrong path, and knows devices
+        return configuration()
     try:
         text = read_text(path)
     except TextFileError as error:
-        if error.errno == errno.ENOENT:
-            return configuration()
         if error.errno is not None:
             with output_files.explained(path, "read"):
                 raise OSError(error.errno, error.cause) from None
