@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from discoagent.cli import main
+from discoagent.cli.command import GlobalOptions
 from discoagent.client import Disco
 from tests.agent.harness import scratch_directory, wait_until
 from tests.cli.agents import Agent, Pair, clear
@@ -45,6 +46,16 @@ def ask(capsys: pytest.CaptureFixture[str]) -> Ask:
         return Answer(code, captured.out, captured.err)
 
     return run
+
+
+@pytest.fixture
+def answers_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a short `--timeout` bound only the command's wait, however slowly the agent answers."""
+
+    def patient(options: GlobalOptions, **_: bool) -> Disco:
+        return Disco(options.socket, timeout=ANSWER_SECONDS)
+
+    monkeypatch.setattr(GlobalOptions, "disco", patient)
 
 
 @pytest.fixture

@@ -327,6 +327,7 @@ def test_a_file_of_all_services_is_not_emptied_at_once(disco: Disco, out: Path) 
     ("state", "why"),
     [({"ready": False}, "not ready yet"), ({"ready": True, "isolated": True}, "isolated")],
 )
+@pytest.mark.usefixtures("answers_in_time")
 def test_an_agent_that_may_lack_instances(
     stub_socket: str, ask: Ask, out: Path, state: dict[str, Any], why: str
 ) -> None:

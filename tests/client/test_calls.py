@@ -62,7 +62,7 @@ def test_two_lifetimes_contradict_each_other(given: Any) -> None:
     assert caught.value.field == "lifetime"
 
 
-@pytest.mark.parametrize("ttl", ["", "10", "10 s", "-1s", "1d", [], float("inf"), float("nan")])
+@pytest.mark.parametrize("ttl", ["", "10", "10 x", "-1s", "1M", [], float("inf"), float("nan")])
 def test_a_ttl_that_is_no_duration_is_refused_by_name(ttl: Any) -> None:
     with pytest.raises(InvalidRequest) as caught:
         Spec("web", ttl=ttl).register_call()
@@ -328,7 +328,7 @@ def test_a_moment(moment: "str | datetime", ms: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "moment", ["yesterday", "", "-", "-10", "-10d", "10m", "2026-13-01T00:00:00Z", 7, None]
+    "moment", ["yesterday", "", "-", "-10", "-10w", "10m", "2026-13-01T00:00:00Z", 7, None]
 )
 def test_an_invalid_time(moment: str) -> None:
     """The error shows how one is written."""

@@ -165,7 +165,7 @@ def test_an_instance_is_what_was_registered(disco: Disco) -> None:
         ({"meta": {"k": 1}}, "meta"),
         ({"meta": {1: "v"}}, "meta"),
         ({"wait_seen": 0}, "wait_seen"),
-        ({"ttl": "1ns"}, "ttl"),
+        ({"ttl": "1w"}, "ttl"),
         ({"address": "[::1]"}, "address"),
     ],
 )

@@ -176,7 +176,7 @@ def test_a_change_of_a_header_alone_takes_effect_and_lasts(way):
         name = "file" if way == "reload" else "shop"
         disco = site.enter_context(Disco(agent.socket, timeout=DEADLINE))
         disco.register("shop", static=True, hold=False, check=site.check("shop", "old"))
-        wait_until(lambda: disco.get(name).state == "passing")
+        wait_until(lambda: [it.state for it in disco.list(name)] == ["passing"])
 
         if way == "reload":
             site.write_file("new")
