@@ -42,6 +42,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         socket: the path of the agent's socket; None: DISCO_SOCKET, else the first default path
             where an agent listens.
         timeout: the longest time for one answer of the agent, such as "500ms", or seconds.
+        require: False: while no agent answers, wait for it where that is possible.
 
     Example:
         async with AsyncDisco() as disco:
@@ -50,9 +51,11 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
                 print(db.address, db.port)
     """
 
-    def __init__(self, socket: str | None = None, *, timeout: str | float = 2.0) -> None:
+    def __init__(
+        self, socket: str | None = None, *, timeout: str | float = 2.0, require: bool = True
+    ) -> None:
         seconds = calls.timeout_seconds(timeout)
-        super().__init__(AsyncConnectionPool(socket, seconds))
+        super().__init__(AsyncConnectionPool(socket, seconds, require=require))
         self._watches: WeakSet[AsyncWatchBase[Any]] = WeakSet()
 
     @property

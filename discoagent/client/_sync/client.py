@@ -43,6 +43,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         socket: the path of the agent's socket; None: DISCO_SOCKET, else the first default path
             where an agent listens.
         timeout: the longest time for one answer of the agent, such as "500ms", or seconds.
+        require: False: while no agent answers, wait for it where that is possible.
 
     Example:
         with Disco() as disco:
@@ -51,9 +52,11 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
                 print(db.address, db.port)
     """
 
-    def __init__(self, socket: str | None = None, *, timeout: str | float = 2.0) -> None:
+    def __init__(
+        self, socket: str | None = None, *, timeout: str | float = 2.0, require: bool = True
+    ) -> None:
         seconds = calls.timeout_seconds(timeout)
-        super().__init__(ConnectionPool(socket, seconds))
+        super().__init__(ConnectionPool(socket, seconds, require=require))
         self._watches: WeakSet[WatchBase[Any]] = WeakSet()
 
     @property

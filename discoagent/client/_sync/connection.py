@@ -248,7 +248,8 @@ class ConnectionPool:
     `timeout`: the longest time for one answer, in seconds.
     """
 
-    def __init__(self, socket: str | None, timeout: float) -> None:
+    def __init__(self, socket: str | None, timeout: float, *, require: bool = True) -> None:
+        self.require = require
         self.path = None if socket is None else socket_path.client_paths(socket)[0]
         self.timeout = timeout
         self.pid = os.getpid()
