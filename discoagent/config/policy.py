@@ -16,6 +16,7 @@ from fnmatch import fnmatchcase
 from ipaddress import ip_network
 
 EVERYBODY = "*"
+WILDCARD_PATTERNS_MAX = 10_000  # fewer than `fnmatch` keeps compiled
 Grants = tuple[tuple[str, tuple[str, ...]], ...]
 WHO_RULE = 'a list of users, of groups as "@staff", or "*"'
 NETWORKS_RULE = 'a list of networks such as "10.0.0.0/8"'
@@ -32,7 +33,15 @@ class Policy:
 
     def grant(self, service: str) -> tuple[str, tuple[str, ...]] | None:
         """Return the pattern for a service and its users; None if everyone may register it."""
-        return next((it for it in self.register if fnmatchcase(service, it[0])), None)
+        return next((it for it in self.register if _matches(service, it[0])), None)
+
+
+def _has_wildcard(glob: str) -> bool:
+    return "*" in glob or "?" in glob or "[" in glob
+
+
+def _matches(service: str, glob: str) -> bool:
+    return fnmatchcase(service, glob) if _has_wildcard(glob) else service == glob
 
 
 def who(value: object) -> tuple[str, ...]:
@@ -57,6 +66,11 @@ def grants(value: object) -> Grants:
             read.append((str(glob), who(names)))
         except ValueError as error:
             raise ValueError(f"of {glob!r} {error}") from None
+    wildcards = [glob for glob, _ in read if _has_wildcard(glob)]
+    if len(wildcards) > WILDCARD_PATTERNS_MAX:
+        raise ValueError(f"must have at most {WILDCARD_PATTERNS_MAX} patterns with wildcards")
+    for glob in wildcards:
+        fnmatchcase("", glob)  # compiles it here, so that no registration stalls the event loop
     return tuple(read)
 
 

@@ -1,10 +1,11 @@
 """The table `[policy]`: its values, and the errors for wrong ones."""
 
+import fnmatch
 from pathlib import Path
 
 import pytest
 
-from discoagent.config import config
+from discoagent.config import config, policy
 from discoagent.config.config import ConfigError
 from discoagent.config.policy import Policy
 
@@ -45,3 +46,19 @@ def test_an_invalid_policy(text: str, said: str, tmp_path: Path) -> None:
     """Is named as every key is."""
     with pytest.raises(ConfigError, match=said):
         written(tmp_path, text)
+
+
+def test_a_registration_compiles_no_pattern(monkeypatch):
+    """Thousands of them would stall the event loop for seconds."""
+    table = {"literal-name": ["root"], "uncommon-*": ["root"], "uncommon?": ["root"]}
+    rules = policy.Policy(register=policy.grants(table))
+    monkeypatch.delattr(fnmatch, "translate")
+
+    assert rules.grant("uncommon1") == ("uncommon?", ("root",))
+
+
+def test_too_many_patterns_with_wildcards():
+    table = {f"web-{number}-*": ["root"] for number in range(policy.WILDCARD_PATTERNS_MAX + 1)}
+
+    with pytest.raises(ValueError, match="at most 10000 patterns"):
+        policy.grants(table)

@@ -34,6 +34,7 @@ LIMITS = {
     "TOML: parts of a dotted key, and levels of brackets": "system/DEPTH_MAX",
     "TOML: characters of a number, or of a key without quotes": "system/WORD_MAX",
     "TOML: dots outside of strings and comments": "system/DOTS_MAX",
+    "`policy.register`: patterns with wildcards": "WILDCARD_PATTERNS_MAX",
     "deregistered instances that an agent remembers": "TOMBSTONES_MAX",
     "checks of an instance": "CHECKS_MAX",
     "`interval`": "INTERVAL_MS_MIN INTERVAL_MS_MAX",
