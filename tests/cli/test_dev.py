@@ -15,8 +15,8 @@ import dns.message
 import dns.query
 import pytest
 
-from discoagent.cli.dev import Scratch
 from discoagent.client import Disco
+from discoagent.testing.scratch import Scratch
 from tests.agent.harness import wait_until
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, ctl, ended, environment, line, remark, started
 from tests.processes import command_line
@@ -30,7 +30,7 @@ raise SystemExit(7)
 """
 MAKE_AND_DIE = """
 import os, signal
-from discoagent.cli.dev import Scratch
+from discoagent.testing.scratch import Scratch
 print(Scratch("dev-1.sock").path, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """

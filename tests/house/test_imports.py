@@ -13,6 +13,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("api", "checks", "mesh", "store"),
     ("client", "config", "sim"),
     ("agent", "aio"),
+    ("adapters", "testing"),
     ("daemon", "doors"),
     ("cli",),
 )
@@ -36,6 +37,7 @@ AGENT: tuple[tuple[str, ...], ...] = (
 )
 KNOWS_ZMQ = {"client", "mesh"}
 CLI_KNOWS = {"api", "client", "doors", "endpoints", "errors", "model", "syscalls", "system"}
+CLI_KNOWS |= {"testing"}  # `dev` has the same kind of directory
 
 FILES = [path for path in python_files("discoagent") if path != PACKAGE / "__init__.py"]
 
