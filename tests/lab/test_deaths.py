@@ -15,16 +15,17 @@ HEARTBEAT = 1.0
 KILLED = 0.5  # seconds until a killed agent is down where nothing is granted to it
 
 
-def test_a_host_loses_power() -> None:
-    """Its entries are gone everywhere after `down_after`, and it is shown as down."""
-    with running(5) as cluster:
+@pytest.mark.parametrize("last", [2, 5])
+def test_a_host_loses_power(last: int) -> None:
+    """Its entries are gone everywhere after `down_after`, also where there is no witness."""
+    with running(last) as cluster:
         begin = now()
-        cluster.lose_power(5)
+        cluster.lose_power(last)
 
-        for host in cluster.others(5):
-            host.app.wait_for("removed", "web/web-80@h5", begin, DOWN_AFTER + SLACK)
-            assert host.states()["h5"] == "down"
-        demand_removed_alone(cluster, [5], begin)
+        for host in cluster.others(last):
+            host.app.wait_for("removed", f"web/web-80@h{last}", begin, DOWN_AFTER + SLACK)
+            assert host.states()[f"h{last}"] == "down"
+        demand_removed_alone(cluster, [last], begin)
 
 
 def test_the_seed_loses_power_and_returns() -> None:

@@ -77,6 +77,16 @@ def test_a_process_in_another_pid_namespace() -> None:
 
 
 @pytest.mark.root
+def test_the_host_registers_a_process_of_a_container(asker: Raw) -> None:
+    """By its pid on the host; the instance ends with it."""
+    events = asker.watch("boxed")
+    with a_container() as (_, inner):
+        assert asker.register("boxed", id="boxed", lifetime=["process", inner]).owner.pid == inner
+
+    assert events.until(lambda it: it.kind == "removed").cause.startswith("exit")
+
+
+@pytest.mark.root
 def test_no_commands_for_a_container() -> None:
     """They would run outside of it, as root where its user is root."""
 
