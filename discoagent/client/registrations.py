@@ -348,6 +348,15 @@ ENDS = Overlaps[HeldRegistration]()
 """The registrations of all clients whose deregistration is under way."""
 
 
+def _forget_parent() -> None:
+    global _newest_lock  # noqa: PLW0603 - another thread of the parent may have held it
+    _newest_lock = threading.Lock()
+    _newest.clear()
+
+
+os.register_at_fork(after_in_child=_forget_parent)
+
+
 def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
     """Make each of these the successor of an earlier registration of its id on this agent."""
     with _newest_lock:

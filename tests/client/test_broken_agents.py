@@ -481,50 +481,6 @@ def names_of_threads() -> list[str]:
 # -- processes -------------------------------------------------------------------------------------
 
 
-def test_the_child_of_a_fork_gets_an_error_that_names_it(path: str) -> None:
-    """In a process of its own: forking one with threads is what the test is about."""
-    program = """
-import os, sys, warnings
-from discoagent.client import Disco
-warnings.filterwarnings("ignore", "This process .* is multi-threaded")  # since Python 3.12
-disco = Disco(sys.argv[1], timeout=30)
-disco.ping()
-watch = disco.watch()
-web = disco.register("web")
-parent = os.getpid()
-child = os.fork()
-if child == 0:
-    for ask in (disco.ping, disco.watch, lambda: next(watch), lambda: web.update(port=1)):
-        try:
-            ask()
-        except Exception as error:
-            print(type(error).__name__, error.kind, str(parent) in str(error), flush=True)
-    web.close()
-    disco.close()
-    with Disco(sys.argv[1], timeout=30) as own:
-        print(own.ping()["node"], flush=True)
-    os._exit(0)
-os.waitpid(child, 0)
-print(disco.ping()["node"])
-web.close()
-watch.close()
-disco.close()
-"""
-    with Stub(path, friendly) as stub:
-        ran = subprocess.run(
-            [sys.executable, "-X", "dev", "-c", program, path],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
-        operations = [operation for operation, _ in stub.seen]
-
-    assert ran.stderr == ""
-    assert ran.stdout.splitlines() == ["DiscoError fork True"] * 4 + ["a", "a"]
-    assert operations.count("deregister") == 1
-
-
 def test_the_client_loads_neither_a_loop_nor_a_command_line() -> None:
     program = """
 import sys

@@ -84,7 +84,7 @@ def test_a_dropped_watch_leaves_nothing_behind(path: str, connect: Connect) -> N
         del event
         stub.wait_for("cancel")
 
-        assert list(disco._watches) == []
+        assert list(disco._state.watches) == []
 
 
 def test_a_watchs_own_time_is_over(path: str, connect: Connect) -> None:

@@ -6,8 +6,6 @@ not known. All other tests of the client are for both, with `tests/client/blocki
 
 import asyncio
 import socket
-import subprocess
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
@@ -270,7 +268,7 @@ def test_thousands_at_a_time_are_answered(agent: AgentProcess) -> None:
     with_client(agent.socket, story)
 
 
-def test_another_loop_is_refused(agent: AgentProcess) -> None:
+def test_a_second_open_loop_is_refused(agent: AgentProcess) -> None:
     disco = AsyncDisco(agent.socket)
     with asyncio.Runner() as first:
         first.run(disco.ping())
@@ -295,41 +293,3 @@ def test_a_listener_that_accepts_nothing_is_a_timeout_and_blocks_no_task(path: s
             assert isinstance(await asking, TimeoutExpired)
 
         with_client(path, story, timeout=SHORT)
-
-
-def test_the_child_of_a_fork_gets_an_error_that_names_it(path: str) -> None:
-    """In a process of its own."""
-    program = """
-import asyncio, os, sys
-from discoagent.aio import AsyncDisco
-
-async def parent():
-    asyncio.get_running_loop().slow_callback_duration = 60  # it would be a word on stderr
-    disco = AsyncDisco(sys.argv[1], timeout=30)
-    web = await disco.register("web")
-    watch = await disco.watch()
-    child = os.fork()
-    if child == 0:
-        for asked in (disco.ping(), anext(watch), web.update(port=1), disco.track("a", "b")):
-            try:
-                asked.send(None)
-            except Exception as error:
-                print(type(error).__name__, error.kind, str(os.getppid()) in str(error), flush=True)
-        os._exit(0)
-    os.waitpid(child, 0)
-    print((await disco.ping())["node"])
-    await disco.close()
-
-asyncio.run(parent())
-"""
-    with Stub(path, friendly):
-        ran = subprocess.run(
-            [sys.executable, "-X", "dev", "-W", "ignore::RuntimeWarning", "-c", program, path],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
-
-    assert ran.stderr == ""
-    assert ran.stdout.splitlines() == ["DiscoError fork True"] * 4 + ["a"]

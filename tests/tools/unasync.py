@@ -26,6 +26,7 @@ RULES = [
         (r"Async(?=[A-Z])", ""),  # AsyncDisco, AsyncIterator
         (r"\b_async\b", "_sync"),
         (r"for the tasks of one event loop", "for all threads of a process"),
+        (r"^ *When its event loop is closed(?:.+\n)+\n", ""),  # a paragraph
         (r"\bto this task\b", "to this thread"),
     )
 ]

@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
-from weakref import WeakSet
 
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool
@@ -38,6 +37,12 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
     It connects when it is first used. At the end of `async with` it is closed: what it registered
     is deregistered, and its watches end.
 
+    It also works in the child of a fork, where it begins without registrations and watches. Those
+    of the parent stay the parent's: in the child, their use raises and `close` leaves them.
+
+    When its event loop is closed, it works in the next one. Registrations and watches stay, but
+    leases are renewed and registrations repeated only from its first use in that loop.
+
     Args:
         socket: the path of the agent's socket; None: DISCO_SOCKET, else the first default path
             where an agent listens.
@@ -56,7 +61,6 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
     ) -> None:
         seconds = calls.timeout_seconds(timeout)
         super().__init__(AsyncConnectionPool(socket, seconds, require=require))
-        self._watches: WeakSet[AsyncWatchBase[Any]] = WeakSet()
 
     @property
     def timeout(self) -> float:
@@ -74,16 +78,17 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             disco = AsyncDisco()
             await disco.close()
         """
-        if self._pool.closed or not self._pool.ours:
+        state = self._state
+        if state.pool.closed:
             return
-        self._pool.closed = True
-        for watch in list(self._watches):
+        state.pool.closed = True
+        for watch in list(state.watches):
             await watch.close()
         try:
-            if self._made is not None:
-                await self._made.keeper.close()
+            if state.requests is not None:
+                await state.requests.keeper.close()
         finally:
-            self._pool.close()
+            state.pool.close()
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -493,7 +498,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         self._pool.check()
         limit = calls.longest(timeout, "timeout")
         watch = kind(self._pool, call, from_token=from_token, timeout=limit, on_link=on_link)
-        self._watches.add(watch)
+        self._state.watches.add(watch)
         return watch
 
 

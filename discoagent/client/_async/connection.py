@@ -14,7 +14,7 @@ from typing import Any, Self, TypeVar
 
 from discoagent.api import socket_path
 from discoagent.client import calls
-from discoagent.client._sync.connection import WINDOW, Connection, forked
+from discoagent.client._sync.connection import WINDOW, Connection, forked, this_process
 from discoagent.client.calls import Greeting
 from discoagent.client.session import Call, CallOutcome, Quality, Reply
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
@@ -164,6 +164,8 @@ class AsyncConnection:
     def cancel(self, stream: Stream) -> None:
         """End a stream."""
         if self._streams.pop(stream.number, None) is not None and self.lost is None:
+            if self._loop.is_closed():
+                return
             self._connection.session.forget(stream.number)
             with suppress(DiscoError):
                 self.notify(calls.cancel(stream.number))
@@ -261,6 +263,8 @@ class AsyncConnection:
         self._loop.remove_reader(self._connection.descriptor)
         self._loop.remove_writer(self._connection.descriptor)
         self._connection.close()
+        if self._loop.is_closed():  # none of its tasks will run again
+            return
         for future in list(self._waiting.values()):
             if not future.done():
                 future.set_result(CallOutcome(error=why))
@@ -280,16 +284,26 @@ class AsyncConnectionPool:
         self.path = None if socket is None else socket_path.client_paths(socket)[0]
         self.timeout = timeout
         self.pid = os.getpid()
+        self._process = this_process()
         self.closed = False
         self.on_lost: Callable[[], None] = lambda: None
+        self.on_new_loop: Callable[[], None] = lambda: None
         self._quality: ContextVar[Quality | None] = ContextVar("quality", default=None)
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._inherited_loop: asyncio.AbstractEventLoop | None = None
         self._connection: AsyncConnection | None = None
 
     @property
     def ours(self) -> bool:
         """True in the process that made this; False in the child of a fork."""
-        return self.pid == os.getpid()
+        return self._process == this_process()
+
+    def for_child(self) -> Self:
+        """Return a pool like this one for the child of a fork, with connections of its own."""
+        pool = type(self)(self.path, self.timeout, require=self.require)
+        pool.closed = self.closed
+        pool._inherited_loop = self._loop or self._inherited_loop  # noqa: SLF001
+        return pool
 
     @property
     def quality(self) -> Quality:
@@ -297,22 +311,37 @@ class AsyncConnectionPool:
         return self._quality.get() or Quality()
 
     def check(self) -> None:
-        """Raise DiscoError in the child of a fork, in another loop, and after `close`."""
+        """Raise DiscoError in the child of a fork, in a second open loop, and after `close`."""
         self._check_place()
         if self.closed:
             raise DiscoError("this AsyncDisco was closed", kind="closed")
 
     def _check_place(self) -> None:
         if not self.ours:
-            raise forked("AsyncDisco", self.pid)
+            raise forked("registration or watch", self.pid)
         loop = asyncio.get_running_loop()
-        if self._loop is None:
-            self._loop = loop
+        if self._loop is loop:
+            return
+        if loop is self._inherited_loop:  # its epoll instance is also the parent's
+            raise DiscoError(
+                "this event loop was inherited through a fork: use the AsyncDisco in a new one",
+                kind="fork",
+            )
+        self.follow_loop()
         if self._loop is not loop:
             raise DiscoError(
-                "this AsyncDisco is used in another event loop: make a new one in this loop",
+                "this AsyncDisco is used in another event loop, which is not closed: make a new "
+                "one in this loop",
                 kind="loop",
             )
+
+    def follow_loop(self) -> None:
+        """Belong to the running loop, unless this belongs to one that is not closed."""
+        if self._loop is None or self._loop.is_closed():
+            if self._connection is not None:
+                self._connection.close()
+            self._loop, self._connection = asyncio.get_running_loop(), None
+            self.on_new_loop()
 
     async def ask(self, call: Call[T]) -> T:
         """Make a call. Raises the agent's error, AgentUnavailable, TimeoutExpired.

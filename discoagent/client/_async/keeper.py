@@ -41,6 +41,15 @@ class AsyncKeeper:
         self._closed = False
         self._helpless = False  # the agent cannot be reached
         pool.on_lost = self._wake.set
+        pool.on_new_loop = self._resume
+
+    def _resume(self) -> None:
+        """Go on in a new event loop: the tasks of the former one have ended with it."""
+        self._task, self._changes = None, set()
+        self._wake, self._moved = asyncio.Event(), asyncio.Event()
+        self._pool.on_lost = self._wake.set
+        if not self._closed and not self._held.idle:
+            self._start()
 
     def hold(self, registrations: Iterable[HeldRegistration]) -> None:
         """Hold registrations that the agent has confirmed, in place of those of the same id."""
@@ -143,6 +152,7 @@ class AsyncKeeper:
         If the agent cannot be reached, or if the caller is cancelled, this returns earlier, and a
         thread continues as long as this process runs.
         """
+        self._pool.follow_loop()
         try:
             if self._changes:
                 await asyncio.wait(self._changes)

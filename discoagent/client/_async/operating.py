@@ -1,5 +1,6 @@
 """The methods of a client for the operator of a node: the cluster, the event log, the agent."""
 
+from abc import abstractmethod
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING
 
@@ -19,7 +20,9 @@ if TYPE_CHECKING:
 class AsyncOperatorMethods:
     """The part of `AsyncDisco` for the operator of a node."""
 
-    _pool: AsyncConnectionPool
+    @property
+    @abstractmethod
+    def _pool(self) -> AsyncConnectionPool: ...
 
     # -- the cluster -------------------------------------------------------------------------------
 

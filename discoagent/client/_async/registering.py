@@ -3,9 +3,11 @@
 from collections.abc import Iterable, Mapping
 from threading import Lock
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncConnectionPool
+from discoagent.client._sync.connection import this_process
 from discoagent.client.calls import CheckReport
 from discoagent.errors import DiscoError
 from discoagent.model.instance import NO_META, Instance
@@ -16,29 +18,53 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
         AsyncRegistrationRequests,
         AsyncTrack,
     )
+    from discoagent.client._async.watch import AsyncWatchBase
     from discoagent.client.registrations import Spec
     from discoagent.model.check import Check
     from discoagent.model.presence import Tracked
     from discoagent.model.results import DrainPlan, SeenResult
 
 
+class AsyncProcessState:
+    """What a client has in one process. The child of a fork begins with a new one."""
+
+    def __init__(self, pool: AsyncConnectionPool) -> None:
+        self.pool = pool
+        self.requests: AsyncRegistrationRequests | None = None
+        self.making = Lock()
+        self.watches: WeakSet[AsyncWatchBase[Any]] = WeakSet()
+
+
 class AsyncRegistrationMethods:
     """The part of `AsyncDisco` that changes registrations of this node."""
 
     def __init__(self, pool: AsyncConnectionPool) -> None:
-        self._pool = pool
-        self._made: AsyncRegistrationRequests | None = None
-        self._making = Lock()
+        # Those of ancestors are kept, so that a child does not finalize their tasks and watches.
+        self._states = {this_process(): AsyncProcessState(pool)}
+
+    @property
+    def _state(self) -> AsyncProcessState:
+        process = this_process()
+        state = self._states.get(process)
+        if state is None:  # without a lock, which a thread of the parent may have held
+            *_, inherited = self._states.copy().values()
+            state = self._states.setdefault(process, AsyncProcessState(inherited.pool.for_child()))
+        return state
+
+    @property
+    def _pool(self) -> AsyncConnectionPool:
+        return self._state.pool
 
     @property
     def _requests(self) -> "AsyncRegistrationRequests":
         """The requests that make, change and end registrations; loaded with the first of them."""
         from discoagent.client._async.handles import AsyncRegistrationRequests
 
-        with self._making:
-            if self._made is None:
-                self._made = AsyncRegistrationRequests(self._pool)
-            return self._made
+        state = self._state
+        with state.making:
+            if state.requests is None:
+                state.requests = AsyncRegistrationRequests(state.pool)
+            return state.requests
 
     async def register(
         self,

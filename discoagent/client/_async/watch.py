@@ -46,6 +46,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         self._progress = WatchProgress(self.read, call, from_token, on_link)
         self._reading = asyncio.Lock()
         self._closing = asyncio.Event()
+        self._loop: asyncio.AbstractEventLoop | None = None  # of the last reader
         self._stream: Stream | None = None
         self._began = False  # from then on it survives restarts of the agent
 
@@ -104,6 +105,10 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
     async def _next(self, deadline: float | None) -> E | None:
         if not self.closed:
             self._pool.check()
+            if self._loop is not (loop := asyncio.get_running_loop()):
+                if self._loop is not None:  # these two belong to the loop in which they waited
+                    self._reading, self._closing = asyncio.Lock(), asyncio.Event()
+                self._loop = loop
         ready = self._progress.ready
         try:
             async with self._reading:

@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
-from weakref import WeakSet
 
 from discoagent.client import calls
 from discoagent.client._sync.connection import Closing, ConnectionPool
@@ -39,6 +38,9 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
     It connects when it is first used. At the end of `with` it is closed: what it registered
     is deregistered, and its watches end.
 
+    It also works in the child of a fork, where it begins without registrations and watches. Those
+    of the parent stay the parent's: in the child, their use raises and `close` leaves them.
+
     Args:
         socket: the path of the agent's socket; None: DISCO_SOCKET, else the first default path
             where an agent listens.
@@ -57,7 +59,6 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
     ) -> None:
         seconds = calls.timeout_seconds(timeout)
         super().__init__(ConnectionPool(socket, seconds, require=require))
-        self._watches: WeakSet[WatchBase[Any]] = WeakSet()
 
     @property
     def timeout(self) -> float:
@@ -75,16 +76,17 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             disco = Disco()
             disco.close()
         """
-        if self._pool.closed or not self._pool.ours:
+        state = self._state
+        if state.pool.closed:
             return
-        self._pool.closed = True
-        for watch in list(self._watches):
+        state.pool.closed = True
+        for watch in list(state.watches):
             watch.close()
         try:
-            if self._made is not None:
-                self._made.keeper.close()
+            if state.requests is not None:
+                state.requests.keeper.close()
         finally:
-            self._pool.close()
+            state.pool.close()
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -492,7 +494,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         self._pool.check()
         limit = calls.longest(timeout, "timeout")
         watch = kind(self._pool, call, from_token=from_token, timeout=limit, on_link=on_link)
-        self._watches.add(watch)
+        self._state.watches.add(watch)
         return watch
 
 

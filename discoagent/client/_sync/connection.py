@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from math import ceil
 from types import TracebackType
 from typing import Any, Self, TypeVar
+from weakref import WeakSet
 
 from discoagent.api import socket_path
 from discoagent.api.protocol import REQUEST_BYTES_MAX
@@ -41,6 +42,34 @@ PENDING = CallOutcome()
 POLL_MS_MAX = 2**31 - 1  # about 25 days
 
 
+class _Forks:
+    """Closes the connections that the child of a fork inherits.
+
+    With its copies, the agent would go on counting them and their watches after the parent's end.
+    """
+
+    def __init__(self) -> None:
+        self.connections: WeakSet[Connection] = WeakSet()
+        self.depth = 0  # forks between the first process and this one
+        os.register_at_fork(after_in_child=self._in_child)
+
+    def _in_child(self) -> None:
+        self.depth += 1
+        for connection in list(self.connections):
+            connection.close()
+
+
+_forks = _Forks()
+
+
+def this_process() -> tuple[int, int]:
+    """Return what tells this process from its ancestors.
+
+    The pid may be that of an ancestor that has ended, and a fork in C leaves the depth as it is.
+    """
+    return os.getpid(), _forks.depth
+
+
 class Connection:
     """A connection to one incarnation of the agent, for one thread at a time. It never reconnects.
 
@@ -51,6 +80,7 @@ class Connection:
     def __init__(self, path: str | None, timeout: float = 0.0) -> None:
         """Connect to this path, or to the first default one. Raises as `socket_path.connect`."""
         self.path, self._socket = socket_path.connect(socket_path.client_paths(path), timeout)
+        _forks.connections.add(self)
         self._socket.settimeout(0)
         self.descriptor = self._socket.fileno()
         self.real_path = os.path.realpath(self.path)  # another client may know the agent by a link
@@ -253,6 +283,7 @@ class ConnectionPool:
         self.path = None if socket is None else socket_path.client_paths(socket)[0]
         self.timeout = timeout
         self.pid = os.getpid()
+        self._process = this_process()
         self.closed = False
         self._lock = threading.Lock()
         self._idle: list[Connection] = []
@@ -261,7 +292,13 @@ class ConnectionPool:
     @property
     def ours(self) -> bool:
         """True in the process that made this; False in the child of a fork."""
-        return self.pid == os.getpid()
+        return self._process == this_process()
+
+    def for_child(self) -> Self:
+        """Return a pool like this one for the child of a fork, with connections of its own."""
+        pool = type(self)(self.path, self.timeout, require=self.require)
+        pool.closed = self.closed
+        return pool
 
     @property
     def quality(self) -> Quality:
@@ -272,7 +309,7 @@ class ConnectionPool:
     def check(self) -> None:
         """Raise DiscoError in the child of a fork, and after `close`."""
         if not self.ours:
-            raise forked("Disco", self.pid)
+            raise forked("registration", self.pid)
         if self.closed:
             raise DiscoError("this Disco was closed", kind="closed")
 
@@ -389,7 +426,7 @@ def forked(what: str, pid: int) -> DiscoError:
     """Return the error for the use of an object in the child of a fork."""
     return DiscoError(
         f"this {what} was made in process {pid} and does not work after a fork: "
-        f"make a new Disco in process {os.getpid()}",
+        f"make a new one in process {os.getpid()}",
         kind="fork",
     )
 

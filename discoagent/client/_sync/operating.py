@@ -1,6 +1,7 @@
 # Made from _async/operating.py by tests/tools/unasync.py.
 """The methods of a client for the operator of a node: the cluster, the event log, the agent."""
 
+from abc import abstractmethod
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
@@ -20,7 +21,9 @@ if TYPE_CHECKING:
 class OperatorMethods:
     """The part of `Disco` for the operator of a node."""
 
-    _pool: ConnectionPool
+    @property
+    @abstractmethod
+    def _pool(self) -> ConnectionPool: ...
 
     # -- the cluster -------------------------------------------------------------------------------
 

@@ -1,0 +1,222 @@
+"""A client in the child of a fork, and in the next event loop."""
+
+import asyncio
+import subprocess
+import sys
+from pathlib import Path
+
+from discoagent.aio import AsyncDisco
+from discoagent.client import Disco
+from tests.agent.harness import DEADLINE, AgentProcess, start_agent, wait_until
+
+PRELUDE = """
+import asyncio, gc, multiprocessing, os, signal, sys, threading, warnings
+from discoagent import Disco, DiscoError
+from discoagent.aio import AsyncDisco
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")  # since Python 3.12
+
+def in_child(work):
+    if (child := os.fork()) == 0:
+        signal.alarm(20)
+        work()
+        gc.collect()
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+
+def sockets():
+    links = (os.path.realpath(f"/proc/self/fd/{it}") for it in os.listdir("/proc/self/fd"))
+    return sum("socket:" in it for it in links)
+
+def kind_of(ask):
+    try:
+        ask()
+    except DiscoError as error:
+        return error.kind
+
+def ids(instances):
+    return [it.id for it in instances]
+"""
+
+
+def lines_of(agent: AgentProcess, program: str) -> list[str]:
+    """Run a program, which must end well and write nothing to stderr."""
+    ran = subprocess.run(
+        [sys.executable, "-u", "-W", "default", "-c", PRELUDE + program, agent.socket],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+    assert (ran.stderr, ran.returncode) == ("", 0)
+    return ran.stdout.splitlines()
+
+
+def test_each_process_has_its_own_registrations_and_connections(agent: AgentProcess) -> None:
+    program = """
+disco = Disco(sys.argv[1], timeout=30)
+web = disco.register("own", id="parent")
+watch = disco.watch("own")
+
+def grandchild():
+    disco.register("own", id="grandchild")
+    print(ids(disco.list("own")))
+    disco.close()
+
+def child():
+    print(sockets(), kind_of(lambda: next(watch)), kind_of(lambda: web.update(port=1)))
+    disco.register("own", id="child")
+    in_child(grandchild)
+    print(ids(disco.list("own")))
+    web.close(), watch.close(), disco.close()
+
+in_child(child)
+print(ids(disco.list("own")), web.update(port=2).port)
+print(next(it.kind for it in watch if it.instance and it.instance.port == 2))
+disco.close()
+in_child(lambda: print(kind_of(disco.ping)))
+"""
+    assert lines_of(agent, program) == [
+        "0 fork fork",
+        "['child', 'grandchild', 'parent']",
+        "['child', 'parent']",
+        "['parent'] 2",
+        "updated",
+        "closed",
+    ]
+
+
+def test_a_child_that_ends_as_a_program_does_leaves_the_parent_alone(agent: AgentProcess) -> None:
+    program = """
+with Disco(sys.argv[1], timeout=30) as disco, disco.register("ends", id="a") as web:
+    if (child := os.fork()) == 0:
+        sys.exit()
+    os.waitpid(child, 0)
+    print(web.update(port=1).port)
+"""
+    assert lines_of(agent, program) == ["1"]
+
+
+def test_a_fork_while_other_threads_hold_locks_and_wait_for_answers(agent: AgentProcess) -> None:
+    program = """
+from discoagent.client import registrations
+disco = Disco(sys.argv[1], timeout=30)
+disco.register("locks", id="parent")
+locks = [disco._pool._lock, disco._requests.keeper._lock, disco._state.making]
+locks.append(registrations._newest_lock)
+holding, forked = threading.Event(), threading.Event()
+
+def hold():
+    with disco._pool.connection():
+        for lock in locks:
+            lock.acquire()
+        holding.set()
+        forked.wait()
+        for lock in locks:
+            lock.release()
+
+def child():
+    print(sockets(), disco.register("locks", id="child").instance.id)
+    disco.close()
+
+threading.Thread(target=hold).start()
+holding.wait()
+in_child(child)
+forked.set()
+print(ids(disco.list("locks")))
+disco.close()
+"""
+    assert lines_of(agent, program) == ["0 child", "['parent']"]
+
+
+def test_the_workers_of_multiprocessing(agent: AgentProcess) -> None:
+    program = """
+disco, awaited = Disco(sys.argv[1], timeout=30), AsyncDisco(sys.argv[1], timeout=30)
+disco.ping(), asyncio.run(awaited.register("pool", id="parent"))
+print(threading.active_count())
+
+def work(_):
+    return ids(disco.list("pool")) + ids(asyncio.run(awaited.list("pool")))
+
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    print(pool.map(work, range(6)) == [["parent", "parent"]] * 6)
+asyncio.run(awaited.close())
+print(disco.list("pool"))
+disco.close()
+"""
+    assert lines_of(agent, program) == ["1", "True", "[]"]
+
+
+def test_a_fork_within_a_running_loop(agent: AgentProcess) -> None:
+    program = """
+disco = AsyncDisco(sys.argv[1], timeout=30)
+
+async def child(web, watch):
+    for asked in (anext(watch), web.update(port=1)):
+        try:
+            await asked
+        except DiscoError as error:
+            print(error.kind)
+    await disco.register("running", id="child")
+    print(ids(await disco.list("running")))
+    await web.close(), await watch.close(), await disco.close()
+
+async def parent():
+    async with disco:
+        web, watch = await disco.register("running", id="parent"), await disco.watch("running")
+        in_child(lambda: asyncio.run(child(web, watch)))
+        print(ids(await disco.list("running")), (await anext(watch)).kind)
+
+asyncio.run(parent())
+"""
+    assert lines_of(agent, program) == ["fork", "fork", "['child', 'parent']", "['parent'] added"]
+
+
+def test_the_loop_of_the_parent_is_refused(agent: AgentProcess) -> None:
+    program = """
+disco, loop = AsyncDisco(sys.argv[1], timeout=30), asyncio.new_event_loop()
+loop.run_until_complete(disco.ping())
+in_child(lambda: print(kind_of(lambda: loop.run_until_complete(disco.ping()))))
+print(loop.run_until_complete(disco.ping())["node"])
+loop.close()
+asyncio.run(disco.close())
+"""
+    assert lines_of(agent, program) == ["fork", "a"]
+
+
+def test_registrations_and_watches_go_on_in_the_next_loop(agent: AgentProcess) -> None:
+    disco = AsyncDisco(agent.socket, timeout=DEADLINE)
+
+    async def first():
+        watch = await disco.watch("loops")
+        assert (await anext(watch)).kind == "synced"
+        return watch, await disco.register("loops", port=1)
+
+    async def second():
+        assert (await web.update(port=2)).port == 2
+        async for event in watch:
+            if event.instance and event.instance.port == 2:
+                return
+
+    watch, web = asyncio.run(first())
+    asyncio.run(asyncio.wait_for(second(), DEADLINE))
+    asyncio.run(disco.close())
+
+    with Disco(agent.socket, timeout=DEADLINE) as other:
+        assert other.list("loops") == []
+
+
+def test_the_next_loop_registers_again_with_a_restarted_agent(tmp_path: Path) -> None:
+    with start_agent(tmp_path) as agent:
+        disco = AsyncDisco(agent.socket, timeout=DEADLINE)
+        asyncio.run(disco.register("job", ttl=1))
+        with Disco(agent.socket, timeout=DEADLINE) as other:
+            wait_until(lambda: not other.list("job"))
+        agent.stop()
+
+    async def second():
+        async with disco:
+            return await disco.wait("job", timeout=DEADLINE)
+
+    with start_agent(tmp_path):
+        assert len(asyncio.run(second())) == 1
