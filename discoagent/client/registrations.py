@@ -8,6 +8,7 @@ instance that was closed while the agent was away would come back with the agent
 
 import heapq
 import os
+import re
 import threading
 from abc import abstractmethod
 from collections import deque
@@ -22,8 +23,9 @@ from discoagent.api.rules import target
 from discoagent.client import calls
 from discoagent.client.calls import Row, row_of, text_map, words
 from discoagent.client.overlaps import Overlaps
+from discoagent.client.server import Server, find_server
 from discoagent.client.session import Call, CallOutcome
-from discoagent.errors import DiscoError, InvalidRequest, NoInstance
+from discoagent.errors import Conflict, DiscoError, InvalidRequest, NoInstance
 from discoagent.model.instance import Body
 from discoagent.model.presence import MetaBody, full_ref, is_meta
 
@@ -34,6 +36,7 @@ RENEWALS_PER_TTL = 3
 PENDING_CALLS_MAX = 1_000
 BUSY_RETRY_SECONDS = 0.1
 RENEWING = frozenset({"renew", "retrack"})  # operations that renew a lease
+_OWNER_PID = re.compile(r"is registered by uid \d+ \(pid (\d+),")  # in the text of Conflict
 
 HeldKey = tuple[str, ...]  # an instance: service, id; a meta: "presence", topic, id
 
@@ -76,6 +79,11 @@ class LifetimeSpec:
     def ends_with_client(self) -> bool:
         """True if `Disco.close` ends it: it is neither static nor bound to another process."""
         return self.ttl is not None or (not self.static and self.pid in (None, os.getpid()))
+
+    @property
+    def ends_with_handle(self) -> bool:
+        """True if `close` of its handle ends it."""
+        return True
 
     def lifetime(self) -> dict[str, Any]:
         """Return the arguments `lifetime` and `wrapper`."""
@@ -132,11 +140,41 @@ class Spec(LifetimeSpec):
     replace: bool = False
     checks: "Check | Iterable[Check]" = ()
     verify: bool = False
+    shared: bool = field(default=False, kw_only=True)
+    _server: Server | None = field(default=None, kw_only=True, repr=False)
 
     def __post_init__(self) -> None:
         LifetimeSpec.__post_init__(self)
+        if self.shared and (self.pid is not None or self.static):
+            raise InvalidRequest(
+                "shared: the instance ends with the server, so give neither pid nor static",
+                field="shared",
+            )
+        # Only once: a worker closes its socket before it ends.
+        server = self._server or find_server(self.port) if self.shared else None
+        object.__setattr__(self, "_server", server)
         if isinstance(self.checks, Iterator):  # `restore_call` reads them again
             object.__setattr__(self, "checks", tuple(self.checks))
+
+    @property
+    def ends_with_client(self) -> bool:
+        """True if `Disco.close` ends it."""
+        return not self.shared and super(Spec, self).ends_with_client
+
+    @property
+    def ends_with_handle(self) -> bool:
+        """False if it is shared: other workers may still serve."""
+        return not self.shared
+
+    def after(self, error: DiscoError) -> Self | None:
+        """Return what to register in its place after this refusal, if anything.
+
+        A worker of an old master leaves the instance with the new master that has taken it over.
+        """
+        owner = _OWNER_PID.search(error.message) if isinstance(error, Conflict) else None
+        if self._server and owner and self._server.is_succeeded_by(int(owner[1])):
+            return replace(self, _server=Server(int(owner[1]), self._server.foreign))
+        return None
 
     def register_call(self) -> Call[Row]:
         """Return `register`."""
@@ -150,6 +188,11 @@ class Spec(LifetimeSpec):
             "replace": self.replace,
             **self.lifetime(),
         }
+        if self._server is not None and self.ttl is None:
+            arguments["lifetime"] = ["process", self._server.pid]
+            arguments["replace"] = self.replace or self._server.takes_over()
+            if self._server.foreign:  # only then, because agents up to 0.2.0 refuse the argument
+                arguments["shared"] = True
         if self.checks != ():
             arguments["checks"] = calls.packed_checks(self.checks)
         if self.verify:
@@ -273,7 +316,8 @@ class HeldRegistration:
     `incarnation`: of the agent that has confirmed it. `renewed` and `due`: the times of the last
     and the next renewal of its lease (monotonic seconds). `busy`: a call for it is under way.
     `closing`: the application has closed it. `ended`: the reason why the agent does not have it any
-    more. `successor`: a later registration of the same id by this process.
+    more. `successor`: a later registration of the same id by this process. `deregistered`: the
+    application has ended it by its name, which also ends a shared one.
     """
 
     spec: LifetimeSpec
@@ -284,6 +328,7 @@ class HeldRegistration:
     busy: bool = False
     closing: bool = False
     lapsed: bool = False
+    deregistered: bool = False
     ended: DiscoError | None = None
     successor: "HeldRegistration | None" = None
 
@@ -334,7 +379,7 @@ class HeldRegistration:
     def begin_end(self) -> bool:
         """Announce the call that ends it, while it is `busy`; False: that call must not be made."""
         ENDS.begin(self)  # first: a new registration either sees this, or has made it `over`
-        if self.over:
+        if self.over or not (self.spec.ends_with_handle or self.deregistered):
             ENDS.finish(self)
             return False
         return True

@@ -107,6 +107,12 @@ def facts(pid: int) -> ProcessFacts | None:
     return ProcessFacts(pid, start, real_uid, executable(pid), unit(pid), _is_ours(status))
 
 
+def parent(pid: int) -> int | None:
+    """Return the pid of a process's parent; None if the process is not running."""
+    status = _read(pid, "status")
+    return None if status is None else int(_numbers(status, b"PPid")[0])
+
+
 def _numbers(status: bytes, field: bytes) -> list[bytes]:
     """Return the numbers of a field in the text of /proc/PID/status."""
     return status.partition(b"\n%b:" % field)[2].partition(b"\n")[0].split()
@@ -158,6 +164,14 @@ def _is_ours(status: bytes) -> bool:
 def process_owner(process: ProcessFacts, boot: str) -> bytes:
     """Pack the owner of an entry that is bound to this process."""
     return pack_owner(process.owner, process.start, ("process", process.pid, process.start, boot))
+
+
+def with_owner(packed: bytes, owner: Owner) -> bytes:
+    """Return a packed owner with the same process, but the user and program of `owner`."""
+    named = process_of(packed)
+    assert named is not None
+    shown = pack_owner(owner._replace(pid=named[0]), named[1], ())
+    return packed[:OWNER_IDENTITY_BYTES] + shown[OWNER_IDENTITY_BYTES:]
 
 
 def user_owner(kind: str, owner: Owner) -> bytes:

@@ -90,6 +90,7 @@ class RegisterCall(NamedTuple):
     ref: tuple[int, int] | None = None
     registered_ms: int | None = None
     updated_ms: int | None = None
+    shared: bool = False
 
 
 class UpdateCall(NamedTuple):
@@ -407,6 +408,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "ref": rules.or_none(rules.ref),
             "registered_ms": rules.or_none(rules.number),
             "updated_ms": rules.or_none(rules.number),
+            "shared": rules.flag,
         },
     ),
     "update": Operation(

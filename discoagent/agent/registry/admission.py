@@ -126,8 +126,8 @@ class Admission:
         what = f"{before.name}/{before.id} is registered by {credentials.describe(owner)}"
         if not call.replace:
             raise Conflict(
-                f"{what}, whose {kind} lifetime has not ended; use another id, or "
-                "`replace` to take it over",
+                f"{what}, whose {kind} lifetime has not ended; use another id, "
+                "`replace` to take it over, or `shared` in the workers of one server",
                 field="id",
             )
         if asker.uid not in (owner.uid, 0):

@@ -35,6 +35,13 @@ class Ownership(NamedTuple):
     wrapper: Process | None = None
     port_check: Look | None = None  # the check that the process listens on its port
     here: bool = True  # the client is not in a container
+    borrowed: bool = False  # the process is root's, and only lends the entry its lifetime
+
+    def owns(self, entry: Entry) -> bool:
+        """Return whether an entry has this owner."""
+        if self.borrowed and unpack_owner(entry.owner).uid != unpack_owner(self.owner).uid:
+            return False
+        return credentials.same_identity(entry.owner, self.owner)
 
 
 class Restated(Protocol):
@@ -116,12 +123,20 @@ class Entries:
     # -- validation
 
     def ownership(
-        self, wanted: LifetimeRequest, wrapper: int | None, asker: ClientCredentials
+        self,
+        wanted: LifetimeRequest,
+        wrapper: int | None,
+        asker: ClientCredentials,
+        *,
+        shared: bool = False,
     ) -> Ownership:
-        """Return owner and lifetime for a request. Raises an exception if it is not permitted."""
+        """Return owner and lifetime for a request. Raises an exception if it is not permitted.
+
+        `shared`: the process may be the master of the client, and run as root.
+        """
         mine = self._process_of(asker)
         if wanted.kind == "process":
-            return self._process_ownership(wanted, wrapper, asker, mine)
+            return self._process_ownership(wanted, wrapper, asker, mine, shared=shared)
         if wrapper is not None:
             raise InvalidRequest(
                 f"wrapper: is allowed only with a process lifetime, not a {wanted.kind} lifetime",
@@ -145,6 +160,8 @@ class Entries:
         wrapping: int | None,
         asker: ClientCredentials,
         mine: Process | None,
+        *,
+        shared: bool,
     ) -> Ownership:
         if asker.pid == 0 or (mine is not None and not mine.facts.ours):
             raise InvalidRequest(
@@ -155,6 +172,11 @@ class Entries:
         process = mine if pid == asker.pid else self._lifetimes.processes.living(pid)
         if process is None:
             raise NoInstance(f"lifetime: process {pid} is not running", field="lifetime")
+        lifetime = Lifetime("process", pid=pid)
+        if shared and mine is not None and wrapping is None and _is_root_master(process, asker):
+            # The entry is the worker's user's, so that its checks never run as root.
+            owner = credentials.with_owner(process.owner, mine.facts.owner._replace(uid=asker.uid))
+            return Ownership(_actor(asker, mine), owner, lifetime, process, borrowed=True)
         # This also applies to the client's own process: since it connected, it may have changed its
         # user, or passed the connection to another process.
         if asker.uid not in (0, process.facts.uid):
@@ -173,7 +195,6 @@ class Entries:
                     field="wrapper",
                 )
             wrapper = mine
-        lifetime = Lifetime("process", pid=pid)
         return Ownership(_actor(asker, mine), process.owner, lifetime, process, wrapper)
 
     def check_room(self, field: str, owner: bytes) -> None:
@@ -338,6 +359,17 @@ class Entries:
 
     def _process_of(self, asker: ClientCredentials) -> Process | None:
         return self._lifetimes.processes.find(asker.pid) if asker.pid else None
+
+
+def _is_root_master(process: Process, asker: ClientCredentials) -> bool:
+    """Return whether a process of root is the master of an unprivileged client.
+
+    That is its parent, or the new master that the parent has started.
+    """
+    if process.facts.uid != 0 or asker.uid == 0:
+        return False
+    parent = credentials.parent(asker.pid)
+    return bool(parent) and parent in (process.facts.pid, credentials.parent(process.facts.pid))
 
 
 def _is_ours(process: Process | None) -> bool:

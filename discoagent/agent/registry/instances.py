@@ -10,7 +10,6 @@ from sys import intern
 
 from discoagent.agent.health.checker import Checker
 from discoagent.agent.health.port_check import Look
-from discoagent.agent.host import credentials
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import (
     KEEP,
@@ -119,7 +118,7 @@ class Instances:
         ownership = ownership._replace(port_check=port_check)
         if before is None:
             return self._add(call, key, ownership)
-        if credentials.same_identity(before.owner, ownership.owner):
+        if ownership.owns(before):
             return self._change(call, before, ownership), True
         if not self._entries.owner_is_running(before):
             self._entries.make_way(before)
@@ -137,7 +136,7 @@ class Instances:
         self, call: RegisterCall, asker: ClientCredentials
     ) -> tuple[Key, Ownership, Entry | None]:
         """Validate a registration; return its key, its owner, and the present entry of the key."""
-        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker)
+        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker, shared=call.shared)
         self._admission.admit(call, ownership, asker)
         # Services are few and their names occur often, so they are interned.
         key = (Kind.SERVICE, intern(call.service), call.id or _default_id(call, ownership))
@@ -149,7 +148,7 @@ class Instances:
                 field="ref",
             )
         before = self._entries.get(key)
-        ours = before is None or credentials.same_identity(before.owner, ownership.owner)
+        ours = before is None or ownership.owns(before)
         if before is not None and not ours and self._entries.owner_is_running(before):
             self._admission.check_replace(call, before, self._entries.kind(before), asker)
         return key, ownership, before
@@ -174,7 +173,7 @@ class Instances:
             return "added"
         body = self._requested_body(call, ownership, Body.unpack(body_of(before)))
         private = private_of(call.checks)
-        ours = credentials.same_identity(before.owner, ownership.owner)
+        ours = ownership.owns(before)
         differs = not (ours and self._is_as(before, body, private))
         if not dry_run:
             if differs:
@@ -214,7 +213,7 @@ class Instances:
         again = call.ref is not None and call.ref[0] != self._entries.incarnation
         if not again or call.id is None or self._entries.settled:
             return False
-        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker)
+        ownership = self._entries.ownership(call.lifetime, call.wrapper, asker, shared=call.shared)
         ownership = ownership._replace(port_check=port_check)
         self._admission.admit(call, ownership, asker)
         key = (Kind.SERVICE, intern(call.service), call.id)

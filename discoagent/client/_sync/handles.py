@@ -145,6 +145,7 @@ class RegistrationRequests:
         except (AgentUnavailable, TimeoutExpired):
             held = None if instance is None else self.keeper.instance(instance)
             if held is not None:
+                held.deregistered = True
                 self.keeper.end_later(held)
             raise
         held = self.keeper.find(key_of(row))
@@ -288,7 +289,8 @@ class Registration(Closing):
         """Deregister the instance.
 
         This has no effect if it has ended, or if a later registration owns it. If the agent is
-        away, the client deregisters the instance when the agent is back.
+        away, the client deregisters the instance when the agent is back. A `shared` instance stays:
+        this process only stops renewing and restoring it.
 
         Example:
             web = disco.register("web", port=8080)

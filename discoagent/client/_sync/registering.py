@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
         Track,
     )
     from discoagent.client._sync.watch import WatchBase
-    from discoagent.client.registrations import Spec
+    from discoagent.client.registrations import HeldRegistration, Spec
     from discoagent.model.check import Check
     from discoagent.model.presence import Tracked
     from discoagent.model.results import DrainPlan, SeenResult
@@ -85,6 +85,7 @@ class RegistrationMethods:
         hold: bool = True,
         wait_seen: str | int | None = None,
         wait_timeout: str | float | None = None,
+        shared: bool = False,
     ) -> "Registration":
         """Register an instance of a service, by default for as long as this process runs.
 
@@ -112,6 +113,9 @@ class RegistrationMethods:
             wait_seen: return when "all" other nodes, or this number of them, have acknowledged the
                 instance; the result is in `seen` of the registration.
             wait_timeout: the longest time for `wait_seen`: "5s", or seconds; None: no limit.
+            shared: the instance belongs to the server, such as gunicorn, and each of its workers
+                may make this call. `close` leaves it. The server is the parent process if it has
+                the caller's socket for `port`, else the caller.
 
         Returns: the registration, with methods to change and to end it.
 
@@ -142,10 +146,11 @@ class RegistrationMethods:
             ttl=ttl,
             static=static,
             wrapper=wrapper,
+            shared=shared,
         )
         seen = None if wait_seen is None else calls.seen(wait_seen, wait_timeout)
         requests = self._requests
-        (made,) = requests.register([spec], hold=hold)
+        (made,) = self._register([spec], hold=hold)
         if isinstance(made, DiscoError):
             raise made
         registered = Registration(requests, made)
@@ -178,8 +183,17 @@ class RegistrationMethods:
         requests = self._requests
         return [
             made if isinstance(made, DiscoError) else Registration(requests, made)
-            for made in requests.register(list(specs), hold=hold)
+            for made in self._register(list(specs), hold=hold)
         ]
+
+    def _register(
+        self, specs: "list[Spec]", *, hold: bool
+    ) -> "list[HeldRegistration | DiscoError]":
+        results = self._requests.register(specs, hold=hold)
+        for index, (spec, made) in enumerate(zip(specs, results, strict=True)):
+            if isinstance(made, DiscoError) and (other := spec.after(made)):
+                (results[index],) = self._requests.register([other], hold=hold)
+        return results
 
     def may_register(self, spec: "Spec") -> None:
         """Raise the error that `register` would raise, but register nothing.
