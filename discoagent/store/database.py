@@ -524,12 +524,14 @@ class Reading:
         self._db: Database | None = None
         self._using = threading.Lock()  # of `_db`
 
-    def events_after(self, life: int, number: int) -> list[LoggedEvent] | None:
+    def events_after(
+        self, life: int, number: int, upto: int | None = None
+    ) -> list[LoggedEvent] | None:
         """Return all events of an incarnation after this number; None if the log lacks some."""
         found: list[LoggedEvent] = []
-        while not self._ends_with(life, number):
+        while not (self._ends_with(life, number) if upto is None else number >= upto):
             before = len(found)
-            for event in self.logged(life, number):
+            for event in self.logged(life, number, upto=upto):
                 if event.number != number + 1:
                     return None
                 found.append(event)

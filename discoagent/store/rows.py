@@ -198,6 +198,11 @@ class LoggedEvent(NamedTuple):
     also: Mapping[str, Position | None] | None = None
     seen_ms: int = 0
 
+    @property
+    def moves(self) -> Mapping[str, Position | None]:
+        """The positions that have changed since the previous event."""
+        return {**(self.also or {}), self.event.node: self.position}
+
 
 def pack_events(logged: Iterable[LoggedEvent]) -> bytes:
     """Pack events, one after the other."""

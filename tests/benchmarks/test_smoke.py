@@ -17,6 +17,7 @@ from tests.benchmarks import (
     overload,
     peers,
     pipelined,
+    presence,
     propagation,
     reading,
     scale,
@@ -33,6 +34,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "pipelined": (
         partial(pipelined.main, rounds=1, one_by_one=3, bulk=200),
         ["one at a time", "pipelined, 200", "200 of 200 on every peer", "newcomer"],
+    ),
+    "presence": (
+        partial(presence.main, watches=3, metas=12),
+        ["a restart with 3 watches", "all metas leave"],
     ),
     "memory": (
         partial(memory.main, entries=200, idle_seconds=0.1, settle=0.1),

@@ -109,12 +109,10 @@ class EventLog:
         """The events in memory, oldest first."""
         return list(self._log)
 
-    def after(self, number: int) -> list[LoggedEvent] | None:
-        """Return the events after this number; None if not all are in memory."""
-        missed = self.number - number
-        if not 0 <= missed <= len(self._log):
-            return None
-        return list(islice(self._log, len(self._log) - missed, None))
+    def between(self, after: int, upto: int) -> list[LoggedEvent]:
+        """Return those events between two numbers that are in memory."""
+        before = self.number - len(self._log)
+        return list(islice(self._log, max(after - before, 0), max(upto - before, 0)))
 
     def giver(self, number: int) -> Giver | None:
         """Return the issuer for a token with this number; None before the baseline."""

@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from discoagent.agent.events.event_log import EventLog
+from discoagent.agent.events.log_index import Excerpt, LogIndex
 from discoagent.api.token import Giver, Vector
 from discoagent.core.entry import Entry
 from discoagent.store.rows import (
@@ -28,6 +29,8 @@ WRITE_AFTER_NODE = 0.0002  # additional seconds for each node, whose position is
 CHECKPOINT_AFTER = 1.0  # seconds after the beginning of the log
 CHECKPOINT_EVENTS = EVENTS_LEAST // 2  # so that the stored events have one
 CHECKPOINT_SHARE = 100  # the pause after a checkpoint is this many times its duration
+INDEXED_TOGETHER = 1_000  # events; then other work gets a turn
+INDEX_SECONDS = 10.0  # for which watches that resume share the events that were read
 
 Positions = Mapping[str, Position]
 NOWHERE: Positions = MappingProxyType({})
@@ -40,7 +43,7 @@ class LogSegment(NamedTuple):
     """
 
     incarnation: int
-    events: list[LoggedEvent]
+    events: Excerpt
     begins: Positions = NOWHERE
     lost: frozenset[str] = frozenset()
     fresh: frozenset[str] = frozenset()
@@ -77,6 +80,8 @@ class LogStore:
         self._checkpoint_after: int | None = None  # the event of the last one, if any
         self._checkpoint_at = 0.0
         self._checkpointing: asyncio.Handle | asyncio.Task[None] | None = None
+        self._indexes: dict[int, LogIndex] = {}  # by incarnation
+        self._reading = asyncio.Lock()  # of `_indexes`
 
     def begin(self) -> None:
         """Begin the log, because the first sync is complete."""
@@ -124,46 +129,82 @@ class LogStore:
 
     async def since(self, giver: Giver) -> list[LogSegment] | None:
         """Return everything since a token; None if the log does not reach back that far."""
-        life = self._life.incarnation
-        if giver.incarnation == life:
-            events = await self._present(giver.number)
-            return None if events is None else [LogSegment(life, events)]
-        incarnations = [it for it in self._former if it.incarnation >= giver.incarnation]
-        if (
-            not incarnations
-            or incarnations[0].incarnation != giver.incarnation
-            or not self._event_log.begun
-        ):
+        lives = [it for it in (*self._former, self._life) if it.incarnation >= giver.incarnation]
+        if not lives or lives[0].incarnation != giver.incarnation:
             return None
-        return await self._over(incarnations, giver.number)
-
-    async def _over(
-        self, incarnations: list[StoredIncarnation], number: int
-    ) -> list[LogSegment] | None:
+        if len(lives) > 1 and not self._event_log.begun:
+            return None
         segments: list[LogSegment] = []
         ended: Positions | None = None
-        for life in incarnations:
-            events = await asyncio.to_thread(self._store.events_after, life.incarnation, number)
+        number = giver.number
+        for life in lives:
+            events = await self._after(life, number)
             if events is None:
                 return None
-            segments.append(_next(segments, ended, _positions(life.baseline), life, events))
+            present = life is lives[-1]
+            begins = (self._event_log.baseline or {}) if present else _positions(life.baseline)
+            segments.append(_next(segments, ended, begins, life, events))
             ended, number = _positions(life.vector), 0
-        events = await self._present(0)
-        if events is None:
-            return None
-        baseline = self._event_log.baseline or {}
-        return [*segments, _next(segments, ended, baseline, self._life, events)]
+        return segments
 
-    async def _present(self, number: int) -> list[LoggedEvent] | None:
-        events = self._event_log.after(number)
-        if events is not None or number > self._event_log.number:
-            return events
-        life = self._life.incarnation
-        stored = await asyncio.to_thread(self._store.events_after, life, number)
-        if stored is None:
-            return None
-        rest = self._event_log.after(stored[-1].number if stored else number)
-        return None if rest is None else [*stored, *rest]
+    async def present(self) -> Excerpt | None:
+        """Return all events of this incarnation; None if the log lacks some."""
+        return await self._after(self._life, 0)
+
+    async def _after(self, life: StoredIncarnation, number: int) -> Excerpt | None:
+        """Return the events of an incarnation after a number, until its end or until now.
+
+        After a restart all watches resume at once, so each event is read once for all of them.
+        """
+        key = life.incarnation
+        present = key == self._life.incarnation
+        async with self._reading:
+            index = self._indexes.get(key)
+            if index is None:
+                index = LogIndex(self._event_log.number if present else life.number)
+                self._indexes[key] = index
+                self._loop.call_later(INDEX_SECONDS, self._indexes.pop, key)
+            if not await self._reach_back(index, key, number):
+                return None
+            if present and not await self._reach_now(index, key):
+                return None
+            return Excerpt(index, number, index.upto) if number <= index.upto else None
+
+    async def _reach_back(self, index: LogIndex, life: int, number: int) -> bool:
+        """Extend an index back to a number; return False if the log lacks events."""
+        far = index.lacking < number < index.after - INDEXED_TOGETHER
+        if far and await self._read(life, number, number + 1) is None:  # before reading the rest
+            index.lacking = number
+        while index.lacking < number < index.after:
+            after = max(number, index.after - INDEXED_TOGETHER)
+            events = await self._read(life, after, index.after)
+            if events is None:
+                index.lacking = after
+            else:
+                index.add(after, events)
+                await asyncio.sleep(0)
+        return number >= index.after
+
+    async def _reach_now(self, index: LogIndex, life: int) -> bool:
+        """Extend an index to the latest event, with no pause after it."""
+        while index.upto < self._event_log.number:
+            upto = min(index.upto + INDEXED_TOGETHER, self._event_log.number)
+            events = await self._read(life, index.upto, upto)
+            if events is None:
+                return False
+            index.add(index.upto, events)
+        return True
+
+    async def _read(self, life: int, number: int, upto: int) -> list[LoggedEvent] | None:
+        """Return the events between two numbers, from memory as far as they are there."""
+        recent: list[LoggedEvent] = []
+        if life == self._life.incarnation:
+            recent = self._event_log.between(number, upto)
+            upto -= len(recent)
+            if upto == number:
+                return recent
+        stored = await asyncio.to_thread(self._store.events_after, life, number, upto)
+        return None if stored is None else [*stored, *recent]
 
     async def checkpoint(self) -> None:
         """Store all visible entries, from which later incarnations can compute past states."""
@@ -223,7 +264,7 @@ def _next(
     ended: Positions | None,
     begins: Positions,
     life: StoredIncarnation,
-    events: list[LoggedEvent],
+    events: Excerpt,
 ) -> LogSegment:
     """Return the segment of an incarnation. `ended`: all positions after the previous one."""
     if ended is None:

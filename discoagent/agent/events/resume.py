@@ -7,11 +7,14 @@ entries.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
+from time import monotonic
 from typing import NamedTuple
 
 from discoagent.agent.events.event_log import EventLog
+from discoagent.agent.events.log_index import Excerpt
 from discoagent.agent.events.log_store import LogSegment, LogStore
 from discoagent.agent.local_api import event_rows
 from discoagent.agent.local_api.queries import Scope, sifted
@@ -22,7 +25,7 @@ from discoagent.store.rows import LoggedEvent, Position
 
 REACH_SECONDS = 1.0  # to reach the clocks in a token of another agent
 LOOK_AGAIN = 0.02
-PASSED_PER_TURN = 200  # changes of other services before other connections get a turn
+PASSED_PER_TURN = 200  # changes that a watch does not get, before other connections get a turn
 
 
 class ResumeRequest(NamedTuple):
@@ -63,11 +66,12 @@ class Resumer:
         self._log_store = log_store
         self._shown = shown
         self._wall_ms = wall_ms
+        self._own_until: float | None = None  # the end of the wait for what this agent once knew
 
     async def prepare(self, token: Token) -> None:
         """Wait briefly until this agent knows what the token's issuer knew, unless it has a log."""
         if self._logged(token) is None and token.cluster == self._event_log.cluster:
-            await self._reach(token.vector or {})
+            await self._reach(token.vector or {}, monotonic() + REACH_SECONDS)
 
     async def missed(self, request: ResumeRequest) -> Iterator[bytes]:
         """Return the packed events from the token until now; the last one is `synced`."""
@@ -78,8 +82,13 @@ class Resumer:
             segments = await self._log_store.since(giver)
             if segments is not None:
                 return self._by_log(request, segments)
-            await self._reach(token.vector)
-        return self._by_vector(request, token.vector)
+            # One wait for all: only a few watches of a user are here at a time.
+            self._own_until = self._own_until or monotonic() + REACH_SECONDS
+            await self._reach(token.vector, self._own_until)
+        continued = self._event_log.continues
+        own = continued is not None and token.vector.get(self._replica.id.node) == continued
+        present = await self._log_store.present() if own or request.steps else None
+        return self._by_vector(request, token.vector, present)
 
     def _logged(self, token: Token) -> Giver | None:
         """Return the token's issuer if it was a stored incarnation of this agent."""
@@ -111,9 +120,10 @@ class Resumer:
         *former, last = segments
         resent = sorted(last.lost | last.fresh)
         parts = [self._follow(request, segment, vector) for segment in former]
-        if request.steps:
+        if request.steps and resent:
+            changes = _by_node(last.events, request.scope)
             parts += [
-                self._found(request, node, last.events, vector, reset=node in last.lost)
+                self._found(request, node, changes[node], vector, reset=node in last.lost)
                 for node in resent
             ]
             last = last._replace(lost=frozenset(), fresh=frozenset())
@@ -130,72 +140,66 @@ class Resumer:
         left = segment.lost | segment.fresh
         for node, position in segment.begins.items():
             vector.move(node, position)
-        for each in segment.events:
-            moved: dict[str, Position | None] = {
-                **(each.also or {}),
-                each.event.node: each.position,
-            }
-            for node, after in moved.items():
+        index, reached, upto = segment.events
+
+        def move(number: int) -> None:
+            nonlocal reached
+            for node, position in index.moves(reached, number).items():
                 if node not in left:
-                    vector.move(node, after)
+                    vector.move(node, position)
+            reached = number
+
+        for count, each in enumerate(segment.events.of(request.scope), 1):
+            move(each.number)
             seen = each.number <= request.seen and segment.incarnation == request.incarnation
-            if seen or each.event.node in left:
-                continue
-            if (event := request.scope.view(each.event)) is not None:
+            passed = seen or each.event.node in left
+            if not passed and (event := request.scope.view(each.event)) is not None:
                 # A number means that all events of all nodes until then were received.
                 giver = Giver(self._replica.id.node, segment.incarnation, each.number)
                 token = self._token(vector, None if left else giver)
                 yield event_rows.event(each._replace(event=event), token)
-            elif request.scope.wanted is not None or each.number % PASSED_PER_TURN == 0:
+            elif request.scope.wanted is not None or count % PASSED_PER_TURN == 0:
                 yield event_rows.BREATH
+        move(upto)
 
     # -- node by node
 
-    async def _reach(self, vector: Mapping[str, Position]) -> None:
+    async def _reach(self, vector: Mapping[str, Position], until: float) -> None:
         """Wait briefly until this agent knows what the token's issuer knew."""
-        loop = asyncio.get_running_loop()
-        until = loop.time() + REACH_SECONDS
-        while loop.time() < until and not all(  # noqa: ASYNC110 - clocks have no event
+        while monotonic() < until and not all(  # noqa: ASYNC110 - clocks have no event
             _reached(self._replica.position(node), seen) for node, seen in vector.items()
         ):
             await asyncio.sleep(LOOK_AGAIN)
 
-    def _by_vector(self, request: ResumeRequest, seen: Mapping[str, Position]) -> Iterator[bytes]:
+    def _by_vector(
+        self, request: ResumeRequest, seen: Mapping[str, Position], present: Excerpt | None
+    ) -> Iterator[bytes]:
+        """Compare each node with the token. `present`: this incarnation's log, if it is needed."""
+        changes = None if present is None else _by_node(present, request.scope)
         self._event_log.update_vector()
         now = self._event_log.positions
         vector = Vector(seen)
         parts: list[Iterator[bytes]] = []
         resent: set[str] = set()
+        continues = self._replica.id.node, self._event_log.continues
         for node in sorted(now.keys() | seen.keys()):
             before, after = seen.get(node), now.get(node)
             if before == after and after is not None and after[1]:
                 continue
-            steps = None if before is None else self._steps_since(node, before)
+            steps = None if before is None else self._replica.steps_since(node, before)
+            if changes is not None and before is not None and (node, before) == continues:
+                steps = changes[node]  # this node lost no event in its restart
             if steps is not None and after is not None:
                 parts.append(self._steps(request, node, after, steps, vector))
                 continue
             resent.add(node)
             reset = before is not None
-            logged = self._event_log.after(0) if request.steps and self._event_log.begun else None
-            if logged is None:
+            if changes is None or not (request.steps and self._event_log.begun):
                 parts.append(self._resend(request, node, vector, reset=reset))
             else:
-                parts.append(self._found(request, node, logged, vector, reset=reset))
-                changes = [each.event for each in logged if each.event.node == node]
-                parts.append(self._steps(request, node, after, changes, vector))
+                parts.append(self._found(request, node, changes[node], vector, reset=reset))
+                parts.append(self._steps(request, node, after, changes[node], vector))
         return chain(*parts, self._kept(request, resent), self._synced())
-
-    def _steps_since(self, node: str, position: Position) -> list[EntryEvent] | None:
-        """Return the events of a node since a position, or None.
-
-        For this node they may include events from before a restart, if none is lost.
-        """
-        if node == self._replica.id.node and position == self._event_log.continues:
-            logged = self._event_log.after(0)
-            if logged is None:
-                return None
-            return [each.event for each in logged if each.event.node == node]
-        return self._replica.steps_since(node, position)
 
     def _steps(
         self,
@@ -229,7 +233,7 @@ class Resumer:
         self,
         request: ResumeRequest,
         node: str,
-        logged: list[LoggedEvent],
+        changes: list[EntryEvent],
         vector: Vector,
         *,
         reset: bool,
@@ -237,13 +241,10 @@ class Resumer:
         """Yield the entries of a node as they were before the first event of this incarnation."""
         everything = self._shown(request.scope._replace(wanted=None), node)
         there = {it.entry.key: it.entry for it in everything if it is not None}
-        for each in reversed(logged):
-            event = each.event
-            if event.node != node:
-                continue
+        for event in reversed(changes):
             if event.entry is not None:
                 there.pop(event.entry.key, None)
-            if event.before is not None and request.scope.concerns(event.before):
+            if event.before is not None:
                 there[event.before.key] = event.before
         shown = sifted(
             (Shown(node, it) for it in there.values()),
@@ -286,6 +287,17 @@ class Resumer:
 
     def _token(self, vector: Vector, giver: Giver | None = None) -> str | None:
         return None if vector.large else write(self._event_log.cluster, giver, vector)
+
+
+def _by_node(events: Excerpt, scope: Scope) -> defaultdict[str, list[EntryEvent]]:
+    """Return the events of a scope's services and topics by node."""
+    found: defaultdict[str, list[EntryEvent]] = defaultdict(list)
+    for each in events.of(scope):
+        event = each.event
+        if not event.clock and each.position:  # on disk, only the position has the clock
+            event = event._replace(clock=each.position[1])
+        found[event.node].append(event)
+    return found
 
 
 def _reached(now: Position | None, seen: Position) -> bool:

@@ -141,7 +141,7 @@ def test_beyond_the_log_the_vector_counts(world: World, monkeypatch: pytest.Monk
     monkeypatch.setattr(history_module, "EVENTS_KEPT", 3)
     watcher = away(world, "a")
     missed = changed(world)
-    assert world.histories["a"].after(world.histories["a"].number - 4) is None
+    assert len(world.histories["a"].tail) == 3
 
     world.go_on(watcher, "a")
 
@@ -153,9 +153,7 @@ def test_the_log_is_bounded_in_bytes(world: World, monkeypatch: pytest.MonkeyPat
     for number in range(30):
         world.put("a", entry("large", b"%03d" % number * 300))
 
-    history = world.histories["a"]
-    kept = next(n for n in range(history.number) if history.after(n) is not None)
-    assert history.number - kept == 5
+    assert len(world.histories["a"].tail) == 5
 
 
 def test_a_token_of_another_cluster(world: World) -> None:
