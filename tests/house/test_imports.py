@@ -13,6 +13,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("api", "checks", "mesh", "store"),
     ("client", "config", "sim"),
     ("agent", "aio"),
+    ("channels",),
     ("adapters", "testing"),
     ("daemon", "doors"),
     ("cli",),

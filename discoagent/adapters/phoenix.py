@@ -1,0 +1,206 @@
+"""Presence for browsers: an ASGI application for the `Socket`, `Channel` and `Presence` of Phoenix.
+
+async def authorize(scope, topic, payload):
+    user = scope["session"].get("user")
+    return (user, {"away": bool(payload.get("away"))}) if user else None
+
+app.mount("/socket", PresenceApp(authorize))
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from discoagent.aio import AsyncDisco
+from discoagent.api import rules
+from discoagent.channels import frames
+from discoagent.channels.hub import Hub, close_client, patient_client
+from discoagent.channels.metas import Presence
+from discoagent.channels.session import Change, Session, unknown_event
+from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
+
+__all__ = ["PresenceApp", "auth_token"]
+
+BROWSER_CHANNELS_MAX = 1_000
+AUTHORIZE_SECONDS_MAX = 30.0
+CLOSE_SECONDS = 1.0  # to send the close frame
+UNAUTHORIZED = "unauthorized"
+DEFAULT_PORTS = {"http": ":80", "https": ":443"}
+
+Scope = MutableMapping[str, Any]
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+Authorize = Callable[
+    [Any, str, dict[str, Any]], Awaitable[tuple[object, Mapping[str, Any]] | bool | None]
+]
+
+_log = logging.getLogger("discoagent")
+
+
+def auth_token(scope: Mapping[str, Any]) -> str | None:
+    """Return the `authToken` of the client's `Socket`, or None."""
+    return frames.bearer_token(scope.get("subprotocols", ()))
+
+
+class PresenceApp:
+    """Serves presence over WebSockets, at any path.
+
+    Args:
+        authorize: `async def authorize(scope, topic, payload)`, called for each join and `update`.
+            It returns `(key, meta)` to track and watch, True to watch only, or None to refuse.
+        disco: the client to use, which stays open; by default one of its own, while it has sockets.
+        origins: the origins, besides that of the `Host`, whose pages may connect, such as
+            "https://app.example".
+        idle: the seconds without a message after which a socket is closed.
+    """
+
+    def __init__(
+        self,
+        authorize: Authorize,
+        *,
+        disco: AsyncDisco | None = None,
+        origins: Iterable[str] = (),
+        idle: float = 60,
+    ) -> None:
+        self._authorize = authorize
+        self._disco = disco
+        self._origins = {_origin(it) for it in ([origins] if isinstance(origins, str) else origins)}
+        if wrong := [it for it in self._origins if "://" not in it]:
+            rules.refuse("origins", 'origins such as "https://app.example"', wrong[0])
+        if not idle > 0:
+            rules.refuse("idle", "a positive number of seconds", idle)
+        self._idle = idle
+        self._hubs: dict[asyncio.AbstractEventLoop, Hub] = {}  # test clients run a loop per socket
+        self._sockets = Counter[Hub]()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one connection."""
+        if scope["type"] == "websocket":
+            await self._serve(scope, receive, send)
+        elif scope["type"] == "lifespan":
+            for phase in ("startup", "shutdown"):
+                await receive()
+                await send({"type": f"lifespan.{phase}.complete"})
+        else:
+            headers = [(b"content-type", b"text/plain"), (b"upgrade", b"websocket")]
+            await send({"type": "http.response.start", "status": 426, "headers": headers})
+            await send({"type": "http.response.body", "body": b"this needs a WebSocket\n"})
+
+    async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if (await receive())["type"] != "websocket.connect":
+            return
+        if not self._permits(scope):
+            await send({"type": "websocket.close", "code": frames.POLICY_VIOLATION})
+            return
+        offered = frames.SUBPROTOCOL in scope.get("subprotocols", ())
+        await send(
+            {"type": "websocket.accept", "subprotocol": frames.SUBPROTOCOL if offered else None}
+        )
+        socket = _Socket(receive, send)
+        async with self._hub() as hub:
+            try:
+                await Session(hub, socket, _Browser(self._authorize, scope), self._idle).run()
+            except frames.SocketError as error:
+                await socket.close(error)
+
+    def _permits(self, scope: Scope) -> bool:
+        """Return whether the handshake is from no page, or from one that may connect."""
+        headers = {name: value.decode("latin-1") for name, value in scope.get("headers", ())}
+        if b"origin" not in headers:
+            return True
+        origin = _origin(headers[b"origin"])
+        own = _origin(f"{origin.partition('://')[0]}://{headers.get(b'host', '')}")
+        return origin in self._origins or ("://" in origin and origin == own)
+
+    @asynccontextmanager
+    async def _hub(self) -> AsyncIterator[Hub]:
+        """Lend this loop's hub. It ends with its last socket: a mounted app has no lifespan."""
+        loop = asyncio.get_running_loop()
+        if loop not in self._hubs:
+            self._hubs[loop] = Hub(self._disco or patient_client())
+        hub = self._hubs[loop]
+        self._sockets[hub] += 1
+        try:
+            yield hub
+        finally:
+            self._sockets[hub] -= 1
+            if not self._sockets[hub]:
+                del self._sockets[hub], self._hubs[loop]
+                if self._disco is None:
+                    await close_client(hub.disco)
+
+
+def _origin(text: str) -> str:
+    """Return an origin as browsers write it."""
+    origin = text.lower().removesuffix("/")
+    return origin.removesuffix(DEFAULT_PORTS.get(origin.partition("://")[0], ""))
+
+
+class _Socket:
+    """An accepted WebSocket of an ASGI server."""
+
+    def __init__(self, receive: Receive, send: Send) -> None:
+        self._receive = receive
+        self._send = send
+
+    async def receive(self) -> str | bytes:
+        message = await self._receive()
+        if message["type"] != "websocket.receive":
+            raise ConnectionResetError
+        text: str | None = message.get("text")
+        return b"" if text is None else text
+
+    async def send(self, frame: str) -> None:
+        await self._deliver({"type": "websocket.send", "text": frame})
+
+    async def close(self, error: frames.SocketError) -> None:
+        message = {"type": "websocket.close", "code": error.code, "reason": error.reason}
+        with suppress(ConnectionError, TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await self._deliver(message)
+
+    async def _deliver(self, message: Message) -> None:
+        try:
+            await self._send(message)
+        except Exception as error:  # servers differ in what they raise for a closed socket
+            raise ConnectionResetError from error
+
+
+class _Browser:
+    """The policy for a browser: `authorize` decides, and a channel has at most one meta."""
+
+    def __init__(self, authorize: Authorize, scope: Scope) -> None:
+        self.channels_max = self.metas_max = BROWSER_CHANNELS_MAX
+        self._authorize = authorize
+        self._scope = scope
+
+    async def join(self, topic: str, payload: dict[str, Any]) -> Change:
+        try:
+            async with asyncio.timeout(AUTHORIZE_SECONDS_MAX):
+                verdict = await self._authorize(self._scope, topic, payload)
+        except DiscoError as error:  # the application's own, so its text is for the log, too
+            raise RuntimeError("authorize failed") from error
+        match verdict:
+            case None | False:
+                raise Refused(UNAUTHORIZED, kind=UNAUTHORIZED)
+            case True:
+                return Change("", None)
+            case (key, meta):
+                return Change("", Presence.checked(str(key), meta))
+        raise TypeError(f"authorize must return (key, meta), True or None, not {shorten(verdict)}")
+
+    async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
+        if event != "update":
+            raise unknown_event(event)
+        return await self.join(topic, payload)
+
+    def reason(self, error: DiscoError) -> str:
+        """Return a browser's own mistake; other messages name paths and users of the host."""
+        if error.kind == UNAUTHORIZED or (isinstance(error, InvalidRequest) and error.field):
+            return error.message
+        _log.warning("a request for presence failed: %s", error.message)
+        return error.kind

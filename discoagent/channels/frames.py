@@ -1,0 +1,115 @@
+"""The frames of the protocol: `[join_ref, ref, topic, event, payload]` as JSON. Pure."""
+
+import base64
+import json
+from collections.abc import Iterable
+from typing import Any, NamedTuple, NoReturn
+
+SUBPROTOCOL = "phoenix"  # a client with an `authToken` fails unless the server selects it
+BEARER = "base64url.bearer.phx."  # the start of the subprotocol that carries that token
+FRAME_BYTES_MAX = 64 * 1024
+FRAME_DEPTH_MAX = 100
+REF_CHARACTERS_MAX = 128
+
+# Close codes of RFC 6455.
+GOING_AWAY, UNSUPPORTED_DATA, INVALID_DATA, POLICY_VIOLATION, TOO_BIG = 1001, 1003, 1007, 1008, 1009
+
+Ref = str | int | None
+
+dump = json.JSONEncoder(separators=(",", ":")).encode  # ASCII, so even a lone surrogate can be sent
+
+
+class SocketError(Exception):
+    """The reason to close a socket, with its close code."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        super().__init__(reason)
+        self.code = code
+        self.reason = reason
+
+
+class Request(NamedTuple):
+    """A frame of a client; `size` is its length in bytes."""
+
+    join_ref: Ref
+    ref: Ref
+    topic: str
+    event: str
+    payload: Any
+    size: int
+
+
+def read_request(message: str | bytes) -> Request:
+    """Parse the message of a client. Raises SocketError."""
+    if not isinstance(message, str):
+        raise SocketError(UNSUPPORTED_DATA, "a frame must be text")
+    size = len(message.encode(errors="replace"))
+    if size > FRAME_BYTES_MAX:
+        raise SocketError(TOO_BIG, f"a frame must be at most {FRAME_BYTES_MAX} bytes")
+    match _parse(message):
+        case [join_ref, ref, str(topic), str(event), payload] if _is_ref(join_ref) and _is_ref(ref):
+            return Request(join_ref, ref, topic, event, payload, size)
+    raise SocketError(INVALID_DATA, "a frame must be [join_ref, ref, topic, event, payload]")
+
+
+def _parse(text: str) -> Any:
+    try:
+        value = json.loads(text, parse_constant=_refuse_constant)
+    except ValueError:
+        raise SocketError(INVALID_DATA, "a frame must be JSON") from None
+    except RecursionError:
+        pass
+    else:
+        if not _too_deep(value):
+            return value
+    raise SocketError(INVALID_DATA, f"a frame must be nested at most {FRAME_DEPTH_MAX} deep")
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(name)
+
+
+def _too_deep(value: object) -> bool:
+    level = [value]
+    for _ in range(FRAME_DEPTH_MAX + 1):
+        nested = [it for it in level if isinstance(it, list | dict)]
+        if not nested:
+            return False
+        level = [inner for it in nested for inner in (it.values() if isinstance(it, dict) else it)]
+    return True
+
+
+def _is_ref(value: object) -> bool:
+    return value is None or (type(value) in (str, int) and len(str(value)) <= REF_CHARACTERS_MAX)
+
+
+def reply(request: Request, reason: str | None = None) -> str:
+    """Return the reply to a request: ok, or an error with this reason."""
+    status, response = ("ok", {}) if reason is None else ("error", {"reason": reason})
+    payload = {"status": status, "response": response}
+    return dump([request.join_ref, request.ref, request.topic, "phx_reply", payload])
+
+
+def push(join_ref: Ref, topic: str, event: str, payload: str) -> str:
+    """Return a frame that answers no request. `payload` is JSON already."""
+    return f"{dump([join_ref, None, topic, event])[:-1]},{payload}]"
+
+
+def presences(metas: Iterable[tuple[str, str]]) -> str:
+    """Return `{KEY: {"metas": [...]}}` from pairs of a key and the JSON of a meta."""
+    by_key: dict[str, list[str]] = {}
+    for key, meta in metas:
+        by_key.setdefault(key, []).append(meta)
+    members = (f'{dump(key)}:{{"metas":[{",".join(texts)}]}}' for key, texts in by_key.items())
+    return f"{{{','.join(members)}}}"
+
+
+def bearer_token(subprotocols: Iterable[str]) -> str | None:
+    """Return the `authToken` among the subprotocols that a client offers, or None."""
+    for offered in map(str.strip, subprotocols):
+        if offered.startswith(BEARER):
+            try:  # the client drops the padding, and encodes each character as one byte
+                return base64.urlsafe_b64decode(f"{offered[len(BEARER) :]}==").decode("latin-1")
+            except ValueError:
+                return None
+    return None

@@ -1,0 +1,283 @@
+"""One socket: its requests and its channels.
+
+The requests of a topic are answered in their order, by a task of that topic. So a request that
+waits delays neither the heartbeats nor the other topics.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, Protocol
+
+from discoagent.api import rules
+from discoagent.channels import frames
+from discoagent.channels.frames import Ref, Request, SocketError
+from discoagent.channels.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
+from discoagent.channels.metas import Metas, Presence
+from discoagent.channels.outbox import Outbox
+from discoagent.errors import DiscoError, InvalidRequest, shorten
+
+OPEN_REQUESTS_MAX = 1_000
+OPEN_BYTES_MAX = 1024 * 1024  # of these requests
+STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
+INTERNAL = "internal error"
+
+_log = logging.getLogger("discoagent")
+
+
+class Transport(Protocol):
+    """An open WebSocket."""
+
+    async def receive(self) -> str | bytes:
+        """Return the next message. Raises ConnectionError when the socket is closed."""
+
+    async def send(self, frame: str) -> None:
+        """Send a message, or wait while the client does not read. Raises ConnectionError."""
+
+
+class Change(NamedTuple):
+    """What a request does to the meta of an id within its channel. None removes it."""
+
+    id: str
+    presence: Presence | None
+
+
+class Policy(Protocol):
+    """What the client of a socket may do. A DiscoError refuses a request."""
+
+    channels_max: int
+    metas_max: int
+
+    async def join(self, topic: str, payload: dict[str, Any]) -> Change | None:
+        """Permit a join; return its meta, or None if it only watches."""
+
+    async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
+        """Return the meaning of any other request of a channel."""
+
+    def reason(self, error: DiscoError) -> str:
+        """Return what the client may learn of an error."""
+
+
+def unknown_event(event: str) -> InvalidRequest:
+    """Return the error for a request that a policy does not know."""
+    return InvalidRequest(f"event: {shorten(event)} is unknown", field="event")
+
+
+class Channel:
+    """One join of a topic, with its metas."""
+
+    def __init__(
+        self, hub: Hub, outbox: Outbox, join: Request, on_failure: Callable[["Channel"], object]
+    ) -> None:
+        self.join_ref: Ref = join.join_ref
+        self.topic = hub.acquire(join.topic)
+        self.metas = Metas(hub, join.topic)
+        self._hub = hub
+        self._outbox = outbox
+        self._on_failure = on_failure
+
+    def send(self, frame: str) -> None:
+        """Send a diff."""
+        self._outbox.put(frame)
+
+    def fail(self) -> None:
+        """Tell the client to join again."""
+        self.send(frames.push(self.join_ref, self.topic.name, "phx_error", "{}"))
+        self._on_failure(self)
+
+    def subscribe(self) -> None:
+        """Send the state, and from now on the diffs."""
+        topic = self.topic
+        self._outbox.put_state(
+            frames.push(self.join_ref, topic.name, "presence_state", topic.state())
+        )
+        topic.subscribers.add(self)
+
+    def close(self) -> asyncio.Task[None] | None:
+        """Stop the diffs, and begin to remove the metas."""
+        self.topic.subscribers.discard(self)
+        self._hub.release(self.topic)
+        return self.metas.clear()
+
+
+class Session:
+    """The server's side of one socket. `idle`: the seconds for which its client may be silent."""
+
+    def __init__(self, hub: Hub, transport: Transport, policy: Policy, idle: float) -> None:
+        self._hub = hub
+        self._transport = transport
+        self._policy = policy
+        self._idle = idle
+        self._outbox = Outbox(transport.send)
+        self._channels: dict[str, Channel] = {}
+        self._joining = self._metas = 0  # counted before the agent is asked, to keep the limits
+        self._queues: dict[str, deque[Request]] = {}  # of the topics that have a task
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._open = self._open_bytes = 0  # requests without a reply
+        self._answered = asyncio.Event()
+        self._stuck_at = 0.0
+
+    async def run(self) -> None:
+        """Serve the socket until its client is gone. Raises SocketError if it must be closed.
+
+        Its metas are removed in the background, also if this is cancelled.
+        """
+        ends = [asyncio.create_task(it) for it in (self._read(), self._outbox.run())]
+        try:
+            with suppress(ConnectionError):
+                await asyncio.gather(*ends)
+        finally:
+            for task in (*ends, *self._tasks):
+                task.cancel()
+            for channel in list(self._channels.values()):
+                self._close(channel)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    async def _read(self) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(self._idle):
+                    message = await self._transport.receive()
+            except TimeoutError:
+                raise SocketError(frames.GOING_AWAY, f"no message for {self._idle:g} s") from None
+            request = frames.read_request(message)
+            if (request.topic, request.event) == ("phoenix", "heartbeat"):
+                self._reply(request)
+            elif await self._has_room():
+                self._queue(request)
+            else:
+                self._reply(request, "too many requests are waiting")
+            await asyncio.sleep(0)  # `receive` does not pause while messages are buffered
+
+    async def _has_room(self) -> bool:
+        """Slow a burst down while requests are answered; return False if they are stuck."""
+        while self._open >= OPEN_REQUESTS_MAX or self._open_bytes >= OPEN_BYTES_MAX:
+            if asyncio.get_running_loop().time() >= self._stuck_at:
+                return False
+            self._answered.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(self._stuck_at):
+                    await self._answered.wait()
+        return True
+
+    def _queue(self, request: Request) -> None:
+        if not self._open:
+            self._note_progress()
+        self._open += 1
+        self._open_bytes += request.size
+        if request.topic not in self._queues:
+            self._queues[request.topic] = deque()
+            task = asyncio.create_task(self._work(request.topic))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+        self._queues[request.topic].append(request)
+
+    def _note_progress(self) -> None:
+        self._stuck_at = asyncio.get_running_loop().time() + STUCK_SECONDS
+        self._answered.set()
+
+    # -- answering ---------------------------------------------------------------------------------
+
+    async def _work(self, topic: str) -> None:
+        queue = self._queues[topic]
+        while queue:
+            request = queue.popleft()
+            try:
+                await self._answer(request)
+            except DiscoError as error:
+                self._reply(request, self._policy.reason(error))
+            except Exception:  # noqa: BLE001 - its text is not for the client
+                _log.exception("%s of %s failed", shorten(request.event), shorten(topic))
+                self._reply(request, INTERNAL)
+            self._open -= 1
+            self._open_bytes -= request.size
+            self._note_progress()
+        del self._queues[topic]
+
+    def _reply(self, request: Request, reason: str | None = None) -> None:
+        self._outbox.put(frames.reply(request, reason))
+
+    async def _answer(self, request: Request) -> None:
+        channel = self._channels.get(request.topic)
+        if channel is not None and request.join_ref not in (None, channel.join_ref):
+            channel = None  # the request is of a join that was replaced
+        if request.event == "phx_leave":
+            await _finished(None if channel is None else self._close(channel))
+            self._reply(request)
+        elif not isinstance(request.payload, dict):
+            rules.refuse("payload", "a JSON object", request.payload)
+        elif request.event == "phx_join":
+            await self._join(request)
+        elif channel is None:
+            raise InvalidRequest(f"topic: {shorten(request.topic)} is not joined", field="topic")
+        else:
+            change = await self._policy.change(request.topic, request.event, request.payload)
+            await self._change(channel, change)
+            self._reply(request)
+
+    async def _join(self, request: Request) -> None:
+        topic, most = rules.topic(request.topic, "topic"), self._policy.channels_max
+        further = topic not in self._channels
+        if further and len(self._channels) + self._joining >= most:
+            raise InvalidRequest(f"topic: a socket may join at most {most}", field="topic")
+        self._joining += further
+        try:
+            channel = await self._prepare(request)
+        finally:
+            self._joining -= further
+        if topic in self._channels:
+            self._close(self._channels[topic])
+        self._channels[topic] = channel
+        self._metas += len(channel.metas)
+        self._reply(request)
+        channel.subscribe()
+
+    async def _prepare(self, request: Request) -> Channel:
+        """Return the channel of a join, ready to send its state; after an error nothing is left."""
+        change = await self._policy.join(request.topic, request.payload)
+        channel = Channel(self._hub, self._outbox, request, self._close)
+        try:
+            async with waiting_for_agent():
+                await channel.topic.current()
+                if change is not None and change.presence is not None:
+                    await channel.metas.put(change.id, change.presence)
+            await self._outbox.room()
+            channel.topic.check()
+        except BaseException:
+            channel.close()
+            raise
+        return channel
+
+    async def _change(self, channel: Channel, change: Change) -> None:
+        metas, most = channel.metas, self._policy.metas_max
+        if change.presence is None:
+            self._metas -= change.id in metas
+            await _finished(metas.remove(change.id))
+            return
+        further = change.id not in metas
+        if further and self._metas >= most:
+            raise InvalidRequest(f"id: a socket may track at most {most} metas", field="id")
+        self._metas += further
+        try:
+            async with waiting_for_agent():
+                await metas.put(change.id, change.presence)
+        except BaseException:
+            self._metas -= further
+            raise
+        if self._channels.get(channel.topic.name) is not channel:  # its watch has failed meanwhile
+            self._metas -= further
+            metas.clear()
+
+    def _close(self, channel: Channel) -> asyncio.Task[None] | None:
+        del self._channels[channel.topic.name]
+        self._metas -= len(channel.metas)
+        return channel.close()
+
+
+async def _finished(removal: asyncio.Task[None] | None) -> None:
+    """Wait for a removal, so that the reply follows it; it goes on if this is cancelled."""
+    if removal is not None:
+        await asyncio.wait([removal], timeout=AGENT_WAIT_SECONDS)

@@ -1,0 +1,139 @@
+"""A topic as all sockets of a server see it: one watch, its state, and its diffs.
+
+State and diffs come from the same events, so a socket misses no change and gets none twice. Each
+meta and each diff is encoded once, however many sockets get it.
+"""
+
+import asyncio
+from typing import Protocol
+
+from discoagent.aio import AsyncDisco, AsyncPresenceWatch
+from discoagent.channels import frames
+from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.model.instance import Json
+from discoagent.model.presence import TopicEvent
+
+DIFF_EVENTS_MAX = 200  # in one diff; then other tasks get their turn
+RETRY_SECONDS = 0.25  # between two attempts to reach an agent that is away
+
+Shown = dict[str, tuple[str, str]]  # by its ref, the key and the JSON of each meta
+
+
+class Subscriber(Protocol):
+    """A channel that has the state of a topic."""
+
+    def send(self, frame: str) -> None:
+        """Send a diff."""
+
+    def fail(self) -> None:
+        """End the channel, because no more diffs will come."""
+
+
+class Topic:
+    """The metas of a topic. `run` updates them, and sends the diffs to `subscribers`.
+
+    `error`: the reason why the watch has ended, or None.
+    """
+
+    def __init__(self, disco: AsyncDisco, name: str) -> None:
+        self.name = name
+        self.subscribers: set[Subscriber] = set()
+        self.error: DiscoError | None = None
+        self._disco = disco
+        self._metas: Shown = {}
+        self._joins: Shown = {}  # of the next diff
+        self._leaves: Shown = {}
+        self._state: str | None = None
+        self._synced = False
+        self._current = asyncio.Event()
+
+    async def current(self) -> None:
+        """Wait until the state is complete and the agent is there. Raises the watch's error."""
+        await self._current.wait()
+        self.check()
+
+    def check(self) -> None:
+        """Raise the reason why the watch has ended, if it has."""
+        if self.error is not None:
+            raise self.error
+
+    def state(self) -> str:
+        """Return the payload of `presence_state`, as of the last diff."""
+        if self._state is None:
+            self._state = frames.presences(self._metas.values())
+        return self._state
+
+    async def run(self) -> None:
+        """Follow the topic until this is cancelled, or the agent refuses the watch."""
+        try:
+            async with await self._watch() as watch:
+                async for event in watch:
+                    await self._take_burst(event, watch)
+                    await asyncio.sleep(0)
+            self.error = DiscoError("the client of the agent was closed", kind="closed")
+        except DiscoError as error:
+            self.error = error
+        self._current.set()
+        for subscriber in list(self.subscribers):
+            subscriber.fail()
+
+    async def _watch(self) -> AsyncPresenceWatch:
+        while True:
+            try:
+                return await self._disco.watch_presence(self.name, on_link=self._take_link)
+            except (AgentUnavailable, TimeoutExpired):
+                await asyncio.sleep(RETRY_SECONDS)
+
+    def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
+        if not up:
+            self._current.clear()
+        elif self._synced:
+            self._current.set()
+
+    async def _take_burst(self, first: TopicEvent, watch: AsyncPresenceWatch) -> None:
+        """Apply an event and those that have arrived with it, and send their diff."""
+        events = [first]
+        while len(events) < DIFF_EVENTS_MAX and (event := await watch.poll(0)) is not None:
+            events.append(event)
+        for (
+            each
+        ) in events:  # without a pause: no socket may read a state that is ahead of the diffs
+            self._take(each)
+        self._send_diff()
+
+    def _take(self, event: TopicEvent) -> None:
+        if event.kind == "synced":
+            self._synced = True
+            self._current.set()
+        if event.key is None:
+            return
+        old, new = (it["ref"] if it else None for it in (event.before, event.meta))
+        if old == new and event.before == event.meta:  # only its owner or lifetime has changed
+            return
+        # A client applies joins before leaves, and a meta returns from a split with the same ref.
+        # So a ref may be in a diff only once.
+        if old in self._joins or new in self._leaves:
+            self._send_diff()
+        self._state = None
+        previous = None if old == new else old
+        if previous in self._metas:
+            self._leaves[previous] = self._metas.pop(previous)
+        if new is not None and event.meta is not None:
+            self._joins[new] = self._metas[new] = event.key, _encoded(event.meta, previous)
+
+    def _send_diff(self) -> None:
+        joins, leaves, self._joins, self._leaves = self._joins, self._leaves, {}, {}
+        if self.subscribers and (joins or leaves):
+            joined, left = frames.presences(joins.values()), frames.presences(leaves.values())
+            payload = f'{{"joins":{joined},"leaves":{left}}}'
+            frame = frames.push(None, self.name, "presence_diff", payload)
+            for subscriber in self.subscribers:
+                subscriber.send(frame)
+
+
+def _encoded(meta: Json, previous: str | None) -> str:
+    shown = dict(meta)
+    shown["phx_ref"] = shown.pop("ref")
+    if previous is not None:
+        shown["phx_ref_prev"] = previous
+    return frames.dump(shown)

@@ -1,0 +1,371 @@
+"""`PresenceApp` and the channel protocol, against a real agent."""
+
+import asyncio
+import json
+import signal
+from contextlib import ExitStack, nullcontext
+
+import pytest
+
+from discoagent.adapters.phoenix import PresenceApp, auth_token
+from discoagent.aio import AsyncDisco
+from discoagent.channels import frames, hub, outbox, session
+from discoagent.client import Disco
+from discoagent.errors import InvalidRequest, NoInstance
+from tests.agent.harness import scratch_directory, start_agent
+from tests.channels.sockets import OK, ClosedError, connected, error, in_loop, until
+
+SECRET = "the password of the database"
+
+
+async def authorize(scope, topic, payload):
+    """Do what the payload says."""
+    if "hang" in payload:
+        await asyncio.Event().wait()
+    if "fail" in payload:
+        raise {"plain": ValueError, "ours": NoInstance}[payload["fail"]](SECRET)
+    if "key" in payload:
+        return payload["key"], payload.get("meta", {})
+    return payload.get("verdict", True)
+
+
+@pytest.fixture(scope="module")
+def agent():
+    with scratch_directory() as directory, start_agent(directory) as agent:
+        yield agent
+
+
+@pytest.fixture
+def disco(agent):
+    with Disco(agent.socket) as disco:
+        yield disco
+
+
+@pytest.fixture
+def app(agent, monkeypatch):
+    monkeypatch.setenv("DISCO_SOCKET", agent.socket)
+    return PresenceApp(authorize)
+
+
+@in_loop
+async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco):
+    bob = disco.track("order", "bob", {"phx_ref": "forged", "n": 1})
+    metas = {"bob": {"metas": [{"n": 1, "phx_ref": bob.ref}]}}
+    async with connected(app) as client:
+        await client.join("order")
+        bob.close()
+        await client.read()
+        await client.beat()
+
+    assert client.frames == [
+        ["1", "1", "order", "phx_reply", OK],
+        ["1", None, "order", "presence_state", metas],
+        [None, None, "order", "presence_diff", {"joins": {}, "leaves": metas}],
+        [None, "2", "phoenix", "phx_reply", OK],
+    ]
+
+
+@in_loop
+async def test_an_update_is_one_diff(app):
+    async with connected(app) as watcher, connected(app) as client:
+        await watcher.join("update")
+        await client.join("update", key=7, meta={"away": False})
+        assert await client.ask("update", "update", {"key": 7, "meta": {"away": True}}) == OK
+        await watcher.sees("update", {"7": [{"away": True}]})
+
+    joined, updated = watcher.diffs()
+    (old,), (new,) = joined["joins"]["7"]["metas"], updated["joins"]["7"]["metas"]
+    assert updated["leaves"] == joined["joins"]
+    assert new["phx_ref_prev"] == old["phx_ref"] != new["phx_ref"]
+
+
+@in_loop
+async def test_an_update_may_change_the_key_or_only_watch_or_track_again(app, disco):
+    async with connected(app) as client:
+        await client.join("keys", key="a")
+        for payload, shown in [({"key": "b"}, {"b": [{}]}), ({}, {}), ({"key": "c"}, {"c": [{}]})]:
+            assert await client.ask("keys", "update", payload) == OK
+            await client.sees("keys", shown)
+        disco.untrack("keys", disco.presence("keys")["c"][0]["ref"])
+        await client.sees("keys", {})
+        assert await client.ask("keys", "update", {"key": "c"}) == OK
+        await client.sees("keys", {"c": [{}]})
+
+
+@pytest.mark.parametrize("event", ["phx_join", "update"])
+@pytest.mark.parametrize(
+    ("payload", "reason"),
+    [
+        ({"verdict": None}, "unauthorized"),
+        ({"verdict": False}, "unauthorized"),
+        ({"verdict": "ab"}, "internal error"),
+        ({"fail": "plain"}, "internal error"),
+        ({"fail": "ours"}, "internal error"),
+        ({"key": ""}, "key: "),
+        ({"key": "a", "meta": {"long": "x" * 5_000}}, "meta: "),
+        ({"key": "a", "meta": [1]}, "meta: "),
+        (["no object"], "payload: "),
+    ],
+)
+@in_loop
+async def test_an_error_changes_nothing(app, disco, caplog, *, event, payload, reason):
+    async with connected(app) as client:
+        await client.join("errors", key="a")
+        before = disco.presence("errors")
+        reply = await client.ask("errors", event, payload)
+
+        assert reply["status"] == "error"
+        assert reply["response"]["reason"].startswith(reason)
+        assert disco.presence("errors") == before
+        assert await client.ask("errors", "update", {"key": "a"}, join_ref="1") == OK
+    assert SECRET not in str(client.frames)
+    assert (SECRET in caplog.text) == ("fail" in payload)
+
+
+@in_loop
+async def test_other_requests_are_errors(app, disco):
+    async with connected(app) as client:
+        assert await client.ask("other", "update") == error("topic: 'other' is not joined")
+        assert await client.ask("other", "phx_leave") == OK
+        for topic in ("", "x" * 129, "\ud800"):
+            assert (await client.ask(topic, "phx_join"))["response"]["reason"].startswith("topic: ")
+        await client.join("other")
+        for event in ("track", "heartbeat"):
+            reply = await client.ask("other", event, {"id": "1", "key": "a", "meta": {}})
+            assert reply == error(f"event: {event!r} is unknown")
+    assert disco.presence("other") == {}
+
+
+@pytest.mark.parametrize("how", ["leave", "disconnect", "cancel"])
+@in_loop
+async def test_metas_end_with_the_channel_or_the_socket(app, how):
+    async with connected(app) as watcher:
+        await watcher.join(how)
+        async with connected(app) as client:
+            await client.join(how, key="a")
+            await watcher.sees(how, {"a": [{}]})
+            if how == "leave":
+                assert await client.ask(how, "phx_leave") == OK
+            elif how == "cancel":
+                client.handler.cancel()
+            if how != "disconnect":
+                await watcher.sees(how, {})
+        await watcher.sees(how, {})
+
+
+@in_loop
+async def test_a_second_join_replaces_the_first(app):
+    async with connected(app) as client:
+        await client.join("twice", key="first")
+        await client.join("twice", key="second")
+        assert await client.ask("twice", "phx_leave", join_ref="1") == OK
+        assert (await client.ask("twice", "update", {"key": "x"}, join_ref="1")) != OK
+        await client.sees("twice", {"second": [{}]})
+
+
+@in_loop
+async def test_sockets_share_a_watch_and_the_text_of_a_diff(agent, disco, monkeypatch):
+    encoded, push = [], frames.push
+    monkeypatch.setattr(frames, "push", lambda *it: encoded.append(it[2]) or push(*it))
+    own = AsyncDisco(agent.socket)
+    app = PresenceApp(authorize, disco=own)
+    async with own, connected(app) as one, connected(app) as other:
+        for client in (one, other):
+            await client.join("shared")
+        (watch,) = own._watches
+        disco.track("shared", "a")
+        for client in (one, other):
+            await client.sees("shared", {"a": [{}]})
+            assert await client.ask("shared", "phx_leave") == OK
+
+        assert encoded.count("presence_diff") == 1
+        await until(lambda: watch.closed)
+
+
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [
+        ("{", 1007),
+        ('{"topic": "a", "event": "phx_join", "payload": {}, "ref": "1"}', 1007),
+        ('[null, "1", "a", "phx_join"]', 1007),
+        ('[null, "1", 5, "phx_join", {}]', 1007),
+        ('[null, {}, "a", "phx_join", {}]', 1007),
+        ('[null, "1", "a", "phx_join", {"n": NaN}]', 1007),
+        (json.dumps(["1" * 129, "1", "a", "phx_join", {}]), 1007),
+        (f'[null, "1", "a", "phx_join", {"[" * 100}{"]" * 100}]', 1007),
+        ("[" * 60_000, 1007),
+        (json.dumps([None, "1", "a", "phx_join", {"a": "é" * 40_000}], ensure_ascii=False), 1009),
+        (b"\0", 1003),
+    ],
+    ids=lambda it: str(it)[:36],
+)
+@in_loop
+async def test_a_malformed_frame_costs_only_its_socket(app, message, code):
+    async with connected(app) as watcher, connected(app) as client:
+        await watcher.join("malformed", key="good")
+        await client.join("malformed", key="bad")
+        await watcher.sees("malformed", {"good": [{}], "bad": [{}]})
+        await client.send_text(message)
+
+        assert await client.close_code() == code
+        await watcher.sees("malformed", {"good": [{}]})
+
+
+@pytest.mark.parametrize("limit", [("UNSENT_BYTES_MAX", 10_000), ("SEND_SECONDS_MAX", 0.2)])
+@in_loop
+async def test_a_socket_that_does_not_read_costs_only_itself(app, monkeypatch, limit):
+    monkeypatch.setattr(outbox, "SEND_SECONDS_MAX", 1_000)
+    monkeypatch.setattr(outbox, *limit)
+    async with connected(app) as reader, connected(app, unread=1) as deaf:
+        await deaf.join("deaf", key="deaf")
+        await reader.join("deaf")
+        for number in range(10):
+            meta = {"n": number, "text": "x" * 1_000}
+            assert await reader.ask("deaf", "update", {"key": "a", "meta": meta}) == OK
+        await reader.sees("deaf", {"a": [meta]})
+        await deaf.close_code()
+
+
+@in_loop
+async def test_a_state_may_exceed_the_limit_of_unsent_frames(app, disco, monkeypatch):
+    monkeypatch.setattr(outbox, "UNSENT_BYTES_MAX", 1_000)
+    topics, meta = ["big:1", "big:2", "big:3"], {"text": "x" * 3_000}
+    for topic in topics:
+        disco.track(topic, "a", meta)
+    async with connected(app, unread=1) as client:
+        for topic in topics:
+            await client.send(topic, "phx_join")
+        for _ in range(2 * len(topics)):
+            await client.read()
+
+    assert [client.shown(it) for it in topics] == [{"a": [meta]}] * 3
+
+
+@in_loop
+async def test_a_silent_socket_is_closed(app, disco):
+    async with connected(PresenceApp(authorize, idle=0.5)) as client:
+        await client.join("idle", key="a")
+        for _ in range(7):
+            await asyncio.sleep(0.1)
+            await client.beat()
+
+        assert await client.close_code() == 1001
+        await until(lambda: not disco.presence("idle"))
+
+
+@in_loop
+async def test_a_slow_authorize_delays_only_its_topic(app, monkeypatch):
+    monkeypatch.setattr(session, "OPEN_REQUESTS_MAX", 2)
+    monkeypatch.setattr(session, "STUCK_SECONDS", 0.01)
+    async with connected(app) as client:
+        await client.send("slow", "phx_join", {"hang": 1})
+        await client.beat()
+        await client.join("quick")
+        await client.send("slow", "phx_leave")
+
+        assert await client.ask("further", "phx_join") == error("too many requests are waiting")
+        await client.beat()
+    assert "slow" not in {it[2] for it in client.frames}
+
+
+@in_loop
+async def test_a_burst_of_joins_waits_and_channels_are_limited(app, monkeypatch):
+    monkeypatch.setattr(session, "OPEN_REQUESTS_MAX", 3)
+    monkeypatch.setattr(session, "STUCK_SECONDS", 1_000)
+    monkeypatch.setattr("discoagent.adapters.phoenix.BROWSER_CHANNELS_MAX", 10)
+    async with connected(app) as client:
+        refs = [await client.send(f"burst:{it}", "phx_join") for it in range(11)]
+
+        refused = error("topic: a socket may join at most 10")
+        assert [await client.reply(it) for it in refs] == [*[OK] * 10, refused]
+        await client.join("burst:0")
+        await client.ask("burst:0", "phx_leave")
+        await client.join("burst:10")
+
+
+@pytest.mark.parametrize(
+    ("origin", "accepted"),
+    [
+        (None, True),
+        ("https://own.example", True),
+        ("https://app.example", True),
+        ("http://app.example", False),
+        ("https://own.example:8443", False),
+        ("https://own.example.other.example", False),
+        ("null", False),
+        ("", False),
+    ],
+)
+@in_loop
+async def test_origins(origin, accepted):
+    app = PresenceApp(authorize, origins=["https://App.example/"])
+    headers = {"host": "Own.example:443"} | ({} if origin is None else {"origin": origin})
+    with nullcontext() if accepted else pytest.raises(ClosedError):
+        async with connected(app, **headers) as client:
+            await client.beat()
+
+
+@pytest.mark.parametrize("options", [{"origins": ["app.example"]}, {"idle": 0}])
+def test_invalid_options_are_refused(options):
+    with pytest.raises(InvalidRequest, match=next(iter(options))):
+        PresenceApp(authorize, **options)
+
+
+@in_loop
+async def test_the_subprotocol_of_an_auth_token_is_selected(app):
+    offered = ["phoenix", "base64url.bearer.phx.Pz8+Pw"]
+    async with connected(app, subprotocols=offered) as one, connected(app) as other:
+        assert (one.subprotocol, other.subprotocol) == ("phoenix", None)
+    assert auth_token({"subprotocols": offered}) == "??>?"
+    assert auth_token({"subprotocols": ["phoenix"]}) is None
+
+
+@pytest.mark.parametrize("require", [True, False])
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
+@in_loop
+async def test_a_restart_of_the_agent_causes_no_diff_and_a_join_waits(ending, require):
+    with scratch_directory() as directory, start_agent(directory) as agent, ExitStack() as later:
+        async with AsyncDisco(agent.socket, require=require) as disco:
+            app = PresenceApp(authorize, disco=disco)
+            async with connected(app) as early, connected(app) as late:
+                await early.join("room", key="early")
+                await early.sees("room", {"early": [{}]})
+                early.frames.clear()
+                agent.stop(ending)
+                refs = [await late.send(it, "phx_join", {"key": "late"}) for it in ("room", "new")]
+                await late.beat()
+                assert len(late.frames) == 1
+
+                later.enter_context(
+                    await asyncio.to_thread(start_agent, directory, bind=agent.bind)
+                )
+                assert [await late.reply(it) for it in refs] == [OK, OK]
+                await early.sees("room", {"early": [{}], "late": [{}]})
+
+    assert [(it[3], list(it[4]["joins"]), it[4]["leaves"]) for it in early.frames] == [
+        ("presence_diff", ["late"], {})
+    ]
+
+
+@in_loop
+async def test_a_join_that_waits_too_long_leaves_no_meta(app, agent, disco, monkeypatch):
+    async with connected(app) as watcher, connected(app) as client:
+        await watcher.join("stalled")
+        monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.2)
+        agent.process.send_signal(signal.SIGSTOP)
+        try:
+            assert await client.ask("stalled", "phx_join", {"key": "a"}) == error("unavailable")
+        finally:
+            agent.process.send_signal(signal.SIGCONT)
+        await watcher.read()  # the agent makes it after all
+        await watcher.sees("stalled", {})
+
+
+@in_loop
+async def test_a_channel_whose_watch_has_ended_is_told(agent):
+    disco = AsyncDisco(agent.socket)
+    async with connected(PresenceApp(authorize, disco=disco)) as client:
+        await client.join("ended")
+        await disco.close()
+
+        assert await client.read() == ["1", None, "ended", "phx_error", {}]

@@ -1,0 +1,149 @@
+"""Clients of the channel protocol, and an ASGI server for them within the test's own loop."""
+
+import asyncio
+import functools
+import json
+from contextlib import asynccontextmanager
+from itertools import count
+
+from tests.processes import DEADLINE
+
+OK = {"status": "ok", "response": {}}
+
+
+def error(reason):
+    return {"status": "error", "response": {"reason": reason}}
+
+
+def in_loop(test):
+    """Run an `async def` test."""
+
+    @functools.wraps(test)
+    def run(*args, **kwargs):
+        asyncio.run(asyncio.wait_for(test(*args, **kwargs), DEADLINE))
+
+    return run
+
+
+async def until(holds):
+    """Wait for what makes no frame."""
+    while not holds():
+        await asyncio.sleep(0.01)
+
+
+class ClosedError(Exception):
+    """The server has closed the socket; the argument is its code."""
+
+
+class Client:
+    """Makes requests, and applies states and diffs as Phoenix's `Presence` does."""
+
+    def __init__(self, send, receive):
+        self.send_text, self._receive = send, receive
+        self.frames = []
+        self._refs = map(str, count(1))
+        self._joins = {}
+        self._states = {}
+
+    async def send(self, topic, event, payload=None, join_ref=None):
+        """Send a request, and return its ref."""
+        ref = next(self._refs)
+        if event == "phx_join":
+            self._joins[topic] = ref
+        frame = [join_ref or self._joins.get(topic), ref, topic, event, payload or {}]
+        await self.send_text(json.dumps(frame))
+        return ref
+
+    async def read(self):
+        frame = json.loads(await self._receive())
+        self.frames.append(frame)
+        _, _, topic, event, payload = frame
+        if event == "presence_state":
+            self._states[topic] = _by_ref(payload)
+        elif event == "presence_diff":
+            state = self._states[topic] | _by_ref(payload["joins"])
+            left = _by_ref(payload["leaves"])
+            self._states[topic] = {ref: it for ref, it in state.items() if ref not in left}
+        return frame
+
+    async def reply(self, ref):
+        while not (found := [it for it in self.frames if it[1] == ref and it[3] == "phx_reply"]):
+            await self.read()
+        return found[0][4]
+
+    async def ask(self, topic, event, payload=None, join_ref=None):
+        return await self.reply(await self.send(topic, event, payload, join_ref))
+
+    async def join(self, topic, **payload):
+        assert await self.ask(topic, "phx_join", payload) == OK
+        assert (await self.read())[3] == "presence_state"
+
+    async def beat(self):
+        assert await self.ask("phoenix", "heartbeat") == OK
+
+    def shown(self, topic):
+        """Return the metas of each key, without their refs."""
+        shown = {}
+        for key, meta in self._states[topic].values():
+            plain = {name: it for name, it in meta.items() if not name.startswith("phx_ref")}
+            shown.setdefault(key, []).append(plain)
+        return shown
+
+    async def sees(self, topic, expected):
+        while self.shown(topic) != expected:
+            await self.read()
+
+    def diffs(self):
+        return [it[4] for it in self.frames if it[3] == "presence_diff"]
+
+    async def close_code(self):
+        """Read until the server closes the socket."""
+        try:
+            while True:
+                await self.read()
+        except ClosedError as closed:
+            return closed.args[0]
+
+
+def _by_ref(presences):
+    return {it["phx_ref"]: (key, it) for key, each in presences.items() for it in each["metas"]}
+
+
+@asynccontextmanager
+async def connected(app, *, unread=0, subprotocols=(), **headers):
+    """Yield a client of an ASGI application; `unread`: the frames that the network holds.
+
+    Raises ClosedError if the handshake is refused.
+    """
+    inward, outward = asyncio.Queue(), asyncio.Queue(unread)
+    scope = {
+        "type": "websocket",
+        "path": "/any/path",
+        "subprotocols": list(subprotocols),
+        "headers": [(name.encode(), value.encode()) for name, value in headers.items()],
+    }
+
+    async def send(message):
+        kind = "text" if isinstance(message, str) else "bytes"
+        inward.put_nowait({"type": "websocket.receive", kind: message})
+
+    async def next_message():
+        message = await outward.get()
+        if message["type"] == "websocket.close":
+            raise ClosedError(message["code"])
+        return message
+
+    async def receive():
+        return (await next_message())["text"]
+
+    client = Client(send, receive)
+    client.handler = asyncio.create_task(app(scope, inward.get, outward.put))
+    inward.put_nowait({"type": "websocket.connect"})
+    try:
+        client.subprotocol = (await next_message())["subprotocol"]
+        yield client
+    finally:
+        inward.put_nowait({"type": "websocket.disconnect", "code": 1000})
+        await asyncio.wait([client.handler])
+        if not client.handler.cancelled():
+            client.handler.result()

@@ -1,0 +1,31 @@
+"""The packages of npm that tests use. `.ci/npm` installs them into the virtual environment."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+MODULES = Path(sys.prefix) / "node_modules"
+
+
+def _package(name: str) -> Path:
+    if not (MODULES / name).is_dir():
+        pytest.skip(f"needs npm's package {name}: run .ci/npm")
+    return MODULES / name
+
+
+@pytest.fixture
+def phoenix_js() -> Path:
+    """Return Phoenix's client for a <script>, which defines `Phoenix`; phoenix.mjs is beside it."""
+    return _package("phoenix") / "priv/static/phoenix.js"
+
+
+@pytest.fixture
+def node_environment() -> dict[str, str]:
+    """Return the variables with which `node` finds the packages phoenix and ws."""
+    if shutil.which("node") is None:
+        pytest.skip("needs node")
+    _package("phoenix")
+    _package("ws")
+    return {"NODE_PATH": str(MODULES)}
