@@ -164,15 +164,20 @@ async def test_a_second_join_replaces_the_first(app):
 
 
 @in_loop
-async def test_sockets_share_a_watch_and_the_text_of_a_diff(agent, disco, monkeypatch):
+async def test_sockets_share_a_watch_and_the_text_of_a_diff(app, disco, monkeypatch):
     encoded, push = [], frames.push
     monkeypatch.setattr(frames, "push", lambda *it: encoded.append(it[2]) or push(*it))
-    own = AsyncDisco(agent.socket)
-    app = PresenceApp(authorize, disco=own)
-    async with own, connected(app) as one, connected(app) as other:
+    watches, watch_presence = [], AsyncDisco.watch_presence
+
+    def recorded(*arguments, **options):
+        watches.append(watch_presence(*arguments, **options))
+        return watches[-1]
+
+    monkeypatch.setattr(AsyncDisco, "watch_presence", recorded)
+    async with connected(app) as one, connected(app) as other:
         for client in (one, other):
             await client.join("shared")
-        (watch,) = own._watches
+        (watch,) = watches
         disco.track("shared", "a")
         for client in (one, other):
             await client.sees("shared", {"a": [{}]})
