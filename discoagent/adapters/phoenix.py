@@ -19,14 +19,13 @@ from discoagent.api import rules
 from discoagent.channels import frames
 from discoagent.channels.hub import Hub, close_client, patient_client
 from discoagent.channels.metas import Presence
-from discoagent.channels.session import Change, Session, unknown_event
+from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_event
 from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
 
 __all__ = ["PresenceApp", "auth_token"]
 
 BROWSER_CHANNELS_MAX = 1_000
 AUTHORIZE_SECONDS_MAX = 30.0
-CLOSE_SECONDS = 1.0  # to send the close frame
 UNAUTHORIZED = "unauthorized"
 DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 

@@ -49,7 +49,10 @@ def read_request(message: str | bytes) -> Request:
     match _parse(message):
         case [join_ref, ref, str(topic), str(event), payload] if _is_ref(join_ref) and _is_ref(ref):
             return Request(join_ref, ref, topic, event, payload, size)
-    raise SocketError(INVALID_DATA, "a frame must be [join_ref, ref, topic, event, payload]")
+        case _:
+            raise SocketError(
+                INVALID_DATA, "a frame must be [join_ref, ref, topic, event, payload]"
+            )
 
 
 def _parse(text: str) -> Any:

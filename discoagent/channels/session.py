@@ -22,6 +22,7 @@ from discoagent.errors import DiscoError, InvalidRequest, shorten
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests
 STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
+CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
 
 _log = logging.getLogger("discoagent")

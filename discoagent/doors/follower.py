@@ -38,8 +38,12 @@ Subscriber = Callable[[Event], None]
 class Follower:
     """The instances and members of the agent. `run` updates them."""
 
-    def __init__(self, disco: AsyncDisco, *, max_stale: float) -> None:
-        """`max_stale`: the seconds after the agent's last answer for which a door still answers."""
+    def __init__(self, disco: AsyncDisco, *, max_stale: float, socket: str | None = None) -> None:
+        """`max_stale`: the seconds after the agent's last answer for which a door still answers.
+
+        `socket`: that of `disco`, for further clients.
+        """
+        self.socket = socket
         self._stale_ms_max = max_stale * 1000
         self.disco = disco
         self.hindrance = ""

@@ -152,7 +152,7 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager) -> None:
     if await network.wait_for(look, manager, stopped.is_set) is None:
         return
     async with AsyncDisco(loaded.socket) as disco:
-        follower = Follower(disco, max_stale=loaded.door.max_stale)
+        follower = Follower(disco, max_stale=loaded.door.max_stale, socket=loaded.socket)
         async with serve(follower, loaded.door) as address:
             tasks = [
                 asyncio.create_task(follower.run()),

@@ -2,7 +2,8 @@
 
 import socket
 
-from discoagent.doors.http import api, connections, server
+from discoagent.channels import outbox
+from discoagent.doors.http import api, connections, presence, server
 from discoagent.doors.http.__main__ import main
 
 listen = server._listen
@@ -19,5 +20,7 @@ if __name__ == "__main__":
     connections.UNREAD_BYTES_MAX = 1_000_000
     api.BEHIND_BYTES_MAX = 64 * 1024
     api.BEHIND_SECONDS_MAX = 0.05
+    outbox.UNSENT_BYTES_MAX = 64 * 1024
+    presence.SERVER_METAS_MAX = 2
     server._listen = listen_with_small_buffers
     main()

@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection
 from aiohttp import web
 
 from discoagent import endpoints
+from discoagent.channels.frames import bearer_token
 from discoagent.config.settings import DnsSettings
 from discoagent.errors import InvalidRequest, Refused
 from discoagent.system.text_files import TextFileError, read_text
@@ -92,6 +93,8 @@ class Access:
         scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
         given = credentials.strip() if scheme.lower() == "bearer" else ""
         given = given or request.headers.get("X-Consul-Token", "")
+        offered = ",".join(request.headers.getall("Sec-WebSocket-Protocol", ())).split(",")
+        given = given or bearer_token(offered) or ""
         return hmac.compare_digest(given.encode(errors="replace"), self.token.encode())
 
 

@@ -26,6 +26,7 @@ from discoagent.doors.http.body import BODY_BYTES_MAX
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul import Consul
 from discoagent.doors.http.metrics import Metrics
+from discoagent.doors.http.presence import PresenceRoutes
 from discoagent.doors.http.registrations import Registrar
 from discoagent.doors.http.targets import TargetDiscovery
 from discoagent.doors.program import connections_max
@@ -60,7 +61,8 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     app = web.Application(middlewares=[rules.apply], client_max_size=BODY_BYTES_MAX)
     registrar = Registrar(follower, write=settings.write)
     consul = Consul(follower, registrar, settings.datacenter)
-    for part in (Api(follower, registrar), streams, consul, TargetDiscovery(follower), metrics):
+    api, presence = Api(follower, registrar), PresenceRoutes(follower, registrar)
+    for part in (api, streams, presence, consul, TargetDiscovery(follower), metrics):
         app.add_routes(part.routes())
     app.router.add_get("/ui", _page)
     for path in LEAD_TO_PAGE:
@@ -69,6 +71,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     async def end_waiting(_: web.Application) -> None:
         streams.close()
         follower.wake_all()
+        await presence.close()
 
     app.on_shutdown.append(end_waiting)
     runner = web.AppRunner(

@@ -1,0 +1,140 @@
+"""Presence over HTTP: queries, and Phoenix's channel protocol for servers in other languages.
+
+A meta belongs to its socket: the door holds it as its own, and only that socket can name it. The
+rules for changes are those for instances, see `Registrar.requester`.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache, partial
+from typing import Any
+
+from aiohttp import WSMsgType, web
+
+from discoagent.api import rules
+from discoagent.channels import frames
+from discoagent.channels.hub import Hub, close_client, patient_client
+from discoagent.channels.metas import Presence
+from discoagent.channels.outbox import NotReadingError
+from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_event
+from discoagent.doors.follower import Follower
+from discoagent.doors.http.answers import Query, answer
+from discoagent.doors.http.connections import reset
+from discoagent.doors.http.registrations import Registrar
+from discoagent.errors import DiscoError, InvalidRequest, shorten
+
+SOCKET_IDLE_SECONDS = 60.0
+SERVER_CHANNELS_MAX = 5_000
+SERVER_METAS_MAX = 50_000
+EVENT_FIELDS = {"track": ("id", "key", "meta"), "untrack": ("id",)}
+
+
+class PresenceRoutes:
+    """The routes, and the sockets that are open."""
+
+    def __init__(self, follower: Follower, registrar: Registrar) -> None:
+        self._follower = follower
+        self._registrar = registrar
+        self._hub = Hub(patient_client(follower.socket))
+        self._handlers: set[asyncio.Task[object]] = set()
+
+    def routes(self) -> Iterator[web.RouteDef]:
+        """Yield the routes."""
+        yield web.get("/v1/presence", self.presence)
+        yield web.get("/v1/socket/websocket", self.socket, allow_head=False)
+
+    async def close(self) -> None:
+        """End all sockets, and remove their metas."""
+        for handler in self._handlers:
+            handler.cancel()
+        await close_client(self._hub.disco)
+
+    async def presence(self, request: web.Request) -> web.Response:
+        """Return the topics, or the keys of one with their metas."""
+        topic, disco = Query(request).only("topic").one("topic"), self._follower.disco
+        return answer(await (disco.presence() if topic is None else disco.presence(topic)))
+
+    async def socket(self, request: web.Request) -> web.StreamResponse:
+        """Serve a WebSocket until its client disconnects, or breaks a rule."""
+        response = web.WebSocketResponse(
+            protocols=[frames.SUBPROTOCOL],
+            compress=False,  # it would cost each socket its own work for a shared diff
+            max_msg_size=frames.FRAME_BYTES_MAX + 1,
+        )
+        if not response.can_prepare(request):
+            raise InvalidRequest(f"{request.path} needs the handshake of a WebSocket")
+        policy = _Server(cache(partial(self._registrar.requester, request)))
+        handler = asyncio.current_task()
+        assert handler is not None
+        self._handlers.add(handler)
+        try:
+            await response.prepare(request)
+            await Session(self._hub, _Socket(response), policy, SOCKET_IDLE_SECONDS).run()
+        except frames.SocketError as error:
+            await _close(request, response, error)
+        except ConnectionError:
+            pass  # during the handshake
+        finally:
+            self._handlers.discard(handler)
+        return response
+
+
+async def _close(
+    request: web.Request, response: web.WebSocketResponse, error: frames.SocketError
+) -> None:
+    """Tell the client why its socket ends; reset the connection if it does not listen."""
+    transport = request.transport
+    if not isinstance(error, NotReadingError):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await response.close(code=error.code, message=error.reason.encode())
+                return
+    if transport is not None:
+        reset(transport)
+
+
+class _Socket:
+    """A WebSocket of aiohttp."""
+
+    def __init__(self, response: web.WebSocketResponse) -> None:
+        self._response = response
+
+    async def receive(self) -> str | bytes:
+        message = await self._response.receive()
+        if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
+            raise ConnectionResetError
+        data: str | bytes = message.data
+        return data
+
+    async def send(self, frame: str) -> None:
+        await self._response.send_str(frame)
+
+
+class _Server:
+    """The policy for a server: it may watch any topic, and track if its user may write."""
+
+    def __init__(self, check_writer: Callable[[], object]) -> None:
+        self.channels_max, self.metas_max = SERVER_CHANNELS_MAX, SERVER_METAS_MAX
+        self._check_writer = check_writer
+
+    async def join(self, topic: str, payload: dict[str, Any]) -> None:
+        return None
+
+    async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
+        if event not in EVENT_FIELDS:
+            raise unknown_event(event)
+        self._check_writer()
+        known = EVENT_FIELDS[event]
+        if unknown := [it for it in payload if it not in known]:
+            raise InvalidRequest(
+                f"{shorten(unknown[0])}: unknown field of {event}; it takes {', '.join(known)}",
+                field="payload",
+            )
+        name = rules.topic(payload.get("id"), "id")
+        if event == "untrack":
+            return Change(name, None)
+        return Change(name, Presence.checked(payload.get("key"), payload.get("meta", {})))
+
+    def reason(self, error: DiscoError) -> str:
+        return error.message

@@ -1,0 +1,80 @@
+"""npm's unmodified `phoenix` at both places, and `PresenceApp` under a real server."""
+
+import json
+import signal
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.agent.harness import wait_until
+from tests.doors.door import HttpDoor
+from tests.processes import Running
+
+pytestmark = pytest.mark.doors
+
+CLIENT = str(Path(__file__).with_name("presence_client.js"))
+
+
+@contextmanager
+def uvicorn(host, app, token=""):
+    """Serve an application of `presence_server`, and yield the URL for a `Socket`."""
+    for module in ("fastapi", "uvicorn", "websockets"):
+        pytest.importorskip(module)
+    argv = [sys.executable, "-m", "uvicorn", f"tests.doors.presence_server:{app}", "--port", "0"]
+    with Running(argv, {"DISCO_SOCKET": host.agent.socket, "TOKEN": token}) as server:
+        yield f"ws://{server.line(r'running on http://(127.0.0.1:[0-9]+)')[1]}/socket"
+        server.signal(signal.SIGTERM)
+        server.code()
+        assert not [it for it in server.lines if "Traceback" in it or "ERROR" in it], server.lines
+
+
+def meet(host, variables, *arguments):
+    with Running(["node", CLIENT, *arguments], variables) as node:
+        node.line("^done$")
+        assert "event: 'shout' is unknown" in node.lines
+    wait_until(lambda: not host.disco.presence("room:1"))
+
+
+@pytest.mark.parametrize("token", ["", "a-token"])
+@pytest.mark.parametrize("app", ["alone", "mounted"])
+def test_the_application(host, node_environment, app, token):
+    with uvicorn(host, app, token) as url:
+        meet(host, node_environment, url, "application", token)
+
+
+@pytest.mark.parametrize("token", ["", "a-token"])
+def test_the_door(host, node_environment, tmp_path, token):
+    (tmp_path / "token").write_text(token)
+    (tmp_path / "agent.toml").write_text(
+        f'[http]\ntoken_file = "{tmp_path}/token"' if token else ""
+    )
+    with HttpDoor(host.agent.socket, "--config", str(tmp_path / "agent.toml")) as door:
+        meet(host, node_environment, f"ws://127.0.0.1:{door.port}/v1/socket", "door", token)
+
+
+def test_bad_sockets_under_uvicorn_cost_only_themselves(host):
+    websockets = pytest.importorskip("websockets")
+    from websockets.sync.client import connect
+
+    def join(socket, name):
+        socket.send(json.dumps(["1", "1", "bad", "phx_join", {"name": name}]))
+        wait_until(lambda: name in host.disco.presence("bad"))
+
+    with uvicorn(host, "mounted") as url:
+        options = {"uri": f"{url}/websocket", "proxy": None, "compression": None}
+        with pytest.raises(websockets.InvalidStatus, match="403"):
+            connect(**options, origin="https://other.example")
+        with connect(**options, max_queue=None) as good:
+            join(good, "good")
+            with connect(**options) as large:
+                large.send("x" * 70_000)
+                with pytest.raises(websockets.ConnectionClosedError, match="1009"):
+                    large.recv()
+            with connect(**options, close_timeout=0) as deaf:
+                join(deaf, "deaf")
+                noise = host.disco.track("bad", "noise")
+                while "deaf" in host.disco.presence("bad"):
+                    noise.update({"after": noise.ref, "text": "x" * 4_000})
+            assert set(host.disco.presence("bad")) == {"good", "noise"}
