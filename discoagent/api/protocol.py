@@ -1,6 +1,8 @@
 """The envelopes and limits of the local API between applications and their agent. Pure.
 
-`manual/local-api.md` specifies the protocol and its operations.
+`manual/local-api.md` specifies the protocol and its operations. ZeroMQ reconnects to a restarted
+agent silently, and without the watches: a client notices the new connection with a socket monitor,
+as that page describes under "Transport".
 """
 
 from collections.abc import Callable, Generator, Mapping, Sequence

@@ -12,8 +12,10 @@ from discoagent.aio import AsyncDisco
 from discoagent.channels import frames, hub, outbox, session
 from discoagent.client import Disco
 from discoagent.errors import InvalidRequest, NoInstance
-from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.harness import Cluster, scratch_directory, start_agent
+from tests.agent.test_lost_messages import FAST
 from tests.channels.sockets import OK, ClosedError, connected, error, in_loop, until
+from tests.processes import DEADLINE
 
 SECRET = "the password of the database"
 
@@ -374,3 +376,41 @@ async def test_a_channel_whose_watch_has_ended_is_told(agent):
         await disco.close()
 
         assert await client.read() == ["1", None, "ended", "phx_error", {}]
+
+
+@in_loop
+async def test_a_meta_returns_from_a_split_with_the_same_ref():
+    """The loop is blocked meanwhile, so that the leave and the join arrive together."""
+    with (
+        Cluster("a", "b", "c", settings=FAST) as cluster,
+        Disco(cluster["a"].socket) as near,
+        Disco(cluster["b"].socket) as far,
+    ):
+        bob = far.track("split", "bob")
+        async with (
+            AsyncDisco(cluster["a"].socket) as disco,
+            connected(PresenceApp(authorize, disco=disco)) as client,
+        ):
+            await client.join("split")
+            await client.sees("split", {"bob": [{}]})
+            client.frames.clear()
+            with near.watch_presence("split", timeout=DEADLINE) as events:
+                next(it for it in events if it.kind == "synced")
+                for number, kind in ((signal.SIGSTOP, "removed"), (signal.SIGCONT, "added")):
+                    cluster["b"].process.send_signal(number)
+                    assert next(events).kind == kind
+            near.track("split", "last")
+            await client.sees("split", {"bob": [{}], "last": [{}]})
+
+        left, returned = client.diffs()[:2]
+        assert (
+            left["leaves"]["bob"] == returned["joins"]["bob"] == {"metas": [{"phx_ref": bob.ref}]}
+        )
+
+
+@in_loop
+async def test_a_request_without_a_websocket_is_told_so():
+    sent = asyncio.Queue()
+    await PresenceApp(authorize)({"type": "http"}, asyncio.Queue().get, sent.put)
+
+    assert sent.get_nowait()["status"] == 426

@@ -43,6 +43,7 @@ class Client:
         self.frames = []
         self._refs = map(str, count(1))
         self._joins = {}
+        self._replies = {}
         self._states = {}
 
     async def send(self, topic, event, payload=None, join_ref=None):
@@ -57,8 +58,10 @@ class Client:
     async def read(self):
         frame = json.loads(await self._receive())
         self.frames.append(frame)
-        _, _, topic, event, payload = frame
-        if event == "presence_state":
+        _, ref, topic, event, payload = frame
+        if event == "phx_reply":
+            self._replies[ref] = payload
+        elif event == "presence_state":
             self._states[topic] = _by_ref(payload)
         elif event == "presence_diff":
             state = self._states[topic] | _by_ref(payload["joins"])
@@ -67,9 +70,9 @@ class Client:
         return frame
 
     async def reply(self, ref):
-        while not (found := [it for it in self.frames if it[1] == ref and it[3] == "phx_reply"]):
+        while ref not in self._replies:
             await self.read()
-        return found[0][4]
+        return self._replies[ref]
 
     async def ask(self, topic, event, payload=None, join_ref=None):
         return await self.reply(await self.send(topic, event, payload, join_ref))

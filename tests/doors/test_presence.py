@@ -9,8 +9,9 @@ import aiohttp
 import pytest
 
 from discoagent.model.check import CHECK_HEADER
+from tests.agent.harness import scratch_directory
 from tests.channels.sockets import OK, Client, ClosedError, error, in_loop, until
-from tests.doors.door import HttpDoor
+from tests.doors.door import Host, HttpDoor
 
 
 @asynccontextmanager
@@ -198,16 +199,17 @@ async def test_metas_end_with_the_door(host, ending):
 
 
 @in_loop
-async def test_a_restart_of_the_agent_causes_no_diff(host):
-    async with connected(host.door) as client:
-        await client.join("restart")
-        await track(client, "restart", "1", "before")
-        await client.sees("restart", {"before": [{}]})
-        host.stop_agent()
-        waiting = await client.send("restart", "track", {"id": "2", "key": "meanwhile"})
-        await client.beat()
-        await asyncio.to_thread(host.start_agent)
+async def test_a_restart_of_the_agent_causes_no_diff():
+    with scratch_directory() as directory, Host(directory) as host:
+        async with connected(host.door) as client:
+            await client.join("restart")
+            await track(client, "restart", "1", "before")
+            await client.sees("restart", {"before": [{}]})
+            host.stop_agent()
+            waiting = await client.send("restart", "track", {"id": "2", "key": "meanwhile"})
+            await client.beat()
+            await asyncio.to_thread(host.start_agent)
 
-        assert await client.reply(waiting) == OK
-        await client.sees("restart", {"before": [{}], "meanwhile": [{}]})
-        assert [it["leaves"] for it in client.diffs()] == [{}, {}]
+            assert await client.reply(waiting) == OK
+            await client.sees("restart", {"before": [{}], "meanwhile": [{}]})
+            assert [it["leaves"] for it in client.diffs()] == [{}, {}]
