@@ -5,7 +5,7 @@ python examples/chat/chat.py NAME [--room lobby] [--device tv] [--host 127.0.0.1
 Start it several times, with the same or different names, on one or several hosts. Each process
 tracks its user in the topic of the room, with its own address in the meta. A user is online as long
 as one of these processes runs. Messages go directly to the addresses in the metas by UDP, because
-presence does not carry messages.
+presence does not carry messages. For browsers, see examples/room.
 
 Commands: `/who` lists the users, `/on DEVICE` changes the device, and Ctrl-D leaves the room.
 """

@@ -1,0 +1,309 @@
+"""`examples/room` in Chromium and uvicorn: its command, its page, and Phoenix's own client."""
+
+import os
+import re
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from discoagent import Disco
+from tests.agent.harness import Cluster, scratch_directory, wait_until
+from tests.doors import test_browser
+from tests.doors.test_browser import MARKUP, expect, opened
+from tests.house.project import ROOT
+from tests.lab import cluster as lab
+from tests.lab import netlab
+from tests.lab.hosts import SOCKET
+from tests.lab.waiting import SLACK
+from tests.manual.documents import BLOCK, MANUAL
+from tests.processes import Running, command_line
+
+pytestmark = pytest.mark.doors
+browser = test_browser.browser  # the fixture
+
+START = "examples/room/two_hosts.py"
+# The client as its documentation uses it. `log` has all that an application could notice.
+CLIENT = """name => {
+  const socket = new Phoenix.Socket("/socket");
+  const channel = socket.channel("room:lobby", {name});
+  const presence = new Phoenix.Presence(channel);
+  Object.assign(window, {channel, log: []});
+  presence.onJoin(key => log.push(`+${key}`));
+  presence.onLeave(key => log.push(`-${key}`));
+  presence.onSync(() => {
+    const users = presence.list((key, {metas}) => `${key}:${metas.map(it => it.host).sort()}`);
+    document.body.textContent = users.sort().join(" ");
+  });
+  socket.onClose(() => log.push("closed"));
+  channel.onError(() => log.push("error"));
+  channel.on("presence_state", () => log.push("state"));
+  socket.connect();
+  channel.join();
+}"""
+LOGGED_IN = """
+async def app(scope, receive, send):
+    await presence({**scope, "session": {"user": "alice"}}, receive, send)
+"""
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _libraries() -> None:
+    for module in ("fastapi", "uvicorn", "websockets"):
+        pytest.importorskip(module, reason=f"needs {module}: pip install --group doors")
+
+
+class Server(Running):
+    """The example's application in uvicorn, beside one agent."""
+
+    def __init__(self, agent: str, port: str = "0", directory: str = "examples/room") -> None:
+        argv = [sys.executable, "-m", "uvicorn", "--app-dir", directory, "app:app"]
+        super().__init__([*argv, "--port", port], {"DISCO_SOCKET": agent})
+
+    @property
+    def url(self) -> str:
+        return self.line(r"running on (http\S+)")[1]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster("a", "b") as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def servers(cluster: Cluster) -> Iterator[tuple[Server, Server]]:
+    with Server(cluster["a"].socket) as a, Server(cluster["b"].socket) as b:
+        yield a, b
+
+
+# -- npm's client ----------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def tab(browser, phoenix_js) -> Iterator[Callable]:
+    """Return a function that opens a tab at a server, and joins with npm's `phoenix`."""
+    with browser.new_context() as context:
+
+        def join(server: Server, name: str):
+            page = context.new_page()
+            page.goto(f"{server.url}/room.css")  # of its origin, and without the page's own client
+            page.add_script_tag(path=phoenix_js)
+            page.evaluate(CLIENT, name)
+            return page
+
+        yield join
+
+
+def shows(page, users: str) -> None:
+    expect(page.locator("body")).to_have_text(users)
+
+
+def test_a_user_leaves_with_the_last_tab(servers, tab) -> None:
+    a, b = servers
+    alice, first, second = tab(a, "alice"), tab(b, "bob"), tab(b, "bob")
+    shows(alice, "alice:a bob:b,b")
+
+    first.close()
+    shows(alice, "alice:a bob:b")
+    second.close()
+    shows(alice, "alice:a")
+
+
+def test_a_killed_server_takes_its_users_along(cluster, servers, tab) -> None:
+    with Server(cluster["b"].socket) as doomed:
+        alice = tab(servers[0], "alice")
+        for name in ("alice", "bob"):
+            tab(doomed, name)
+        tab(servers[1], "carol")
+        shows(alice, "alice:a,b bob:b carol:b")
+
+        doomed.signal(signal.SIGKILL)
+        shows(alice, "alice:a carol:b")
+
+
+def test_a_lost_host_takes_its_users_along(tab) -> None:
+    """Its network is cut, and both sides go on. The servers stay on loopback, for the browser."""
+    if lacking := netlab.missing():
+        pytest.skip(f"missing: {', '.join(lacking)}")
+    with lab.Cluster(2) as hosts:
+        hosts.start()
+        with Server(hosts.lab.path(1, SOCKET)) as one, Server(hosts.lab.path(2, SOCKET)) as two:
+            alice, bob = tab(one, "alice"), tab(two, "bob")
+            for page in (alice, bob):
+                shows(page, "alice:h1 bob:h2")
+
+            hosts.lab.isolate(2)
+            expect(alice.locator("body")).to_have_text("alice:h1", timeout=(5 + SLACK) * 1000)
+            shows(bob, "bob:h2")
+
+            hosts.lab.heal()
+            for page in (alice, bob):
+                shows(page, "alice:h1 bob:h2")
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
+def test_a_restart_of_an_agent_shows_nothing(tab, number) -> None:
+    """Neither on its own host nor on the other. Later joins on both show that nothing is late."""
+    with (
+        Cluster("a", "b") as cluster,
+        Server(cluster["a"].socket) as a,
+        Server(cluster["b"].socket) as b,
+    ):
+        pages = [tab(a, "alice"), tab(b, "bob")]
+        for page in pages:
+            shows(page, "alice:a bob:b")
+            page.evaluate("log.length = 0")
+
+        cluster["b"].stop(number)
+        cluster.start("b")
+        tab(a, "carol")
+        tab(b, "dave")
+
+        for page in pages:
+            shows(page, "alice:a bob:b carol:a dave:b")
+            assert sorted(page.evaluate("log")) == ["+carol", "+dave"]
+
+
+def test_the_code_in_the_manual(browser, cluster, phoenix_js, tmp_path) -> None:
+    """Both ends of the section on browsers work together; a hidden tab is away."""
+    section = (MANUAL / "services.md").read_text().partition("### Browsers")[2]
+    python, javascript = (it[2] for it in list(BLOCK.finditer(section))[:2])
+    (tmp_path / "app.py").write_text(python + LOGGED_IN)
+    with (
+        Server(cluster["a"].socket, directory=str(tmp_path)) as server,
+        Disco(cluster["b"].socket) as disco,
+        browser.new_page() as page,
+    ):
+        page.goto(server.url)
+        page.add_script_tag(path=phoenix_js)
+        with page.expect_console_message(lambda it: "alice: 1 tabs" in it.text):
+            page.add_script_tag(
+                content=re.sub(r"import (.*) from .*", r"const \1 = Phoenix;", javascript)
+            )
+
+        page.evaluate("Object.defineProperty(document, 'hidden', {value: true})")
+        page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+        wait_until(lambda: [it.meta for it in disco.tracked("room:1")] == [{"away": True}])
+
+
+# -- the example's page ----------------------------------------------------------------------------
+
+
+@contextmanager
+def visits(browser, *tabs: tuple[Server, str], **options) -> Iterator[list]:
+    with ExitStack() as stack:
+        urls = (f"{server.url}/?name={quote(name)}" for server, name in tabs)
+        yield [stack.enter_context(opened(browser, url, **options)) for url in urls]
+
+
+def lists(page, *rows: str) -> None:
+    expect(page.get_by_role("listitem")).to_have_text(list(rows), use_inner_text=True)
+
+
+def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
+    a, b = servers
+    with visits(browser, (a, "alice"), (a, "bob"), (b, "bob")) as (alice, first, second):
+        first.get_by_role("switch").check()
+        lists(alice, "A alice you 1 tab on a Online", "B bob 2 tabs on a and b Online")
+        second.get_by_role("switch").check()
+        lists(alice, "A alice you 1 tab on a Online", "B bob 2 tabs on a and b Away")
+
+        second.get_by_label("Your name").fill("carol")
+        second.get_by_role("button").click()
+        lists(
+            first,
+            "A alice 1 tab on a Online",
+            "B bob you 1 tab on a Away",
+            "C carol 1 tab on b Online",
+        )
+        expect(first.get_by_role("status")).to_have_text("3 people are here")
+
+
+def test_names_stay_text(browser, servers, tab) -> None:
+    """In the page, and for npm's client."""
+    a, b = servers
+    names = ["__proto__", MARKUP, '🦉 "Zoë" \\ &amp;']
+    with visits(browser, *((b, name) for name in names), (a, "alice")) as (*_, alice):
+        expect(alice.locator("li .name")).to_have_count(4)
+        assert {*alice.locator("li .name").all_text_contents()} == {*names, "alice"}
+        assert (alice.locator("img").count(), alice.title()) == (0, "Lobby")
+        shows(tab(a, "bob"), f"{MARKUP}:b __proto__:b alice:a bob:a {names[2]}:b")
+
+
+def test_a_refused_name_is_explained(browser, servers) -> None:
+    with visits(browser, (servers[0], "x" * 200)) as (page,):
+        expect(page.get_by_role("status")).to_have_text(re.compile(r"Refused: .*\b128\b"))
+
+
+def test_the_page_returns_with_its_server(browser, cluster) -> None:
+    """It shows no stale list meanwhile, and is still away afterwards."""
+    with browser.new_page() as page:
+        with Server(cluster["a"].socket) as server:
+            page.goto(server.url)
+            page.get_by_role("switch").check()
+            lists(page, "G guest you 1 tab on a Away")
+        expect(page.get_by_role("status")).to_contain_text("The server is away")
+        lists(page)
+        with Server(cluster["a"].socket, server.url.rpartition(":")[2]):
+            lists(page, "G guest you 1 tab on a Away")
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+def test_accessibility(browser, servers, scheme) -> None:
+    """axe finds nothing, and a long name fits on a phone."""
+    axe = pytest.importorskip("axe_playwright_python.sync_playwright")
+    options = {"color_scheme": scheme, "viewport": {"width": 320, "height": 600}}
+    with visits(browser, (servers[0], "alice"), (servers[1], "b" * 128), **options) as pages:
+        page = pages[0]
+        page.get_by_role("switch").check()
+        expect(page.locator("li .state")).to_have_text(["Away", "Online"])
+        found = axe.Axe().run(page)
+        assert not found.violations_count, found.generate_report()
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+# -- its command -----------------------------------------------------------------------------------
+
+
+def descendants(pid: int) -> list[int]:
+    listed = Path(f"/proc/{pid}/task").glob("*/children")
+    children = [int(it) for file in listed for it in file.read_text().split()]
+    return [it for child in children for it in (child, *descendants(child))]
+
+
+@pytest.mark.parametrize("ctrl_c", [True, False], ids=["Ctrl-C", "SIGTERM"])
+def test_the_command_leaves_nothing_behind(browser, ctrl_c) -> None:
+    """It serves one room at two addresses, and ends in silence although tabs are open."""
+    assert f"discoctl dev 2 -- python {START}\n" in (ROOT / "README.md").read_text()
+    argv = ["setsid", sys.executable, "-m", "discoagent.cli", "dev", "2", "--", sys.executable]
+    with (
+        scratch_directory() as directory,
+        Running([*argv, START], {"TMPDIR": str(directory)}) as command,
+        browser.new_context() as context,
+    ):
+        pages = [context.new_page(), context.new_page()]
+        for page, node in zip(pages, ("dev-1", "dev-2"), strict=True):
+            page.goto(command.line(rf"^{node}: (\S+)")[1])
+        lists(pages[0], "A alice you 1 tab on dev-1 Online", "B bob 1 tab on dev-2 Online")
+        started = descendants(command.process.pid)
+
+        if ctrl_c:
+            os.killpg(command.process.pid, signal.SIGINT)
+        else:
+            command.signal(signal.SIGTERM)
+
+        assert command.code() == 0
+        assert command.lines[3:] == []
+        assert [line for line in map(command_line, started) if line] == []
+        assert list(directory.iterdir()) == []
+
+
+def test_without_agents_it_names_the_command() -> None:
+    with Running([sys.executable, START]) as alone:
+        assert alone.code() == 1
+        assert alone.lines == [f"the room needs two agents: discoctl dev 2 -- python {START}"]
