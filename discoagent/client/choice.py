@@ -42,12 +42,28 @@ def choose(
     near: bool = False,
 ) -> Instance:
     """Return a random one of the best instances, so that clients are spread over them."""
+    return any_of(best(instances, prefer, members, near=near))
+
+
+def best(
+    instances: Iterable[Instance],
+    prefer: Pairs = (),
+    members: Sequence[Member] = (),
+    *,
+    near: bool = False,
+) -> list[Instance]:
+    """Return the instances that share the first place in `in_order`."""
     worth = _worth(prefer, members, near=near)
-    instances = list(instances)
-    best = min(map(worth, instances))
+    rated = [(worth(it), it) for it in instances]
+    least = min((value for value, _ in rated), default=None)
+    return [it for value, it in rated if value == least]
+
+
+def any_of(instances: Sequence[Instance]) -> Instance:
+    """Return one of them at random."""
     import random
 
-    return random.choice([it for it in instances if worth(it) == best])  # noqa: S311 - no secret
+    return random.choice(instances)  # noqa: S311 - no secret
 
 
 def resolved(

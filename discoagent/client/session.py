@@ -11,7 +11,7 @@ no thread, so that `Disco` and `AsyncDisco` share it:
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
 
 import msgpack
 
@@ -27,6 +27,9 @@ FOREVER_MS = 2**31  # longer than any agent takes to become ready
 CHANGES_NOTHING = frozenset(
     {"at", "get", "hello", "history", "keys", "list", "members", "ping", "presence", "services"}
     | {"settings", "status", "topics", "why"}
+)
+CHANGES_INSTANCES = frozenset(
+    {"deregister", "drain", "maint", "register", "reload", "ttl", "update"}
 )
 ANSWER_SECONDS = 0.25  # the part of the timeout in which the agent must not wait any more
 
@@ -146,6 +149,9 @@ class _OpenRequest(NamedTuple):
 class Session:
     """The requests of one connection and the answers to them."""
 
+    last_change: ClassVar[object] = None
+    """A new object after each change of instances by this process: kept answers are outdated."""
+
     def __init__(self) -> None:
         self._number = 0
         self._packer = msgpack.Packer()
@@ -183,6 +189,8 @@ class Session:
             return None
         if status is not Status.MORE:
             del self._open[number]
+            if request.call.operation in CHANGES_INSTANCES:
+                Session.last_change = object()
             return Reply(number, request.call, status, request.bodies, body)
         if request.stream:
             return Reply(number, request.call, status, [body], None)

@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parents[2] / "discoagent" / "client"
-SOURCES = ("client.py", "handles.py", "operating.py", "registering.py")
+SOURCES = ("client.py", "handles.py", "operating.py", "registering.py", "resolver.py")
 
 RULES = [
     (re.compile(pattern, re.MULTILINE), replacement)

@@ -15,6 +15,7 @@ from discoagent.errors import TimeoutExpired
 from discoagent.model.instance import NO_META, Instance, Json, Member
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
+    from discoagent.client._async.resolver import AsyncResolver
     from discoagent.client._async.watch import (
         AsyncMixedWatch,
         AsyncPresenceWatch,
@@ -61,6 +62,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
     ) -> None:
         seconds = calls.timeout_seconds(timeout)
         super().__init__(AsyncConnectionPool(socket, seconds, require=require))
+        self._last_answers: AsyncResolver | None = None
 
     @property
     def timeout(self) -> float:
@@ -101,7 +103,8 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
     def stale(self) -> float | None:
         """The possible age in seconds of the last answer to this task by `list` or `resolve`.
 
-        None unless most other nodes are silent, so that the agent itself may be cut off.
+        None unless most other nodes are silent, so that the agent itself may be cut off, or
+        `resolve` has chosen from an earlier answer.
         """
         ms = self._pool.quality.stale_ms
         return None if ms is None else ms / 1000
@@ -180,6 +183,9 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
     ) -> Instance:
         """Return one usable instance to connect to, at random among the best.
 
+        With `require=False`, while the agent is away, not ready or hangs, it chooses from the last
+        answer for this service, for up to 5 minutes; `stale` then has the age of that answer.
+
         Args:
             service: the service; its instances without a port are left out.
             tag: one tag, or several that the instance must all have.
@@ -197,9 +203,21 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         from discoagent.client import choice
 
         pairs = tuple(calls.text_map(prefer, "prefer").items())
-        members = await self.members() if pairs or near else ()
-        found = await self.list(service, tag=tag)
-        return choice.resolved(service, found, pairs, members, near=near)
+        if self._pool.require:
+            members = await self.members() if pairs or near else ()
+            found = await self.list(service, tag=tag)
+            return choice.resolved(service, found, pairs, members, near=near)
+        return await self._resolver.resolve(service, tag, pairs, near=near)
+
+    @property
+    def _resolver(self) -> "AsyncResolver":
+        """The holder of the last answers, also for the adapters; loaded when it is first used."""
+        if self._last_answers is None:
+            from discoagent.client._async.resolver import AsyncResolver
+
+            self._last_answers = AsyncResolver(self._pool)
+        self._last_answers.pool = self._pool  # the child of a fork has its own
+        return self._last_answers
 
     async def services(self) -> "list[results.ServiceSummary]":
         """Return {"service", "total", "usable", "states": {state: count}} of each service, sorted.

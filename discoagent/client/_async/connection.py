@@ -310,6 +310,10 @@ class AsyncConnectionPool:
         """The quality of the last answer to this task."""
         return self._quality.get() or Quality()
 
+    @quality.setter
+    def quality(self, quality: Quality) -> None:
+        self._quality.set(quality)
+
     def check(self) -> None:
         """Raise DiscoError in the child of a fork, in a second open loop, and after `close`."""
         self._check_place()

@@ -16,6 +16,7 @@ from discoagent.errors import TimeoutExpired
 from discoagent.model.instance import NO_META, Instance, Json, Member
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
+    from discoagent.client._sync.resolver import Resolver
     from discoagent.client._sync.watch import (
         MixedWatch,
         PresenceWatch,
@@ -59,6 +60,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
     ) -> None:
         seconds = calls.timeout_seconds(timeout)
         super().__init__(ConnectionPool(socket, seconds, require=require))
+        self._last_answers: Resolver | None = None
 
     @property
     def timeout(self) -> float:
@@ -99,7 +101,8 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
     def stale(self) -> float | None:
         """The possible age in seconds of the last answer to this thread by `list` or `resolve`.
 
-        None unless most other nodes are silent, so that the agent itself may be cut off.
+        None unless most other nodes are silent, so that the agent itself may be cut off, or
+        `resolve` has chosen from an earlier answer.
         """
         ms = self._pool.quality.stale_ms
         return None if ms is None else ms / 1000
@@ -178,6 +181,9 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
     ) -> Instance:
         """Return one usable instance to connect to, at random among the best.
 
+        With `require=False`, while the agent is away, not ready or hangs, it chooses from the last
+        answer for this service, for up to 5 minutes; `stale` then has the age of that answer.
+
         Args:
             service: the service; its instances without a port are left out.
             tag: one tag, or several that the instance must all have.
@@ -195,9 +201,21 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         from discoagent.client import choice
 
         pairs = tuple(calls.text_map(prefer, "prefer").items())
-        members = self.members() if pairs or near else ()
-        found = self.list(service, tag=tag)
-        return choice.resolved(service, found, pairs, members, near=near)
+        if self._pool.require:
+            members = self.members() if pairs or near else ()
+            found = self.list(service, tag=tag)
+            return choice.resolved(service, found, pairs, members, near=near)
+        return self._resolver.resolve(service, tag, pairs, near=near)
+
+    @property
+    def _resolver(self) -> "Resolver":
+        """The holder of the last answers, also for the adapters; loaded when it is first used."""
+        if self._last_answers is None:
+            from discoagent.client._sync.resolver import Resolver
+
+            self._last_answers = Resolver(self._pool)
+        self._last_answers.pool = self._pool  # the child of a fork has its own
+        return self._last_answers
 
     def services(self) -> "list[results.ServiceSummary]":
         """Return {"service", "total", "usable", "states": {state: count}} of each service, sorted.

@@ -306,6 +306,10 @@ class ConnectionPool:
         quality: Quality = getattr(self._last, "quality", COMPLETE)
         return quality
 
+    @quality.setter
+    def quality(self, quality: Quality) -> None:
+        self._last.quality = quality
+
     def check(self) -> None:
         """Raise DiscoError in the child of a fork, and after `close`."""
         if not self.ours:

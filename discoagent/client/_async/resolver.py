@@ -1,0 +1,142 @@
+"""Queries for a choice of instances that go on while the agent is away, not ready, or hangs."""
+
+import time
+from collections.abc import Iterable, Sequence, Sized
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeVar
+
+from discoagent.api import rules
+from discoagent.client import answers, calls, choice
+from discoagent.client._async.connection import AsyncConnectionPool
+from discoagent.client.answers import Answer, Listing, Recent
+from discoagent.client.session import Call, Session
+from discoagent.errors import AgentUnavailable, TimeoutExpired
+from discoagent.model.instance import Instance, Member
+
+S = TypeVar("S", bound=Sized)
+Names = tuple[str, ...]
+
+PATIENCE_SECONDS = 0.5  # for an answer, if there is an earlier one
+PAUSE_SECONDS = 2.0  # without a question, after one that was not answered in time
+REUSE_SECONDS = 0.05  # of an answer for HTTP requests: asking costs half as much as a request
+MEMBERS: Names = ()  # the key of their answer
+
+
+class _Host(NamedTuple):
+    """What was last found for a host, and how long it may be reused."""
+
+    spellings: Names
+    listing: Listing
+    until: float
+    change: object
+
+
+class AsyncResolver:
+    """Asks the agent, and falls back on its last answer; the pool's `quality` then has its age."""
+
+    def __init__(self, pool: AsyncConnectionPool) -> None:
+        self.pool = pool
+        self._answers: Recent[Names, Answer[Any]] = Recent()
+        self._hosts: Recent[Names, _Host] = Recent()
+        self._paused_until: float | None = None  # None: the agent answered in time
+
+    async def resolve(
+        self, service: str, tag: str | Iterable[str] | None, prefer: choice.Pairs, *, near: bool
+    ) -> Instance:
+        """Choose an instance; see `Disco.resolve`."""
+        # The last answer serves all tags, so the agent does not see them.
+        tags = rules.tags(calls.words(tag or (), "tag"), "tags")
+        members = await self._members() if prefer or near else ()
+        listing = await self._instances((rules.name(service, "services"),))
+        usable, best = listing.choices(service, tags)
+        if best and not prefer and not near:
+            return choice.any_of(best)
+        return choice.resolved(service, usable, prefer, members, near=near)
+
+    async def _instances(self, names: Names) -> Listing:
+        """Return the instances of services. Raises AgentUnavailable without a last answer."""
+        last: Answer[Listing] | None = self._last(names)
+
+        def read(pages: list[Any], _: object) -> Listing:
+            rows = [row for page in pages for row in page]
+            before = None if last is None else last.value
+            return before if before is not None and before.rows == rows else Listing(rows, before)
+
+        asked = calls.instances(names, all=True)
+        return await self._ask(names, Call(asked.operation, asked.arguments, read, waits=True))
+
+    async def _members(self) -> Sequence[Member]:
+        """Return the nodes, or none if they are unknown: they only serve preferences."""
+        with suppress(AgentUnavailable):
+            if self._paused_until is None or self._last(MEMBERS) is not None:
+                return await self._ask(MEMBERS, calls.members())
+        return ()
+
+    async def of_host(self, names: Names, *, fresh: bool) -> Listing:
+        """Return the instances of services whose names are in lower case, as in a URL.
+
+        If there are none, those of services that differ from them by case. Unless they must be
+        `fresh`, they are reused for `REUSE_SECONDS`, or until this process changes an instance.
+        """
+        now, change = time.monotonic(), Session.last_change
+        known = self._hosts.get(names)
+        if known and not fresh and now < known.until and change is known.change:
+            return known.listing
+        asked = known.spellings if known else names
+        found = await self._instances(asked)
+        if not found and self._paused_until is None:
+            with suppress(AgentUnavailable, TimeoutExpired):
+                services = await self.pool.ask(self._hurried(calls.services()))
+                others = {it["service"] for it in services if it["service"].lower() in names}
+                if others - set(asked):
+                    asked = tuple(sorted(others.union(names)))
+                    found = await self._instances(asked)
+        until = now + REUSE_SECONDS if found else now
+        self._hosts.put(names, _Host(asked, found, until, change))
+        return found
+
+    def _last(self, key: Names) -> Answer[Any] | None:
+        last = self._answers.get(key)
+        return last if last and time.monotonic() - last.at <= answers.AGE_SECONDS_MAX else None
+
+    async def _ask(self, key: Names, call: Call[S]) -> S:
+        self.pool.check()
+        last: Answer[S] | None = self._last(key)
+        if last is None:
+            return self._keep(key, await self._answer(call))
+        if self._may_ask():
+            with suppress(AgentUnavailable):
+                value = await self._answer(self._hurried(call))
+                # An agent that is not ready may lack the instances of other nodes.
+                if not self.pool.quality.partial or last.quality.partial or not last.value:
+                    return self._keep(key, value)
+        self.pool.quality = last.quality_at(time.monotonic())
+        return last.value
+
+    def _keep(self, key: Names, value: S) -> S:
+        self._answers.put(key, Answer(value, self.pool.quality, time.monotonic()))
+        return value
+
+    def _may_ask(self) -> bool:
+        """Return whether to ask. Of an agent that hangs, one caller does after each pause."""
+        until, now = self._paused_until, time.monotonic()
+        if until is not None and now >= until:
+            self._paused_until = now + PAUSE_SECONDS
+        return until is None or now >= until
+
+    def _hurried(self, call: Call[S]) -> Call[S]:
+        """Return the call with a short timeout, and without a wait until the agent is ready."""
+        shorter = min(PATIENCE_SECONDS - self.pool.timeout, 0)
+        return Call(call.operation, call.arguments, call.read, extra_seconds=shorter)
+
+    async def _answer(self, call: Call[S]) -> S:
+        try:
+            value = await self.pool.ask(call)
+        except TimeoutExpired as error:
+            self._paused_until = time.monotonic() + PAUSE_SECONDS
+            raise AgentUnavailable(error.message) from error
+        except AgentUnavailable:
+            self._paused_until = None  # asking an agent that is away takes no time
+            raise
+        self._paused_until = None
+        return value

@@ -1,0 +1,85 @@
+"""The agent's last answers, from which instances are chosen while it gives none. Pure.
+
+Threads share them without a lock, which a fork could leave locked: each change is one step.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from discoagent.client import choice
+from discoagent.client.session import Quality
+from discoagent.model.instance import Instance
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+AGE_SECONDS_MAX = 300.0
+ANSWERS_MAX = 1_024
+CHOICES_MAX = 64  # for each listing
+
+
+class Listing:
+    """The instances of some services. What is derived from them is kept until they change."""
+
+    def __init__(self, rows: list[Any], before: "Listing | None" = None) -> None:
+        """Instances that are as in `before` are taken from it, and not unpacked again."""
+        known = {} if before is None else before._by_row  # noqa: SLF001 - of this class
+        self.rows = rows
+        self._by_row: dict[tuple[Any, ...], Instance] = {
+            row: known.get(row) or Instance.from_row(row) for row in (tuple(it[:7]) for it in rows)
+        }
+        self.services = {it.service for it in self._by_row.values()}
+        self._choices: dict[tuple[object, ...], tuple[list[Instance], list[Instance]]] = {}
+
+    def __len__(self) -> int:
+        return len(self.rows)
+
+    def choices(
+        self, service: str, tags: Sequence[str], *, any_case: bool = False
+    ) -> tuple[list[Instance], list[Instance]]:
+        """Return the instances with these tags to which one can connect, and the best of them."""
+        key = (service, any_case, *tags)
+        found = self._choices.get(key)
+        if found is None:
+            wanted = set(tags)
+            usable = choice.resolvable(
+                it
+                for it in self._by_row.values()
+                if it.service == service
+                and (not tags or wanted <= set(map(str.lower, it.tags) if any_case else it.tags))
+            )
+            if len(self._choices) >= CHOICES_MAX:
+                self._choices.clear()
+            found = self._choices[key] = usable, choice.best(usable)
+        return found
+
+
+class Answer(NamedTuple, Generic[V]):
+    """A value, its quality, and the time at which the agent gave it."""
+
+    value: V
+    quality: Quality
+    at: float
+
+    def quality_at(self, now: float) -> Quality:
+        """Return its quality for a caller that gets it later."""
+        age_ms = max(round((now - self.at) * 1000), 1)
+        return self.quality._replace(stale_ms=age_ms + (self.quality.stale_ms or 0))
+
+
+class Recent(Generic[K, V]):
+    """The `ANSWERS_MAX` values that were stored last."""
+
+    def __init__(self) -> None:
+        self._values: OrderedDict[K, V] = OrderedDict()
+        self.get = self._values.get
+
+    def put(self, key: K, value: V) -> None:
+        """Store a value, and drop the oldest one of too many."""
+        self._values[key] = value
+        with suppress(KeyError):  # another thread has dropped it
+            self._values.move_to_end(key)
+        if len(self._values) > ANSWERS_MAX:
+            self._values.popitem(last=False)
