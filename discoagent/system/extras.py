@@ -5,7 +5,13 @@ import shlex
 import sys
 from importlib.util import find_spec
 
-OPTIONAL = {"aiohttp": "aiohttp>=3.12", "dns": "dnspython>=2.6", "jinja2": "jinja2>=3.1"}
+OPTIONAL = {
+    "aiohttp": "aiohttp>=3.12",
+    "dns": "dnspython>=2.6",
+    "httpx": "httpx>=0.28",
+    "jinja2": "jinja2>=3.1",
+    "requests": "requests>=2.32.3",
+}
 """The requirements of the extras, by the module that is imported."""
 
 

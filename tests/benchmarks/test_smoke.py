@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.benchmarks import (
+    adapters,
     checks,
     crowd,
     doors,
@@ -50,6 +51,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "encryption": (
         partial(encryption.main, rounds=1, samples=3, idle_seconds=0.1, peers=5),
         ["register on a", "idle, memory", "10,000 changes", "a connection", "a message to 5 peers"],
+    ),
+    "adapters": (
+        partial(adapters.main, rounds=1, requests_each=2, sizes=(20,)),
+        ["async httpx, 20 instances", "requests, 20 instances", "after a pause"],
     ),
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),

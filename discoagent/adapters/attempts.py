@@ -1,0 +1,95 @@
+"""The rules of calls by name: which host means which instances, and when another one is tried."""
+
+import enum
+from collections.abc import Callable
+from functools import lru_cache
+from typing import NamedTuple, NoReturn
+
+from discoagent.client import choice
+from discoagent.client.answers import Listing
+from discoagent.errors import DiscoError, NoInstance
+from discoagent.model.instance import Instance
+
+SUFFIX = ".service.disco.internal"
+INSTANCES_MAX = 3  # that one request tries
+IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
+
+
+class Failure(enum.Enum):
+    """How far a request came that got no answer."""
+
+    NOT_SENT = enum.auto()  # connecting failed
+    BROKEN = enum.auto()  # the connection broke: the instance may have executed it
+    OTHER = enum.auto()  # such as a timeout: the instance may still be working on it
+
+
+class ServiceHost(NamedTuple):
+    """A host `[TAG.]NAME.service.disco.internal`.
+
+    Tags and names may contain dots, so `names` has each possible NAME, the longest first, as the
+    DNS door tries them.
+    """
+
+    host: str
+    names: tuple[str, ...]
+
+    def meaning(self, services: set[str]) -> tuple[str, tuple[str, ...]] | None:
+        """Return the service that it means among these, and its tag if it has one."""
+        for name in self.names:
+            if spelled := [it for it in services if it.lower() == name]:
+                tag = self.names[0].removesuffix(name)[:-1]
+                return max(spelled), (tag,) if tag else ()  # lower case sorts last
+        return None
+
+
+@lru_cache(maxsize=1_024)
+def service_host(host: str) -> ServiceHost | None:
+    """Return the host of a URL as that of a service; None if it is any other."""
+    host = host.lower().removesuffix(".")
+    if not host.endswith(SUFFIX):
+        return None
+    labels = host.removesuffix(SUFFIX).split(".")
+    return ServiceHost(host, tuple(".".join(labels[start:]) for start in range(len(labels))))
+
+
+class Attempts:
+    """The attempts of one request. `failure`: the error of the last one, or None."""
+
+    def __init__(self, host: ServiceHost, method: str) -> None:
+        self.failure: Exception | None = None
+        self._host = host
+        self._method = method
+        self._tried: list[Instance] = []
+
+    def choose(self, listing: Listing) -> Instance:
+        """Return one of the best instances whose address was not tried. Raises NoInstance."""
+        meant = self._host.meaning(listing.services)
+        usable, best = ([], []) if meant is None else listing.choices(*meant, any_case=True)
+        if self._tried:
+            failed = {(it.address, it.port) for it in self._tried}
+            best = choice.best(it for it in usable if (it.address, it.port) not in failed)
+        if not best:
+            raise NoInstance("no usable instance with a port")
+        self._tried.append(choice.any_of(best))
+        return self._tried[-1]
+
+    def may_retry(self, error: Exception, failure: Failure, rewind: Callable[[], bool]) -> bool:
+        """Return whether to try another instance after an error, which gets a note.
+
+        `rewind` prepares the body to be sent again, and returns whether that is possible.
+        """
+        self.failure = error
+        tried = ", ".join(f"{it.name} at {it.address} port {it.port}" for it in self._tried)
+        error.add_note(f"{self._host.host}: tried {tried}")
+        if len(self._tried) >= INSTANCES_MAX:
+            return False
+        if failure is Failure.BROKEN:
+            return self._method in IDEMPOTENT and rewind()
+        return failure is Failure.NOT_SENT
+
+    def give_up(self, error: DiscoError, kind: Callable[[str], Exception]) -> NoReturn:
+        """Raise for want of an instance: the last attempt's error, else one of this `kind`."""
+        if self.failure is not None:
+            raise self.failure from self.failure.__cause__
+        message = f"{self._host.host}: {error.message}"
+        raise kind(message) from error

@@ -1,0 +1,67 @@
+"""The three adapters behind one blocking interface."""
+
+import asyncio
+import ssl
+from contextlib import contextmanager
+
+import httpx
+import requests
+
+from discoagent import Disco
+from discoagent.adapters.httpx import AsyncTransport, Transport
+from discoagent.adapters.requests import Adapter
+from discoagent.aio import AsyncDisco
+
+API = "http://api.service.disco.internal"
+NO_CONNECTION = (httpx.ConnectError, requests.ConnectionError)
+NO_ANSWER = (httpx.TransportError, requests.RequestException)
+
+
+def _verify(authority):
+    return ssl.create_default_context(cafile=authority) if authority else False
+
+
+@contextmanager
+def with_httpx(socket=None, authority=None):
+    """Yield `call(method, url, body, timeout)`. With a `socket` the adapter is given a client."""
+    with Disco(socket) as disco:
+        transport = Transport(disco if socket else None, verify=_verify(authority))
+        with httpx.Client(transport=transport, follow_redirects=True) as client:
+            yield lambda method, url, body=None, timeout=30: client.request(
+                method, url, content=body, timeout=timeout
+            )
+
+
+@contextmanager
+def with_async_httpx(socket=None, authority=None):
+    disco = AsyncDisco(socket)
+    transport = AsyncTransport(disco if socket else None, verify=_verify(authority))
+    client = httpx.AsyncClient(transport=transport, follow_redirects=True)
+
+    async def streamed(parts):
+        for part in parts:
+            yield part
+
+    def call(method, url, body=None, timeout=30):
+        content = body if isinstance(body, bytes | None) else streamed(body)
+        return runner.run(client.request(method, url, content=content, timeout=timeout))
+
+    with asyncio.Runner() as runner:
+        try:
+            yield call
+        finally:
+            runner.run(client.aclose())
+            runner.run(disco.close())
+
+
+@contextmanager
+def with_requests(socket=None, authority=None):
+    with Disco(socket) as disco, requests.Session() as session:
+        for scheme in ("http://", "https://"):
+            session.mount(scheme, Adapter(disco if socket else None))
+        yield lambda method, url, body=None, timeout=30: session.request(
+            method, url, data=body, timeout=timeout, verify=authority or True
+        )
+
+
+CALLERS = {"httpx": with_httpx, "async-httpx": with_async_httpx, "requests": with_requests}

@@ -1,0 +1,351 @@
+"""Calls by name through each adapter, with a real agent and real servers."""
+
+import io
+import multiprocessing
+import pickle
+import socket
+import ssl
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from socketserver import TCPServer, ThreadingMixIn
+from types import SimpleNamespace
+
+import pytest
+import requests
+
+from discoagent import Disco
+from discoagent.adapters import httpx as httpx_adapter
+from discoagent.adapters.requests import Adapter
+from discoagent.client import choice
+from discoagent.client._async import resolver as async_resolver
+from discoagent.client._sync import resolver
+from discoagent.testing import Agent
+from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_requests
+from tests.agent.harness import Raw, wait_until
+
+PEM = str(Path(__file__).with_name("api.pem"))  # a key, and a self-signed certificate for API
+SECURE = API.replace("http", "https")
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def answer(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        while "Transfer-Encoding" in self.headers:
+            size = int(self.rfile.readline(), 16)
+            body += self.rfile.read(size + 2)[:-2]
+            if not size:
+                break
+        peer = self.client_address[1]
+        self.server.seen.append(
+            SimpleNamespace(path=self.path, headers=self.headers, body=body, peer=peer)
+        )
+        if self.server.does == "hang":
+            self.rfile.read(1)
+        if self.server.does in ("hang", "break"):
+            self.close_connection = True
+            return
+        self.send_response(302 if self.path == "/moved" else self.server.does)
+        self.send_header("Location", "/there")
+        self.send_header("Set-Cookie", "basket=7")
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    do_GET = do_HEAD = do_OPTIONS = do_PUT = do_DELETE = do_POST = do_PATCH = answer  # noqa: N815
+
+    def log_message(self, *_):
+        pass
+
+
+class Server(ThreadingMixIn, HTTPServer):
+    """`does`: answer with this status, "break" the connection, "hang", or "refuse" to connect."""
+
+    daemon_threads = True
+    server_bind = TCPServer.server_bind  # without a look-up of its name
+
+    def __init__(self, does, address, tls):
+        self.address_family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        super().__init__((address, 0), Handler, bind_and_activate=False)
+        self.server_bind()
+        self.does, self.port, self.seen, self.names = does, self.server_address[1], [], []
+        if tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(PEM)
+            context.sni_callback = lambda _, name, __: self.names.append(name)
+            self.socket = context.wrap_socket(self.socket, server_side=True)
+
+    def handle_error(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def agent():
+    with Agent() as agent:
+        yield agent
+
+
+@pytest.fixture
+def disco(agent):
+    with Disco(agent.socket) as disco:
+        yield disco
+
+
+@pytest.fixture
+def serve(disco):
+    def serve(does=200, service="api", address="127.0.0.1", *, tls=False, tags=()):
+        server = stack.enter_context(Server(does, address, tls))
+        if does != "refuse":
+            server.server_activate()
+            threading.Thread(target=server.serve_forever, args=(0.005,)).start()
+            stack.callback(server.shutdown)
+        if service:
+            disco.register(
+                service, port=server.port, address=address, tags=tags, id=f"i{len(made):02}"
+            )
+        made.append(server)
+        return server
+
+    made = []
+    with ExitStack() as stack:
+        yield serve
+
+
+@pytest.fixture(params=CALLERS)
+def caller(request, agent):
+    return CALLERS[request.param]
+
+
+@pytest.fixture
+def call(caller):
+    with caller(authority=PEM) as call:
+        yield call
+
+
+@pytest.fixture
+def in_order(monkeypatch):
+    """Try the instances in the order in which they were made."""
+    monkeypatch.setattr(choice, "any_of", lambda instances: instances[0])
+
+
+def reuse_for(seconds, monkeypatch):
+    for module in (resolver, async_resolver):
+        monkeypatch.setattr(module, "REUSE_SECONDS", seconds)
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_a_request_arrives_as_it_was_given(call, serve, address):
+    server = serve(address=address)
+    url = f"{API}:81/a%2Fb?q=%20&q=2"
+
+    assert str(call("POST", url, b"body").url) == url
+    (seen,) = server.seen
+    assert (seen.path, seen.body) == ("/a%2Fb?q=%20&q=2", b"body")
+    assert seen.headers.get_all("Host") == ["api.service.disco.internal:81"]
+
+
+def test_redirects_and_cookies_keep_the_name(call, serve):
+    server, other = serve(), serve(service=None)
+
+    assert str(call("GET", f"{API}/moved").url) == f"{API}/there"
+    call("GET", f"http://127.0.0.1:{other.port}/")
+    assert [it.headers["Cookie"] for it in server.seen + other.seen] == [None, "basket=7", None]
+    assert other.seen[0].headers["Host"] == f"127.0.0.1:{other.port}"
+
+
+def test_tags_dots_and_case_are_as_in_dns(call, serve):
+    serve(201), serve(202, tags=["V1.2"]), serve(203, "eu.api"), serve(204, "Shop")
+    hosts = {"v1.2.api": 202, "eu.api": 203, "SHOP": 204}
+
+    for host, status in [*hosts.items()] * 5:
+        assert call("GET", f"http://{host}.service.disco.internal./").status_code == status
+
+
+def test_each_request_chooses_and_sees_own_changes(call, serve, disco, monkeypatch):
+    reuse_for(3600, monkeypatch)
+    serve(201), serve(202)
+    assert {call("GET", API).status_code for _ in range(40)} == {201, 202}
+
+    disco.drain("api/i00")
+    assert {call("GET", API).status_code for _ in range(20)} == {202}
+
+
+@pytest.mark.parametrize("name", ["none", "v9.api", "a..b", "x" * 60 + ".y" * 60])
+def test_without_an_instance_the_error_names_the_service(call, serve, name):
+    serve()
+    with pytest.raises(NO_CONNECTION, match=f"{name}.service"):
+        call("GET", f"http://{name}.service.disco.internal")
+
+
+def test_without_an_agent_the_error_says_so(caller, tmp_path):
+    with caller(str(tmp_path / "s")) as call, pytest.raises(NO_CONNECTION, match=r"api.*no agent"):
+        call("GET", API)
+
+
+def test_calls_go_on_while_the_agent_is_away(serve, monkeypatch):
+    reuse_for(0, monkeypatch)
+    server = serve(service=None)
+    with Agent() as agent, ExitStack() as stack:
+        stack.enter_context(Disco()).register("api", port=server.port, static=True)
+        calls = [stack.enter_context(it(agent.socket)) for it in CALLERS.values()]
+        assert [call("GET", API).status_code for call in calls] == [200] * 3
+        agent.stop()
+        assert [call("GET", API).status_code for call in calls] == [200] * 3
+
+
+@pytest.mark.usefixtures("in_order")
+class TestRetries:
+    def test_any_request_goes_to_the_next_instance_if_connecting_fails(self, call, serve):
+        *_, good = serve("refuse"), serve("refuse"), serve()
+
+        call("POST", API, iter([b"one ", b"stream"]))
+        assert [it.body for it in good.seen] == [b"one stream"]
+
+    def test_also_if_connecting_times_out(self, call, serve):
+        full, good = serve("refuse"), serve()
+        full.socket.listen(0)
+        with socket.create_connection(full.server_address):  # fills the backlog
+            call("POST", API, timeout=0.5)
+        assert len(good.seen) == 1
+
+    def test_also_if_the_tls_handshake_fails(self, call, serve):
+        _, good = serve(), serve(tls=True)
+
+        call("POST", SECURE, b"body")
+        assert [it.body for it in good.seen] == [b"body"]
+
+    def test_at_most_three_instances_are_tried(self, call, serve):
+        servers = [serve("break") for _ in range(4)]
+
+        with pytest.raises(NO_ANSWER, match=r"tried api/i00.*i01.*i02"):
+            call("GET", API)
+        assert [len(it.seen) for it in servers] == [1, 1, 1, 0]
+
+    def test_no_instance_is_tried_twice(self, call, serve):
+        only = serve("break")
+
+        with pytest.raises(NO_ANSWER, match="tried api/i00"):
+            call("GET", API)
+        assert len(only.seen) == 1
+
+    def test_idempotent_requests_are_repeated_if_the_connection_breaks(self, call, serve):
+        _, good = serve("break"), serve()
+
+        for method in ("GET", "HEAD", "OPTIONS", "PUT", "DELETE"):
+            call(method, API, method.encode())
+        assert b" ".join(it.body for it in good.seen) == b"GET HEAD OPTIONS PUT DELETE"
+
+    @pytest.mark.parametrize("url", [API, SECURE])
+    def test_other_methods_and_streams_are_not(self, call, serve, url):
+        broken, good = serve("break", tls=url == SECURE), serve(tls=url == SECURE)
+
+        for method, body in (("POST", b"x"), ("PATCH", b"x"), ("PUT", iter([b"x"]))):
+            with pytest.raises(NO_ANSWER):
+                call(method, url, body)
+        assert (len(broken.seen), good.seen) == (3, [])
+
+    def test_requests_rewinds_a_file(self, serve):
+        _, good = serve("break"), serve()
+        file = io.BytesIO(b"head body")
+        file.seek(5)
+
+        with with_requests() as call:
+            call("PUT", API, file)
+        assert [it.body for it in good.seen] == [b"body"]
+
+    def test_a_request_that_times_out_is_not_repeated(self, call, serve):
+        _, good = serve("hang"), serve()
+
+        with pytest.raises(NO_ANSWER):
+            call("GET", API, timeout=0.2)
+        assert good.seen == []
+
+    def test_an_answer_is_returned_even_503(self, call, serve):
+        serve(503), serve()
+
+        assert call("GET", API).status_code == 503
+
+    def test_an_answer_is_reused_until_an_attempt_fails(self, call, serve, agent, monkeypatch):
+        reuse_for(3600, monkeypatch)
+        old, new = serve(201), serve(202, service=None)
+        call("GET", API)
+        with Raw(agent.socket) as other_process:
+            other_process.ask("update", id="api/i00", port=new.port)
+
+        assert call("GET", API).status_code == 201
+        old.does = "break"
+        assert call("GET", API).status_code == 202
+
+
+def test_a_change_by_another_process_shows_soon(call, serve, agent):
+    _, new = serve(201), serve(202, service=None)
+    call("GET", API)
+    with Raw(agent.socket) as other_process:
+        other_process.ask("update", id="api/i00", port=new.port)
+
+    wait_until(lambda: call("GET", API).status_code == 202)
+
+
+@pytest.mark.parametrize("pools", [256, 0])
+def test_tls_verifies_each_name_also_with_an_open_connection(call, serve, monkeypatch, pools):
+    monkeypatch.setattr(httpx_adapter, "TLS_NAMES_MAX", pools)
+    server = serve(tls=True, tags=["v2"])
+
+    assert [call("GET", SECURE).status_code for _ in range(2)] == [200, 200]
+    for other in ("v2.api.service.disco.internal", f"127.0.0.1:{server.port}"):
+        with pytest.raises(NO_CONNECTION, match="CERTIFICATE_VERIFY_FAILED"):
+            call("GET", f"https://{other}")
+    assert server.names[0] == "api.service.disco.internal"
+    assert len(server.seen) == 2
+    assert not pools or server.seen[0].peer == server.seen[1].peer
+
+
+def test_a_proxy_of_the_environment_is_for_other_urls_only(caller, serve, monkeypatch):
+    server, proxy, other = serve(), serve(service=None), serve(service=None)
+    monkeypatch.setenv("http_proxy", f"http://user:secret@127.0.0.1:{proxy.port}")
+    monkeypatch.setenv("no_proxy", "localhost")
+    with caller() as call:
+        call("GET", f"{API}/moved")
+        call("GET", f"http://127.0.0.1:{other.port}/far")
+        call("GET", f"http://localhost:{other.port}/near")
+
+    assert [it.headers["Proxy-Authorization"] for it in server.seen] == [None, None]
+    assert [it.path for it in proxy.seen] == [f"http://127.0.0.1:{other.port}/far"]
+    assert [it.path for it in other.seen] == ["/near"]
+
+
+@pytest.mark.parametrize("name", ["httpx", "requests"])
+def test_threads_share_an_adapter(name, serve):
+    serve("refuse"), serve(), serve()
+    with CALLERS[name]() as call, ThreadPoolExecutor(4) as threads:
+        assert set(threads.map(lambda _: call("POST", API).status_code, range(80))) == {200}
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+@pytest.mark.parametrize("name", ["httpx", "requests"])
+def test_the_child_of_a_fork_has_its_own_connections(name, serve):
+    server = serve()
+    with CALLERS[name]() as call:
+        call("GET", API)
+        child = multiprocessing.get_context("fork").Process(target=call, args=("GET", API))
+        child.start()
+        child.join()
+        call("GET", API)
+
+    before, of_child, after = (it.peer for it in server.seen)
+    assert before == after != of_child
+
+
+def test_a_session_works_after_pickling_and_after_close(serve):
+    serve()
+    with requests.Session() as session:
+        session.mount("http://", Adapter())
+        session.get(API)
+        copy = pickle.loads(pickle.dumps(session))
+    for it in (session, copy):
+        with it:
+            assert it.get(API).ok
