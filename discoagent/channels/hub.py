@@ -78,10 +78,15 @@ class Hub:
         return self._start(self._untrack(tracks)) if tracks else None
 
     async def _untrack(self, tracks: Collection[AsyncTrack]) -> None:
-        for track in tracks:
-            async with self.calls:
-                with suppress(DiscoError):  # if the agent is away, the client does it later
-                    await track.close()
+        waiting = iter(tracks)
+
+        async def work() -> None:
+            for track in waiting:
+                async with self.calls:
+                    with suppress(DiscoError):  # if the agent is away, the client does it later
+                        await track.close()
+
+        await asyncio.gather(*(work() for _ in range(min(len(tracks), CALLS_AT_ONCE))))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

@@ -5,6 +5,7 @@ meta and each diff is encoded once, however many sockets get it.
 """
 
 import asyncio
+from collections.abc import Iterable
 from typing import Protocol
 
 from discoagent.aio import AsyncDisco, AsyncPresenceWatch
@@ -68,7 +69,7 @@ class Topic:
         try:
             async with await self._watch() as watch:
                 async for event in watch:
-                    await self._take_burst(event, watch)
+                    self.apply(await _burst(event, watch))
                     await asyncio.sleep(0)
             self.error = DiscoError("the client of the agent was closed", kind="closed")
         except DiscoError as error:
@@ -90,15 +91,10 @@ class Topic:
         elif self._synced:
             self._current.set()
 
-    async def _take_burst(self, first: TopicEvent, watch: AsyncPresenceWatch) -> None:
-        """Apply an event and those that have arrived with it, and send their diff."""
-        events = [first]
-        while len(events) < DIFF_EVENTS_MAX and (event := await watch.poll(0)) is not None:
-            events.append(event)
-        for (
-            each
-        ) in events:  # without a pause: no socket may read a state that is ahead of the diffs
-            self._take(each)
+    def apply(self, events: Iterable[TopicEvent]) -> None:
+        """Change the state, and send the changes in as few diffs as is safe."""
+        for event in events:
+            self._take(event)
         self._send_diff()
 
     def _take(self, event: TopicEvent) -> None:
@@ -129,6 +125,14 @@ class Topic:
             frame = frames.push(None, self.name, "presence_diff", payload)
             for subscriber in self.subscribers:
                 subscriber.send(frame)
+
+
+async def _burst(first: TopicEvent, watch: AsyncPresenceWatch) -> list[TopicEvent]:
+    """Return an event and those that have arrived with it."""
+    events = [first]
+    while len(events) < DIFF_EVENTS_MAX and (event := await watch.poll(0)) is not None:
+        events.append(event)
+    return events
 
 
 def _encoded(meta: Json, previous: str | None) -> str:

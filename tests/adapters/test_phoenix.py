@@ -380,7 +380,6 @@ async def test_a_channel_whose_watch_has_ended_is_told(agent):
 
 @in_loop
 async def test_a_meta_returns_from_a_split_with_the_same_ref():
-    """The loop is blocked meanwhile, so that the leave and the join arrive together."""
     with (
         Cluster("a", "b", "c", settings=FAST) as cluster,
         Disco(cluster["a"].socket) as near,

@@ -126,8 +126,7 @@ async def test_metas_end_with_a_connection_that_breaks_amid_requests(host):
 async def test_limits_of_a_socket(host):
     with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door:
         async with connected(door) as deaf, connected(door) as reader:
-            for client in (deaf, reader):
-                await client.join("limits")
+            await deaf.join("limits")
             for name in "12":
                 assert await track(deaf, "limits", name, "deaf") == OK
             assert await track(deaf, "limits", "3", "deaf") == error(
@@ -136,10 +135,9 @@ async def test_limits_of_a_socket(host):
             await deaf.ask("limits", "untrack", {"id": "2"})
             assert await track(deaf, "limits", "3", "deaf") == OK
 
-            number = 0
-            while "deaf" in host.disco.presence("limits"):
-                number += 1
-                assert await track(reader, "limits", "1", "a", n=number, text="x" * 4_000) == OK
+            with host.disco.track("limits", "noise") as noise:
+                while "deaf" in host.disco.presence("limits"):
+                    noise.update({"after": noise.ref, "text": "x" * 4_000})
             await reader.beat()
         assert "Traceback" not in "\n".join(door.lines)
 
