@@ -178,11 +178,7 @@ class _Browser:
         self._scope = scope
 
     async def join(self, topic: str, payload: dict[str, Any]) -> Change:
-        try:
-            async with asyncio.timeout(AUTHORIZE_SECONDS_MAX):
-                verdict = await self._authorize(self._scope, topic, payload)
-        except DiscoError as error:  # the application's own, so its text is for the log, too
-            raise RuntimeError("authorize failed") from error
+        verdict = await self._verdict(topic, payload)
         match verdict:
             case None | False:
                 raise Refused(UNAUTHORIZED, kind=UNAUTHORIZED)
@@ -190,7 +186,21 @@ class _Browser:
                 return Change("", None)
             case (key, meta):
                 return Change("", Presence.checked(str(key), meta))
-        raise TypeError(f"authorize must return (key, meta), True or None, not {shorten(verdict)}")
+            case _:
+                wrong = shorten(verdict)
+                raise TypeError(f"authorize must return (key, meta), True or None, not {wrong}")
+
+    async def _verdict(self, topic: str, payload: dict[str, Any]) -> object:
+        task = asyncio.current_task()
+        assert task is not None
+        try:
+            async with asyncio.timeout(AUTHORIZE_SECONDS_MAX):
+                return await self._authorize(self._scope, topic, payload)
+        except (DiscoError, asyncio.CancelledError) as error:  # as any other of the application
+            raise RuntimeError("authorize failed") from error
+        finally:
+            if task.cancelling():  # the socket has ended, even if `authorize` has caught that
+                raise asyncio.CancelledError
 
     async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
         if event != "update":

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import signal
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 
 import pytest
 
@@ -18,6 +18,7 @@ from tests.channels.sockets import OK, ClosedError, connected, error, in_loop, u
 from tests.processes import DEADLINE
 
 SECRET = "the password of the database"
+FAILURES = {"plain": ValueError, "ours": NoInstance, "cancelled": asyncio.CancelledError}
 
 
 async def authorize(scope, topic, payload):
@@ -25,7 +26,7 @@ async def authorize(scope, topic, payload):
     if "hang" in payload:
         await asyncio.Event().wait()
     if "fail" in payload:
-        raise {"plain": ValueError, "ours": NoInstance}[payload["fail"]](SECRET)
+        raise FAILURES[payload["fail"]](SECRET)
     if "key" in payload:
         return payload["key"], payload.get("meta", {})
     return payload.get("verdict", True)
@@ -103,6 +104,7 @@ async def test_an_update_may_change_the_key_or_only_watch_or_track_again(app, di
         ({"verdict": "ab"}, "internal error"),
         ({"fail": "plain"}, "internal error"),
         ({"fail": "ours"}, "internal error"),
+        ({"fail": "cancelled"}, "internal error"),
         ({"key": ""}, "key: "),
         ({"key": "a", "meta": {"long": "x" * 5_000}}, "meta: "),
         ({"key": "a", "meta": [1]}, "meta: "),
@@ -273,6 +275,32 @@ async def test_a_slow_authorize_delays_only_its_topic(app, monkeypatch):
         assert await client.ask("further", "phx_join") == error("too many requests are waiting")
         await client.beat()
     assert "slow" not in {it[2] for it in client.frames}
+
+
+@in_loop
+async def test_an_authorize_that_hangs_is_an_error(app, monkeypatch):
+    monkeypatch.setattr("discoagent.adapters.phoenix.AUTHORIZE_SECONDS_MAX", 0.01)
+    async with connected(app) as client:
+        assert await client.ask("hangs", "phx_join", {"hang": 1}) == error("internal error")
+
+
+@in_loop
+async def test_an_authorize_that_outlasts_its_socket_leaves_no_meta(agent):
+    callers = asyncio.Queue()
+
+    async def stubborn(scope, topic, payload):
+        callers.put_nowait(asyncio.current_task())
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return "late", {}
+
+    async with AsyncDisco(agent.socket) as disco:
+        async with connected(PresenceApp(stubborn, disco=disco)) as client:
+            await client.send("outlasts", "phx_join")
+            caller = await callers.get()
+        await asyncio.wait([caller])
+
+        assert await disco.presence("outlasts") == {}
 
 
 @in_loop
