@@ -16,7 +16,7 @@ them, in the time of its user: a user may have a thousand filters, and each may 
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import chain
 from typing import Any
@@ -32,6 +32,8 @@ from discoagent.store.rows import LoggedEvent
 
 WATCHES_MAX = 10_000
 WATCHES_PER_USER_MAX = 1_000  # because each event costs time for each watch
+TOPIC_WATCHES_MAX = 40_000  # of one topic each, beside those: an event concerns few of them
+TOPIC_WATCHES_PER_USER_MAX = 10_000
 NAMES_MAX = 200_000  # of services and topics in all watches; each takes half a kilobyte
 PACKED_BYTES_MAX = 32 * 1024 * 1024  # of events between two searches for watches with old events
 PENDING_PER_USER = 2_000_000  # events that wait for all watches of a user together
@@ -56,7 +58,6 @@ class Feed:
         "idle",
         "marked",
         "old",
-        "pending_max",
         "reading",
         "scope",
         "token_at",
@@ -64,14 +65,11 @@ class Feed:
         "watches",
     )
 
-    def __init__(
-        self, uid: int, scope: Scope, *, marked: bool, now: float, pending_max: int
-    ) -> None:
+    def __init__(self, uid: int, scope: Scope, *, marked: bool, now: float) -> None:
         self.uid = uid
         self.scope = scope
         self.marked = marked
         self.token_at = now
-        self.pending_max = pending_max
         self.watches = 0
         self.idle: dict[OpenWatch, None] = {}
         self.reading: dict[OpenWatch, None] = {}
@@ -79,14 +77,19 @@ class Feed:
         self.old = 0  # the place before which events have waited for long
         self._events: deque[bytes | Unfiltered] = deque()
 
+    @property
+    def pending(self) -> int:
+        """The number of stored events."""
+        return len(self._events)
+
     def add(self, event: bytes | Unfiltered) -> Iterable["OpenWatch"]:
         """Store an event until all watches have read it; return those that waited for one."""
         self._events.append(event)
         self.end += 1
         woken, self.idle = self.idle, {}
         self.reading.update(woken)
-        if len(self._events) > self.pending_max:
-            self.drop_before(self.end - self.pending_max)
+        if len(self._events) > protocol.WATCH_PENDING_MAX:
+            self.drop_before(self.end - protocol.WATCH_PENDING_MAX)
         return woken
 
     def follow(self, watch: "OpenWatch") -> None:
@@ -200,7 +203,9 @@ class Watches:
         self._feeds: dict[tuple[int, Scope, bool], Feed] = {}
         self._by_group: dict[Group, dict[Feed, None]] = {}
         self._places = Quota[int](WATCHES_MAX, WATCHES_PER_USER_MAX)
+        self._topic_places = Quota[int](TOPIC_WATCHES_MAX, TOPIC_WATCHES_PER_USER_MAX)
         self._names = Quota[int](NAMES_MAX)
+        self._added: Counter[int] = Counter()  # to the feeds of each user, since `_shorten`
         self._packed_bytes = 0
         self._caught_up = False
 
@@ -215,13 +220,19 @@ class Watches:
             raise InvalidRequest("services: a watch needs services or topics", field="services")
         if (name, number) in self._watches:
             raise InvalidRequest(f"number: {number} is already an open watch", field="number")
-        if not self._places.take(uid):
-            held = self._places.held(uid)
+        places = self._places_for(scope)
+        if not places.allows(uid):
+            what, several = (
+                ("watches", "services")
+                if places is self._places
+                else ("watches of one topic", "topics")
+            )
             raise InvalidRequest(
-                f"watch: uid {uid} has {held} watches, the maximum for one user at the moment: end "
-                "some, or watch several services with one"
+                f"watch: uid {uid} has {places.held(uid)} {what}, the maximum for one user at the "
+                f"moment: end some, or watch several {several} with one"
             )
         feed = self._feed(uid, scope, marked=marked)
+        places.add(uid)
         feed.watches += 1
         watch = OpenWatch(name, number, feed)
         self._watches[name, number] = watch
@@ -281,6 +292,9 @@ class Watches:
                     event = packed[key] = self._pack(logged, whole=key[0], with_token=key[1])
                 for watch in feed.add(event):
                     self._schedule(watch)
+                self._added[feed.uid] += 1
+                if self._added[feed.uid] > PENDING_PER_USER // 2:
+                    self._shorten(feed.uid)
 
     def caught_up(self) -> None:
         """Report that the agent knows everything again that its previous incarnation knew."""
@@ -295,21 +309,22 @@ class Watches:
         for task in self._tasks:
             task.cancel()
 
+    def _places_for(self, scope: Scope) -> Quota[int]:
+        """Return the quota of such watches. Those of one topic leave room for all others."""
+        one_topic = scope.services is None and scope.wanted is None and len(scope.topics or ()) == 1
+        return self._topic_places if one_topic else self._places
+
     def _feed(self, uid: int, scope: Scope, *, marked: bool) -> Feed:
         """Return the feed for such watches of a user."""
         feed = self._feeds.get((uid, scope, marked))
         if feed is None:
             groups = scope.groups()
             if not self._names.take(uid, len(groups)):
-                self._places.give_back(uid)
                 raise InvalidRequest(
                     f"watch: uid {uid} watches {self._names.held(uid)} services and topics by "
                     "name, and cannot add these: end some watches, or watch all services"
                 )
-            pending_max = min(
-                protocol.WATCH_PENDING_MAX, PENDING_PER_USER // self._places.held(uid)
-            )
-            feed = Feed(uid, scope, marked=marked, now=self._loop.time(), pending_max=pending_max)
+            feed = Feed(uid, scope, marked=marked, now=self._loop.time())
             self._feeds[uid, scope, marked] = feed
             for group in groups:
                 self._by_group.setdefault(group, {})[feed] = None
@@ -324,7 +339,7 @@ class Watches:
         if not self._of[watch.name]:
             del self._of[watch.name]
         feed = watch.feed
-        self._places.give_back(feed.uid)
+        self._places_for(feed.scope).give_back(feed.uid)
         feed.leave(watch)
         feed.watches -= 1
         if not feed.watches:
@@ -466,6 +481,17 @@ class Watches:
         for feed in self._feeds.values():
             feed.drop_before(feed.old)
             feed.old = feed.end
+
+    def _shorten(self, uid: int) -> None:
+        """Cut a user's long feeds, until half of its quota of waiting events is free."""
+        del self._added[uid]
+        feeds = sorted(
+            (it for it in self._feeds.values() if it.uid == uid), key=lambda it: it.pending
+        )
+        room = PENDING_PER_USER // 2
+        for place, feed in enumerate(feeds):
+            feed.drop_before(feed.end - room // (len(feeds) - place))
+            room -= feed.pending
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)

@@ -88,6 +88,7 @@ class AsyncConnection:
         self._waiting: dict[int, asyncio.Future[CallOutcome]] = {}
         self._streams: dict[int, Stream] = {}
         self._greeting: Greeting | None = None
+        self._hello: asyncio.Future[CallOutcome] | None = None
         self._writing = False
         self._loop.add_reader(self._connection.descriptor, self._look)
 
@@ -108,7 +109,13 @@ class AsyncConnection:
     async def greeting(self, timeout: float) -> Greeting:
         """Return the agent's identity. One request is enough: the peer is one incarnation."""
         if self._greeting is None:
-            found: Greeting = (await self.ask(calls.hello(), timeout)).result()
+            if self._hello is None or self._hello.done():  # thousands of watches may ask at once
+                self._hello = self._send_call(calls.hello())
+            try:
+                async with asyncio.timeout(timeout):
+                    found: Greeting = (await asyncio.shield(self._hello)).result()
+            except TimeoutError:
+                raise self._connection.silent(timeout) from None
             self._greeting = found
         return self._greeting
 

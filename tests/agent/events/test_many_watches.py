@@ -1,15 +1,20 @@
-"""Many watches of one topic each: what their resumption costs."""
+"""Many watches of one topic each: how many a client may have, and what their resumption costs."""
 
+import asyncio
+import resource
 from dataclasses import replace
 
 import pytest
 
 from discoagent.agent.events import event_log, log_store
 from discoagent.agent.local_api.queries import Scope
+from discoagent.aio import AsyncDisco
 from discoagent.core.entry import Entry, Kind
 from discoagent.store import database
 from tests.agent.events.token_world import Watcher, World
+from tests.agent.harness import DEADLINE, scratch_directory, start_agent
 from tests.core.vocabulary import calls_of, entry
+from tests.mesh.peers import run
 
 pytestmark = pytest.mark.usefixtures("patience")
 
@@ -67,3 +72,31 @@ def test_a_log_that_lacks_events_is_not_read_for_each_watch(world, monkeypatch):
     for number, watcher in enumerate(watchers[1:], 1):
         world.go_on(watcher, "a")
         assert watcher.told == [("added", str(number))]
+
+
+@pytest.fixture
+def usual_files():
+    """Lower the limit of open files to the usual one."""
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1_024, before[1]))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, before)
+
+
+@pytest.mark.usefixtures("usual_files")
+@run
+async def test_five_thousand_watches_of_one_client():
+    """They go on after a restart of the agent, and their user can still watch services."""
+    topics = [f"room:{number}" for number in range(5_000)]
+    with scratch_directory() as directory, start_agent(directory) as agent:
+        resource.prlimit(agent.pid, resource.RLIMIT_NOFILE, (1_024, 1_024))
+        async with AsyncDisco(agent.socket) as disco, asyncio.timeout(4 * DEADLINE):
+            watches = [disco.watch_presence(topic) for topic in topics]
+            assert {it.kind for it in await asyncio.gather(*map(anext, watches))} == {"synced"}
+            assert (await anext(disco.watch("web"))).kind == "synced"
+            agent.stop()
+            with start_agent(directory) as again, again.raw() as asker:
+                for topic in topics:
+                    asker.send("track", topic=topic, key="alice")
+                events = await asyncio.gather(*map(anext, watches))
+    assert [(it.kind, it.topic) for it in events] == [("added", topic) for topic in topics]

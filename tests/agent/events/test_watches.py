@@ -332,6 +332,49 @@ def test_watches_are_bounded_for_each_user(monkeypatch: pytest.MonkeyPatch) -> N
     in_world(story)
 
 
+def test_watches_of_one_topic_have_a_quota_of_their_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "TOPIC_WATCHES_PER_USER_MAX", 2)
+    monkeypatch.setattr(module, "WATCHES_PER_USER_MAX", 1)
+
+    async def story(world: World) -> None:
+        room = Scope(None, frozenset({"room"}))
+        for number in (1, 2):
+            world.watches.open(b"w", number, room)
+        with pytest.raises(InvalidRequest, match="has 2 watches of one topic, the maximum"):
+            world.watches.open(b"w", 3, room)
+        world.watches.open(b"v", 1, Scope())
+        world.watches.cancel(b"w", 1)
+        with pytest.raises(InvalidRequest, match="has 1 watches, the maximum"):
+            world.watches.open(b"w", 3, Scope(None, frozenset()))
+        world.watches.open(b"w", 3, room)
+
+    in_world(story)
+
+
+def test_waiting_events_are_bounded_for_each_user(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Long queues are cut; a short one, and those of other users, lose nothing."""
+    monkeypatch.setattr(module, "PENDING_PER_USER", 100)
+
+    async def story(world: World) -> None:
+        scopes = [Scope(frozenset({"web", f"s{number}"})) for number in range(10)]
+        busy = [world.watches.open(b"w", number, it) for number, it in enumerate(scopes)]
+        short = world.watches.open(b"v", 1, Scope(frozenset({"db"})))
+        other = world.watches.open(b"u", 1, scopes[0], uid=7)
+        for watch in (*busy, short, other):
+            world.watches.begin(watch)
+            await turn()
+            watch.credit = 0
+        world.ask("register", service="db", **SERVICE)
+        for port in range(1, 41):
+            world.ask("register", service="web", port=port, **SERVICE)
+            await turn()
+            assert sum(it.feed.pending for it in (*busy, short)) <= 100
+        assert any(it.behind for it in busy)
+        assert (short.feed.pending, other.feed.pending) == (1, 40)
+
+    in_world(story)
+
+
 def test_watched_names_are_bounded_for_each_user(monkeypatch: pytest.MonkeyPatch) -> None:
     """They take memory: a user has half of them at most, and equal watches count once."""
     monkeypatch.setattr(module, "NAMES_MAX", 8)
