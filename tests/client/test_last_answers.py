@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -131,3 +132,23 @@ def test_the_number_of_answers_is_bounded(cluster, client, monkeypatch):
 
     with pytest.raises(AgentUnavailable):
         resolve("db")
+
+
+def test_under_load_one_task_renews_the_answer_for_a_host(cluster, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(async_resolver, "time", clock)
+
+    async def questions_at(disco, now):
+        clock.monotonic = lambda: now
+        asked.clear()
+        await asyncio.gather(*(disco._resolver.of_host(("db",), fresh=False) for _ in range(5)))
+        return len(asked)
+
+    async def main():
+        async with AsyncDisco(str(cluster["a"].socket)) as disco:
+            ask = disco._pool.ask
+            monkeypatch.setattr(disco._pool, "ask", lambda call: asked.append(call) or ask(call))
+            return [await questions_at(disco, now) for now in (0, 0.04, 0.06, 10)]
+
+    asked = []
+    assert asyncio.run(main()) == [5, 0, 1, 5]

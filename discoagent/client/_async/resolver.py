@@ -80,8 +80,11 @@ class AsyncResolver:
         """
         now, change = time.monotonic(), Session.last_change
         known = self._hosts.get(names)
-        if known and not fresh and now < known.until and change is known.change:
-            return known.listing
+        if known and known.listing and not fresh and change is known.change:
+            if now < known.until:
+                return known.listing
+            if now < known.until + REUSE_SECONDS:  # under load one caller asks, and others go on
+                self._hosts.put(names, known._replace(until=now + PATIENCE_SECONDS))
         asked = known.spellings if known else names
         found = await self._instances(asked)
         if not found and self._paused_until is None:
@@ -91,8 +94,7 @@ class AsyncResolver:
                 if others - set(asked):
                     asked = tuple(sorted(others.union(names)))
                     found = await self._instances(asked)
-        until = now + REUSE_SECONDS if found else now
-        self._hosts.put(names, _Host(asked, found, until, change))
+        self._hosts.put(names, _Host(asked, found, time.monotonic() + REUSE_SECONDS, change))
         return found
 
     def _last(self, key: Names) -> Answer[Any] | None:
