@@ -20,7 +20,7 @@ from discoagent.adapters.requests import Adapter
 from discoagent.client import Disco, Spec
 from discoagent.client._sync.resolver import REUSE_SECONDS
 from discoagent.testing import Agent
-from tests.benchmarks.kit.report import Goal, at_most, in_turns, row, title
+from tests.benchmarks.kit.report import at_most, in_turns, row, title
 from tests.processes import Running
 
 ADDED_MS_MAX = 0.3
@@ -62,9 +62,9 @@ def _compare(what: str, rounds: int, sides: tuple[Callable[[int], float], ...], 
     figure(), floor()  # connects
     pair = in_turns(rounds, 1, figure, floor)
     added = pair.figure.p50 - pair.floor.p50
-    goals: list[Goal] = [at_most("added", added, ADDED_MS_MAX, " ms")] if count > 1 else []
+    goal = at_most("added", added, ADDED_MS_MAX, " ms")
     measured = f"{pair.figure.p50:.3f} ms ({added:+.3f})"
-    row(what, measured, f"{pair.floor.p50:.3f} ms", *goals, ratio=pair.ratio)
+    row(what, measured, f"{pair.floor.p50:.3f} ms", goal, ratio=pair.ratio)
 
 
 def _ms(series: Series, url: str, count: int) -> float:
