@@ -1,5 +1,7 @@
 """Calls by name through each adapter, with a real agent and real servers."""
 
+import asyncio
+import gc
 import io
 import multiprocessing
 import pickle
@@ -7,12 +9,13 @@ import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, aclosing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from socketserver import TCPServer, ThreadingMixIn
 from types import SimpleNamespace
 
+import httpx
 import pytest
 import requests
 
@@ -349,3 +352,17 @@ def test_a_session_works_after_pickling_and_after_close(serve):
     for it in (session, copy):
         with it:
             assert it.get(API).ok
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # a closed loop cannot close its connections
+def test_an_async_transport_works_in_the_next_event_loop(serve):
+    serve()
+    client = httpx.AsyncClient(transport=httpx_adapter.AsyncTransport())
+
+    async def last():
+        async with aclosing(client):
+            return await client.get(API)
+
+    assert asyncio.run(client.get(API)).status_code == 200
+    assert asyncio.run(last()).status_code == 200
+    gc.collect()
