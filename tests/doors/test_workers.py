@@ -1,0 +1,265 @@
+"""An application with `register(shared=True)` is one instance under gunicorn and uvicorn."""
+
+import itertools
+import os
+import re
+import shutil
+import signal
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from importlib.util import find_spec
+
+import pytest
+
+from discoagent.client import Disco
+from discoagent.errors import Conflict
+from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.users import OWNER
+from tests.doors.programs import get
+from tests.processes import Running, command_line, free_port
+
+MISSING = [name for name in ("gunicorn", "uvicorn", "fastapi") if find_spec(name) is None]
+pytestmark = [
+    pytest.mark.doors,
+    pytest.mark.skipif(bool(MISSING), reason=f"needs {', '.join(MISSING)} from PyPI"),
+]
+
+APP = "tests.doors.worker_app"
+REQUESTS_MAX = 3
+
+# Like systemd, it keeps the socket that it passes on. Arguments: the port, and a command.
+MANAGER = """
+import os, socket, sys
+listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+assert listener.fileno() == 3
+listener.set_inheritable(True)
+if os.fork() == 0:
+    print("started", os.getpid(), flush=True)
+    os.environ.update(LISTEN_PID=str(os.getpid()), LISTEN_FDS="1")
+    os.execv(sys.argv[2], sys.argv[2:])
+os.wait()
+os.read(os.pipe()[0], 1)
+"""
+
+
+class Site:
+    """An agent, a watch of `web`, and one server."""
+
+    def __init__(self, undo):
+        self.undo = undo
+        self._marks = itertools.count()
+        self.directory = undo.enter_context(scratch_directory())
+        self.port = free_port()
+        self.start_agent()
+        self.disco = undo.enter_context(Disco(self.agent.socket, timeout=20))
+        self.watch = undo.enter_context(self.disco.watch("web", "mark"))
+        self.events()
+
+    def start_agent(self):
+        started = start_agent(self.directory, settings={"socket_mode": "0666"})
+        self.agent = self.undo.enter_context(started)
+
+    def gunicorn(self, *flags):
+        program = shutil.which("gunicorn", path=os.path.dirname(sys.executable))
+        where = ["-b", f"127.0.0.1:{self.port}", "--no-control-socket"]
+        return [program, "-w", "4", *where, "-c", f"python:{APP}", *flags, f"{APP}:wsgi()"]
+
+    def uvicorn(self, *flags):
+        where = ["--host", "127.0.0.1", "--port", str(self.port)]
+        return [sys.executable, "-m", "uvicorn", *where, *flags, "--factory", f"{APP}:asgi"]
+
+    def start(self, argv, workers=4):
+        environ = {"DISCO_SOCKET": self.agent.socket, "APP_PORT": str(self.port)}
+        self.server = self.undo.enter_context(Running(argv, environ))
+        self.undo.callback(self._kill_all)
+        self.await_workers(workers)
+        return self.server.process.pid
+
+    def _kill_all(self):
+        print(*self.server.lines, sep="\n")
+        for pid in {pid for pair in self.booted() for pid in pair[::-1]}:
+            if APP in command_line(pid) and pid not in (self.server.process.pid, os.getpid()):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+
+    def booted(self):
+        """Return the pids of all workers so far, each with that of its parent."""
+        found = re.findall(r"worker (\d+) of (\d+)", "\n".join(self.server.lines))
+        return [(int(worker), int(parent)) for worker, parent in found]
+
+    def workers(self):
+        return {worker for worker, _ in self.booted() if command_line(worker)}
+
+    def await_workers(self, count, without=()):
+        wait_until(lambda: len(now := self.workers()) == count and now.isdisjoint(without), 60)
+
+    @contextmanager
+    def replacing_workers(self):
+        before = self.workers()
+        yield
+        self.await_workers(len(before), without=before)
+
+    def events(self):
+        """Return kind and owner of the events since the last call; a mark shows their end."""
+        found = []
+        mark = self.disco.register("mark", meta={"n": str(next(self._marks))}).instance
+        while (event := self.watch.poll(20)).instance != mark:
+            shown = event.instance or event.before
+            if shown is not None and shown.service == "web":
+                found.append((event.kind, shown.owner.pid))
+        return found
+
+    def ends_with(self, master):
+        if master == self.server.process.pid:
+            self.stop()
+        else:
+            os.kill(master, signal.SIGTERM)
+        wait_until(lambda: not self.disco.list("web"))
+        assert self.events() == [("removed", master)]
+
+    def stop(self):
+        self.server.signal(signal.SIGTERM)
+        self.server.code()
+
+
+@pytest.fixture
+def site():
+    with ExitStack() as undo:
+        yield Site(undo)
+
+
+def command(site, server):
+    if server == "uvicorn":
+        return site.uvicorn("--workers", "4", "--limit-max-requests", str(REQUESTS_MAX))
+    return site.gunicorn("--max-requests", str(REQUESTS_MAX), *server.split()[1:])
+
+
+@pytest.mark.parametrize(
+    "server", ["gunicorn", "gunicorn --preload", "gunicorn --reuse-port", "uvicorn"]
+)
+def test_workers_come_and_go_without_an_event(site, server):
+    master = site.start(command(site, server))
+    assert site.events() == [("added", master)]
+
+    with site.replacing_workers():
+        site.server.signal(signal.SIGHUP)
+    assert site.events() == []
+
+    before = site.workers()
+    wait_until(lambda: get(site.port) and before - site.workers())
+    wait_until(lambda: len(site.workers() - before) > 0)
+    site.await_workers(4)
+    assert site.events() == []
+
+    killed = site.workers().pop()
+    os.kill(killed, signal.SIGKILL)
+    site.await_workers(4, without=[killed])
+    site.server.signal(signal.SIGTTOU)
+    site.await_workers(3)
+    assert site.events() == []
+
+    with pytest.raises(Conflict, match="`shared`"):
+        site.disco.register("web", port=site.port, shared=True)
+    site.ends_with(master)
+
+
+def test_a_single_uvicorn_is_its_own_server(site):
+    server = site.start(site.uvicorn(), workers=1)
+
+    assert site.events() == [("added", server)]
+    site.ends_with(server)
+
+
+@pytest.mark.parametrize("server", ["gunicorn", "gunicorn --preload", "uvicorn"])
+def test_the_instance_outlasts_the_agent_and_its_first_workers(site, server):
+    master = site.start(command(site, server))
+    (instance,) = site.disco.list("web")
+    site.events()
+
+    site.agent.stop()
+    site.start_agent()
+    assert site.events() == []
+
+    with site.replacing_workers():
+        site.server.signal(signal.SIGHUP)
+    site.agent.kill()
+    shutil.rmtree(site.agent.state)  # so that only the workers can bring it back
+    site.start_agent()
+
+    assert wait_until(lambda: site.disco.list("web")) == [instance]
+    site.stop()
+    wait_until(lambda: not site.disco.list("web"))
+    assert instance.owner.pid == master
+
+
+@pytest.mark.root
+def test_a_root_master_with_workers_of_another_user(site):
+    (site.directory / "loaded.py").write_text(
+        "from tests.agent.users import load_all_modules\n"
+        f"from {APP} import post_worker_init\n"
+        "load_all_modules()\n"
+    )
+    flags = ["--user", str(OWNER), "--group", str(OWNER), "-c", str(site.directory / "loaded.py")]
+    master = site.start(site.gunicorn(*flags))
+    assert site.events() == [("added", master)]
+    assert site.disco.list("web")[0].owner.uid == OWNER
+
+    with site.replacing_workers():
+        site.server.signal(signal.SIGHUP)
+    site.agent.stop()
+    site.start_agent()
+    assert site.events() == []
+
+    site.ends_with(upgrade(site, master))
+
+
+def upgrade(site, old):
+    """Let a new master take over, while the old one starts a worker; return the new one."""
+    site.server.signal(signal.SIGUSR2)
+    site.await_workers(8)
+    new = site.booted()[-1][1]
+    assert site.events() == [("updated", new)]
+
+    site.server.signal(signal.SIGTTIN)
+    site.await_workers(9)
+    site.server.signal(signal.SIGTERM)
+    site.server.process.wait(20)
+    site.await_workers(4)
+    assert site.events() == []
+    assert new != old
+    return new
+
+
+@pytest.mark.parametrize("flags", ["", "--preload"])
+def test_a_new_master_takes_the_instance_over(site, flags):
+    old = site.start(site.gunicorn(*flags.split()))
+    site.events()
+
+    site.ends_with(upgrade(site, old))
+
+
+def test_an_upgrade_is_taken_back(site):
+    old = site.start(site.gunicorn())
+    site.server.signal(signal.SIGUSR2)
+    site.await_workers(8)
+    new = site.booted()[-1][1]
+    site.events()
+
+    site.ends_with(new)
+    site.await_workers(4)
+    with site.replacing_workers():
+        site.server.signal(signal.SIGHUP)
+
+    assert site.events() == [("added", old)]
+    site.ends_with(old)
+
+
+@pytest.mark.parametrize("server", ["gunicorn", "gunicorn --preload", "uvicorn"])
+def test_an_activated_server_does_not_belong_to_its_manager(site, server):
+    single = server == "uvicorn"
+    argv = site.uvicorn("--fd", "3") if single else command(site, server)
+    site.start([sys.executable, "-c", MANAGER, str(site.port), *argv], 1 if single else 4)
+    started = int(site.server.line(r"started (\d+)")[1])
+
+    assert site.events() == [("added", started)]
+    site.ends_with(started)

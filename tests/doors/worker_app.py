@@ -1,0 +1,39 @@
+"""An application that registers as the manual says, for gunicorn (`wsgi`) and uvicorn (`asgi`).
+
+It reports each worker that is ready.
+"""
+
+import os
+from contextlib import asynccontextmanager
+
+from discoagent import Disco
+from discoagent.aio import AsyncDisco
+
+PORT = int(os.environ["APP_PORT"])
+
+
+def post_worker_init(_worker=None):
+    """Report a worker; this is also a hook of gunicorn."""
+    os.write(1, f"worker {os.getpid()} of {os.getppid()}\n".encode())
+
+
+def wsgi():
+    Disco().register("web", port=PORT, shared=True)
+
+    def application(_environ, start_response):
+        start_response("200 OK", [])
+        return [b"ok"]
+
+    return application
+
+
+def asgi():
+    from fastapi import FastAPI
+
+    @asynccontextmanager
+    async def lifespan(_app):
+        async with AsyncDisco() as disco, await disco.register("web", port=PORT, shared=True):
+            post_worker_init()
+            yield
+
+    return FastAPI(lifespan=lifespan)
