@@ -171,9 +171,14 @@ class Spec(LifetimeSpec):
 
         A worker of an old master leaves the instance with the new master that has taken it over.
         """
+        server = self._server
+        if server is None:
+            return None
+        if isinstance(error, InvalidRequest) and error.field == "shared" and not server.foreign:
+            return replace(self, _server=server._replace(old_agent=True))
         owner = _OWNER_PID.search(error.message) if isinstance(error, Conflict) else None
-        if self._server and owner and self._server.is_succeeded_by(int(owner[1])):
-            return replace(self, _server=Server(int(owner[1]), self._server.foreign))
+        if owner and server.is_succeeded_by(int(owner[1])):
+            return replace(self, _server=Server(int(owner[1]), server.foreign))
         return None
 
     def register_call(self) -> Call[Row]:
@@ -189,10 +194,7 @@ class Spec(LifetimeSpec):
             **self.lifetime(),
         }
         if self._server is not None and self.ttl is None:
-            arguments["lifetime"] = ["process", self._server.pid]
-            arguments["replace"] = self.replace or self._server.takes_over()
-            if self._server.foreign:  # only then, because agents up to 0.2.0 refuse the argument
-                arguments["shared"] = True
+            arguments |= self._server.arguments()
         if self.checks != ():
             arguments["checks"] = calls.packed_checks(self.checks)
         if self.verify:

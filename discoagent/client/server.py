@@ -10,7 +10,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags of proc_pid_stat(5)
 
@@ -19,12 +19,22 @@ class Server(NamedTuple):
     """The process to which a shared instance belongs.
 
     `foreign`: it runs as another user than its workers. `predecessor`: the master that has started
-    it, to be replaced by it (gunicorn's USR2).
+    it, to be replaced by it (gunicorn's USR2). `old_agent`: the agent does not know `shared`.
     """
 
     pid: int
     foreign: bool = False
     predecessor: int | None = None
+    old_agent: bool = False
+
+    def arguments(self) -> dict[str, Any]:
+        """Return those of `register`; `shared` only if needed, as agents up to 0.2.0 refuse it."""
+        arguments: dict[str, Any] = {"lifetime": ["process", self.pid]}
+        if takes_over := self.takes_over():
+            arguments["replace"] = True
+        if self.foreign or (takes_over and not self.old_agent):
+            arguments["shared"] = True
+        return arguments
 
     def takes_over(self) -> bool:
         """Return whether its predecessor still runs, and so may have the instance."""

@@ -45,6 +45,14 @@ from discoagent import Disco
 with Disco(sys.argv[1]) as disco:
     disco.register(sys.argv[2], port=int(sys.argv[3]), shared=True).close()
 """
+NEW_MASTER = """
+import signal, sys
+from discoagent import Disco
+
+Disco(sys.argv[1]).register("upgraded", port=80, tags="new", shared=True)
+print("registered", flush=True)
+signal.pause()
+"""
 BOUND = "bound = bind()"
 REUSED = "bound = bind(reuse=True)"
 NOT_DUMPABLE = "import ctypes; ctypes.CDLL(None).prctl(4, 0)"
@@ -127,6 +135,38 @@ def test_workers_share_an_instance_and_a_stranger_is_told_of_the_option(agent):
         assert first.owner.pid == os.getpid()
         assert disco.list("pool") == [first]
         disco.deregister("pool")
+
+
+@contextmanager
+def new_master(path):
+    """Run a successor of this process, as gunicorn does at USR2."""
+    environ = {"GUNICORN_PID": str(os.getpid())}
+    with Running([sys.executable, "-c", NEW_MASTER, path], environ) as new:
+        new.line("^registered$")
+        yield new.process.pid
+
+
+def test_an_instance_returns_from_a_new_master_that_ends(agent):
+    with Disco(agent.socket) as disco, agent.raw() as raw:
+        disco.register("upgraded", port=80, tags="old", shared=True)
+        events = raw.watch("upgraded")
+        events.present()
+        with new_master(agent.socket) as new:
+            there = next(events).instance
+        back = next(events).instance
+
+        assert (there.owner.pid, there.tags) == (new, ("new",))
+        assert (back.owner.pid, back.lifetime.pid, back.tags) == (
+            os.getpid(),
+            os.getpid(),
+            ("old",),
+        )
+
+        with new_master(agent.socket):
+            disco.deregister("upgraded")
+        with new_master(agent.socket):
+            pass
+        wait_until(lambda: not disco.list("upgraded"))
 
 
 def test_closing_leaves_it(agent, connect):

@@ -68,19 +68,21 @@ class Site:
         where = ["--host", "127.0.0.1", "--port", str(self.port)]
         return [sys.executable, "-m", "uvicorn", *where, *flags, "--factory", f"{APP}:asgi"]
 
-    def start(self, argv, workers=4):
-        environ = {"DISCO_SOCKET": self.agent.socket, "APP_PORT": str(self.port)}
+    def start(self, argv, workers=4, **environ):
+        environ |= {"DISCO_SOCKET": self.agent.socket, "APP_PORT": str(self.port)}
         self.server = self.undo.enter_context(Running(argv, environ))
-        self.undo.callback(self._kill_all)
+        self.undo.callback(self._stop_all)
         self.await_workers(workers)
         return self.server.process.pid
 
-    def _kill_all(self):
+    def _stop_all(self):
+        """Stop the masters, which stop their workers; killed ones would leave them behind."""
         print(*self.server.lines, sep="\n")
-        for pid in {pid for pair in self.booted() for pid in pair[::-1]}:
-            if APP in command_line(pid) and pid not in (self.server.process.pid, os.getpid()):
+        for pid in {parent for _, parent in self.booted()} - {self.server.process.pid, os.getpid()}:
+            if APP in command_line(pid):
                 with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+                    os.kill(pid, signal.SIGTERM)
+        self.stop()
 
     def booted(self):
         """Return the pids of all workers so far, each with that of its parent."""
@@ -102,7 +104,7 @@ class Site:
     def events(self):
         """Return kind and owner of the events since the last call; a mark shows their end."""
         found = []
-        mark = self.disco.register("mark", meta={"n": str(next(self._marks))}).instance
+        mark = self.disco.register("mark", meta={"n": str(next(self._marks))}, hold=False).instance
         while (event := self.watch.poll(20)).instance != mark:
             shown = event.instance or event.before
             if shown is not None and shown.service == "web":
@@ -161,6 +163,14 @@ def test_workers_come_and_go_without_an_event(site, server):
     with pytest.raises(Conflict, match="`shared`"):
         site.disco.register("web", port=site.port, shared=True)
     site.ends_with(master)
+
+
+@pytest.mark.parametrize("server", ["gunicorn --preload", "gunicorn --reuse-port", "uvicorn"])
+def test_a_verified_server_becomes_usable(site, server):
+    site.start(command(site, server), APP_VERIFY="1")
+
+    site.disco.wait("web", timeout=20)
+    assert get(site.port) == ("status 404" if server == "uvicorn" else f"web/web-{site.port}@a")
 
 
 def test_a_single_uvicorn_is_its_own_server(site):
@@ -238,19 +248,17 @@ def test_a_new_master_takes_the_instance_over(site, flags):
     site.ends_with(upgrade(site, old))
 
 
-def test_an_upgrade_is_taken_back(site):
+def test_the_old_master_gets_the_instance_back_if_the_new_one_ends(site):
     old = site.start(site.gunicorn())
     site.server.signal(signal.SIGUSR2)
     site.await_workers(8)
     new = site.booted()[-1][1]
     site.events()
 
-    site.ends_with(new)
-    site.await_workers(4)
-    with site.replacing_workers():
-        site.server.signal(signal.SIGHUP)
+    os.kill(new, signal.SIGTERM)
+    wait_until(lambda: [it.owner.pid for it in site.disco.list("web")] != [new])
 
-    assert site.events() == [("added", old)]
+    assert site.events() == [("updated", old)]
     site.ends_with(old)
 
 

@@ -10,6 +10,8 @@ from discoagent import Disco
 from discoagent.aio import AsyncDisco
 
 PORT = int(os.environ["APP_PORT"])
+VERIFY = "APP_VERIFY" in os.environ
+DISCO = Disco()
 
 
 def post_worker_init(_worker=None):
@@ -18,11 +20,11 @@ def post_worker_init(_worker=None):
 
 
 def wsgi():
-    Disco().register("web", port=PORT, shared=True)
+    DISCO.register("web", port=PORT, shared=True, verify=VERIFY)
 
     def application(_environ, start_response):
         start_response("200 OK", [])
-        return [b"ok"]
+        return [DISCO.list("web")[0].name.encode()]
 
     return application
 
@@ -32,7 +34,10 @@ def asgi():
 
     @asynccontextmanager
     async def lifespan(_app):
-        async with AsyncDisco() as disco, await disco.register("web", port=PORT, shared=True):
+        async with (
+            AsyncDisco() as disco,
+            await disco.register("web", port=PORT, shared=True, verify=VERIFY),
+        ):
             post_worker_init()
             yield
 

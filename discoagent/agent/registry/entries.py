@@ -147,6 +147,13 @@ class Entries:
         lifetime = Lifetime(wanted.kind, ttl_ms=wanted.ttl_ms)
         return Ownership(_actor(asker, mine), owner, lifetime, here=_is_ours(mine))
 
+    def ownership_of(self, entry: Entry) -> Ownership | None:
+        """Return the `ownership` that an entry had, if its process still runs."""
+        process = self._lifetimes.processes.owning(entry.owner)
+        if process is None or process.ended():
+            return None
+        return Ownership(b"", entry.owner, Lifetime("process", pid=process.facts.pid), process)
+
     def own_process(self, asker: ClientCredentials) -> Ownership:
         """Return the `ownership` for the client's own process; often the same as the last time."""
         last, mine = self._last_own, self._process_of(asker)

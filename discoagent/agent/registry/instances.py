@@ -10,6 +10,7 @@ from sys import intern
 
 from discoagent.agent.health.checker import Checker
 from discoagent.agent.health.port_check import Look
+from discoagent.agent.host import credentials
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import (
     KEEP,
@@ -56,6 +57,7 @@ class Instances:
         self._admission = admission
         self._address = address
         self._looking: dict[Key, list[Callable[[], object]]] = {}
+        self._taken_over: dict[Key, tuple[Entry, Private]] = {}  # as its old master had it
 
     # -- register
 
@@ -310,12 +312,39 @@ class Instances:
         if held.mode is not None and held.mode.state == DRAINING:
             held = held._replace(mode=None)  # draining applied to the former process
         body = self._requested_body(call, ownership, held)
-        private = private_of(call.checks)
-        row = self._overwrite(body, private, before, ownership, CauseWord.REPLACED)
+        former = before, self._entries.private.get(before.key)
+        row = self._pass_on(body, private_of(call.checks), before, ownership)
         self._entries.given.note(before.key, call.address)
-        self._checking.release(before.key)
+        if call.shared and _is_child(ownership, before):
+            self._taken_over[before.key] = former
+        return row
+
+    def _pass_on(self, body: Body, private: Private, before: Entry, ownership: Ownership) -> Row:
+        row = self._overwrite(body, private, before, ownership, CauseWord.REPLACED)
+        self.forget(before.key)
         self._bind(before.key, ownership.owner, body, private)
         return row
+
+    def give_back(self, key: Key) -> bool:
+        """Return an instance whose new master has ended to the old one, if that still runs."""
+        if key not in self._taken_over:
+            return False
+        former, private = self._taken_over[key]
+        entry, ownership = self._entries.get(key), self._entries.ownership_of(former)
+        if entry is None or ownership is None:
+            return False
+        held = Body.unpack(body_of(entry))
+        body = Body.unpack(body_of(former))._replace(address=held.address, mode=held.mode)
+        try:
+            self._pass_on(body._replace(state=_state(body)), private, entry, ownership)
+        except DiscoError:  # it is larger, and its user has no room left
+            return False
+        return True
+
+    def forget(self, key: Key) -> None:
+        """Drop what belongs to the owner of an instance, which has ended or has another one."""
+        self._taken_over.pop(key, None)
+        self._checking.release(key)
 
     def _overwrite(
         self, body: Body, private: Private, before: Entry, ownership: Ownership, word: str
@@ -489,6 +518,12 @@ class Instances:
 def _state(body: Body) -> str:
     """Return the state of an instance: its mode if it has one, else that of its checks."""
     return body.mode.state if body.mode is not None else worst(body.checks)
+
+
+def _is_child(ownership: Ownership, entry: Entry) -> bool:
+    """Return whether the process of an entry has started that of a new owner."""
+    pid, named = ownership.lifetime.pid, credentials.process_of(entry.owner)
+    return pid is not None and named is not None and credentials.parent(pid) == named[0]
 
 
 def _is_verified(call: RegisterCall, ownership: Ownership, held: Body) -> bool:

@@ -77,7 +77,7 @@ class LocalRegistry:
             driver=driver,
             lifetimes=self.lifetimes,
             uid=uid,
-            gone=self.checking.release,
+            gone=self._gone,
         )
         self.instances = Instances(
             self._entries, queries, self.checking, Admission(uid, privileges), address
@@ -109,7 +109,10 @@ class LocalRegistry:
             self.maintenance.revive(entry, body)
 
     def _ended(self, keys: Sequence[Key], word: str) -> None:
-        self._entries.ended(keys, word)
+        self._entries.ended([key for key in keys if not self.instances.give_back(key)], word)
+
+    def _gone(self, key: Key) -> None:
+        self.instances.forget(key)
 
     def _checked(self, key: Key) -> None:
         self.instances.checked(key)
