@@ -113,33 +113,41 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         try:
             async with self._reading:
                 while not ready and not self.closed:
-                    if deadline is not None and time.monotonic() >= deadline:
+                    now = time.monotonic()
+                    if self._deadline is not None and now >= self._deadline:
                         return None
-                    await self._step(deadline)
+                    replied = await self._step(deadline)
+                    if not (replied or ready) and deadline is not None and now >= deadline:
+                        return None  # only after a look at what has arrived
                 return None if self.closed else ready.popleft()
         except DiscoError:
             await self.close()
             raise
 
-    async def _step(self, deadline: float | None) -> None:
-        """Process one reply of the agent, or wait for it."""
+    async def _step(self, deadline: float | None) -> bool:
+        """Process one reply of the agent, or wait for it; return whether there was one."""
         stream = self._stream
         if stream is None:
             await self._reopen(deadline)
-            return
-        now = time.monotonic()
+            return False
         reply = stream.take()
+        if reply is None and stream.lost is None:
+            now = time.monotonic()
+            self._progress.expire(now)
+            if self._progress.ready:
+                return False
+            self._make_room(stream)
+            await stream.wait(self._progress.pause(now, deadline))
+            if self.closed:
+                return False
+            reply = stream.take()
         if reply is not None:
             self._make_room(stream)
-            if not self._progress.receive(reply, now):
+            if not self._progress.receive(reply, time.monotonic()):
                 self._lose()
         elif stream.lost is not None:
             self._lose()
-        else:
-            self._progress.expire(now)
-            if not self._progress.ready:
-                self._make_room(stream)
-                await stream.wait(self._progress.pause(now, deadline))
+        return reply is not None
 
     def _make_room(self, stream: Stream) -> None:
         if stream.lost is None and (batches := self._progress.room()):

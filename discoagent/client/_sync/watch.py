@@ -109,9 +109,12 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         try:
             with self._reading:
                 while not ready and not self._closed:
-                    if deadline is not None and time.monotonic() >= deadline:
+                    now = time.monotonic()
+                    if self._deadline is not None and now >= self._deadline:
                         return None
-                    self._step(deadline)
+                    replied = self._step(deadline)
+                    if not (replied or ready) and deadline is not None and now >= deadline:
+                        return None  # only after a look at what has arrived
                 return None if self._closed else ready.popleft()
         except DiscoError:
             self.close()
@@ -130,12 +133,12 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         finally:
             self._reading.release()
 
-    def _step(self, deadline: float | None) -> None:
-        """Process one reply of the agent, or wait for it."""
+    def _step(self, deadline: float | None) -> bool:
+        """Process one reply of the agent, or wait for it; return whether there was one."""
         connection = self._connection
         if connection is None:
             self._reopen(deadline)
-            return
+            return False
         try:
             reply = connection.receive()
             if reply is None and connection.lost:
@@ -154,6 +157,8 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
             if not self._began:
                 raise
             self._progress.report_link(up=False)
+            return False
+        return reply is not None
 
     def _take(self, connection: Connection, reply: Reply, now: float) -> None:
         if reply.number == self._hello:
