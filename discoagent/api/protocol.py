@@ -24,7 +24,7 @@ PAGE_BYTES_MAX = 1024 * 1024  # a page or a batch of this size is complete
 WATCH_CREDIT = 16
 WATCH_CREDIT_MAX = 1_024
 WATCH_BATCH_EVENTS = 500
-WATCH_PENDING_MAX = 10_000
+WATCH_PENDING_MAX = 100_000  # one process may end with that many metas, all at once
 
 Frames = Generator[bytes | None, None, Sequence[bytes]]
 """The frames of a long answer, produced as the client reads them; the last ones are returned.

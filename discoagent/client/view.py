@@ -13,8 +13,9 @@ An instance that a snapshot lacks may still exist: an agent that was just restar
 yet. So it is *missing*, and still shown, until the agent reports that it has `caught-up`.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import takewhile
 from typing import Any, Generic, TypeVar
 
 import msgpack
@@ -52,6 +53,8 @@ class WatchView(Generic[E]):
         self._snapshot: dict[RowKey, EventRow] | None = None  # after a reset, until `synced`
         self._scope: set[str] | None = None  # the nodes that were reset; None: all
         self._missing: dict[RowKey, float] = {}  # with the time of removal, the next one first
+        self._missing_of: Counter[str] = Counter()  # their number by node
+        self._doubts: tuple[str, str] | None = None  # a token, and it with these nodes in doubt
         self._last_ms = 0
 
     def begin(self) -> Since | None:
@@ -175,8 +178,10 @@ class WatchView(Generic[E]):
         if snapshot is None:
             return
         for key in [key for key in self._shown if key not in snapshot]:
-            if scope is None or key[2] in scope:
-                self._missing.setdefault(key, now + MISSING_SECONDS_MAX)
+            if (scope is None or key[2] in scope) and key not in self._missing:
+                self._missing[key] = now + MISSING_SECONDS_MAX
+                self._missing_of[key[2]] += 1
+                self._doubts = None
         for key, row in snapshot.items():
             self._apply("added", key, row, shown)
 
@@ -185,7 +190,7 @@ class WatchView(Generic[E]):
         if key in self._missing and kind == "added" and _another(self._shown[key], row[2]):
             stands = self._standing()  # with this node in doubt, because the addition follows
             shown.append(_with_token(self._unknown_removal(key), stands))
-        self._missing.pop(key, None)
+        self._end_missing(key)
         if kind == "removed":
             before = self._shown.pop(key, None)
             if before is not None:
@@ -202,26 +207,37 @@ class WatchView(Generic[E]):
 
     def _show(self, shown: list[EventRow], row: EventRow) -> None:
         if self._missing and isinstance(row[6], str):
-            row = _with_token(row, doubted(row[6], self._nodes_missing()))
+            row = _with_token(row, self._doubted(row[6]))
         shown.append(row)
 
     def _standing(self) -> str | None:
         """Return the token for the present position of the watcher, or None."""
         if self._token is None or self._number:
             return None
-        return doubted(self._token, self._nodes_missing())
+        return self._doubted(self._token)
 
-    def _nodes_missing(self) -> set[str]:
-        """Return the nodes of the instances that are missing."""
-        return {key[2] for key in self._missing}
+    def _doubted(self, token: str) -> str:
+        """Return a token with the nodes of the missing instances in doubt."""
+        if self._doubts is None or self._doubts[0] != token:
+            self._doubts = token, doubted(token, self._missing_of)
+        return self._doubts[1]
+
+    def _end_missing(self, key: RowKey) -> None:
+        if self._missing.pop(key, None) is not None:
+            self._missing_of[key[2]] -= 1
+            if not self._missing_of[key[2]]:
+                del self._missing_of[key[2]]
+                self._doubts = None
 
     def _remove_missing(self, until: float | None) -> list[EventRow]:
         """Remove the missing instances: all of them, or those whose time is over."""
-        gone = [key for key, goes in self._missing.items() if until is None or goes <= until]
+        gone = list(
+            takewhile(lambda it: until is None or self._missing[it] <= until, self._missing)
+        )
         return [self._unknown_removal(key) for key in gone]
 
     def _unknown_removal(self, key: RowKey) -> EventRow:
-        del self._missing[key]
+        self._end_missing(key)
         before = self._shown.pop(key)
         return ["removed", self._last_ms, None, before, "unknown", b"", self._standing(), None]
 
