@@ -13,6 +13,10 @@ at which the first and the last of them were observed. So a moment is found with
 events. A *checkpoint* has all entries that were visible after one event. Together with the events
 it gives the state at any time before and after. The event log is limited by rows, days and bytes,
 but the last `EVENTS_LEAST` events always stay, so that tokens remain valid.
+
+Only the events of instances count for the rows and bytes that stay. Chunks beyond these limits for
+events of any kind are *thinned*: they lose the events of metas. Earlier releases see gaps there,
+and ignore the table of *tallies*, which has the share of instances in each chunk.
 """
 
 import logging
@@ -44,6 +48,7 @@ from discoagent.store.rows import (
     StoredEntry,
     StoredIncarnation,
     pack_events,
+    thinned,
     unpack_events,
 )
 from discoagent.store.versions import LaterReleaseError
@@ -101,6 +106,11 @@ CREATE TABLE events (
 CREATE TABLE checkpoints (
     life INTEGER, number INTEGER, seen_ms INTEGER, checksum INTEGER, entries BLOB,
     PRIMARY KEY (life, number)) WITHOUT ROWID;
+"""
+_TALLIES = """
+CREATE TABLE IF NOT EXISTS tallies (
+    life INTEGER, first INTEGER, instances INTEGER, bytes INTEGER, thinned INTEGER,
+    PRIMARY KEY (life, first)) WITHOUT ROWID
 """
 
 
@@ -255,31 +265,39 @@ class Log:
 
     def append(self, life: int, events: list[LoggedEvent]) -> None:
         """Append events of an incarnation."""
-        rows = []
-        for place in range(0, len(events), EVENTS_TOGETHER):
-            part = events[place : place + EVENTS_TOGETHER]
-            packed = pack_events(part)
-            seen = [event.seen_ms for event in part]
-            ends = part[0].number, part[-1].number
-            rows.append((life, *ends, min(seen), max(seen), crc32(packed), packed))
-        insert(self._db, "events", rows, CHUNKS_TOGETHER)
+        self._db.execute(_TALLIES)
+        self._insert(life, events, thin=False)
         self._appended += len(events)
         if self._appended >= EVENTS_SLACK:
             self._appended = 0
             self._trim(events[-1].seen_ms)
 
+    def _insert(self, life: int, events: list[LoggedEvent], *, thin: bool) -> None:
+        rows, tallies = [], []
+        for place in range(0, len(events), EVENTS_TOGETHER):
+            part = events[place : place + EVENTS_TOGETHER]
+            packed = pack_events(part)
+            seen = [event.seen_ms for event in part]
+            ends = part[0].first, part[-1].number
+            rows.append((life, *ends, min(seen), max(seen), crc32(packed), packed))
+            instances = [it for it in part if not it.of_meta]
+            size = len(packed if len(instances) == len(part) else pack_events(instances))
+            tallies.append((life, ends[0], len(instances), size, thin))
+        insert(self._db, "events", rows, CHUNKS_TOGETHER)
+        insert(self._db, "tallies", tallies)
+
     def keep_checkpoint(self, life: int, it: Checkpoint) -> None:
         """Add a checkpoint, and remove the oldest if they take too much space."""
         row = (life, it.number, it.seen_ms, crc32(it.entries), it.entries)
         insert(self._db, "checkpoints", [row])
-        too_old = self._db.execute(
-            "SELECT life, number FROM (SELECT life, number, sum(length(entries)) "
-            "OVER (ORDER BY life DESC, number DESC) AS kept FROM checkpoints) "
-            "WHERE kept > ? AND (life, number) < (?, ?) ORDER BY life DESC, number DESC LIMIT 1",
+        too_old = self._db.execute(  # the last one of each incarnation stays longest
+            "SELECT life, number FROM (SELECT life, number, sum(size) "
+            "OVER (ORDER BY final DESC, life DESC, number DESC) AS kept FROM (SELECT life, number, "
+            "length(entries) AS size, number = max(number) OVER (PARTITION BY life) AS final "
+            "FROM checkpoints)) WHERE kept > ? AND (life, number) < (?, ?)",
             (CHECKPOINT_BYTES_KEPT, life, it.number),
-        ).fetchone()
-        if too_old is not None:
-            self._db.execute("DELETE FROM checkpoints WHERE (life, number) <= (?, ?)", too_old)
+        ).fetchall()
+        self._db.executemany("DELETE FROM checkpoints WHERE life = ? AND number = ?", too_old)
 
     def trim_incarnations(self, oldest: int, newest: int) -> None:
         """Remove all incarnations outside of this range."""
@@ -289,22 +307,67 @@ class Log:
 
     def _trim(self, now_ms: int) -> None:
         """Remove the oldest events, and the checkpoints that no remaining event continues."""
-        oldest = self._db.execute(
-            "SELECT life, first FROM (SELECT life, first, latest, sum(last - first + 1) "
-            "OVER latest_first AS kept, sum(length(events)) OVER latest_first AS bytes FROM events "
-            "WINDOW latest_first AS (ORDER BY life DESC, first DESC)) "
-            "WHERE kept >= ? OR (kept >= ? AND (latest < ? OR bytes > ?)) "
-            "ORDER BY life DESC, first DESC LIMIT 1",
-            (
-                self._bounds.rows,
-                EVENTS_LEAST,
-                now_ms - self._bounds.days * DAY_MS,
-                self._bounds.rows * EVENT_BYTES,
-            ),
+        oldest, whole = self._db.execute(
+            "WITH sums AS (SELECT life, first, latest, sum(last - first + 1) OVER w AS kept, "
+            "sum(length(events)) OVER w AS size, total(instances) OVER w AS instances, "
+            "total(bytes) OVER w AS bytes FROM events LEFT JOIN tallies USING (life, first) "
+            "WINDOW w AS (ORDER BY life DESC, first DESC)) "
+            "SELECT life, first FROM (SELECT life, first FROM sums WHERE instances >= :rows "
+            "OR (instances >= :least AND bytes > :bytes) OR (kept >= :least AND latest < :since) "
+            "UNION ALL SELECT 0, 0 ORDER BY life DESC, first DESC LIMIT 1) UNION ALL "
+            "SELECT life, first FROM (SELECT life, first FROM sums WHERE kept >= :rows "
+            "OR (kept >= :least AND size > :bytes) "
+            "UNION ALL SELECT 0, 0 ORDER BY life DESC, first DESC LIMIT 1)",
+            {
+                "rows": self._bounds.rows,
+                "least": EVENTS_LEAST,
+                "since": now_ms - self._bounds.days * DAY_MS,
+                "bytes": self._bounds.rows * EVENT_BYTES,
+            },
+        ).fetchall()
+        self._db.execute("DELETE FROM events WHERE (life, first) < (?, ?)", oldest)
+        self._db.execute("DELETE FROM checkpoints WHERE (life, number) < (?, ? - 1)", oldest)
+        self._db.execute(
+            "DELETE FROM tallies WHERE (life, first) < "
+            "(SELECT life, first FROM events ORDER BY life, first LIMIT 1)"
+        )
+        self._thin(whole)
+
+    def _thin(self, whole: tuple[int, int]) -> None:
+        """Drop the events of metas before this chunk, and all but the last checkpoints there."""
+        chunks = self._db.execute(
+            "SELECT life, first FROM events LEFT JOIN tallies USING (life, first) "
+            "WHERE (life, first) < (?, ?) AND thinned IS NOT 1 ORDER BY life, first",
+            whole,
+        ).fetchall()
+        for life, first in chunks:
+            events = self._take_out(life, first)
+            before = self._db.execute(
+                "SELECT first, last FROM events WHERE life = ? AND first < ? "
+                "ORDER BY first DESC LIMIT 1",
+                (life, first),
+            ).fetchone()
+            if before is not None and before[1] == first - 1:  # or tiny chunks would pile up
+                events = self._take_out(life, before[0]) + events
+            self._insert(life, thinned(events), thin=True)
+        self._db.execute(
+            "DELETE FROM checkpoints WHERE (life, number) < (?, ? - 1) AND (life, number) NOT IN "
+            "(SELECT life, max(number) FROM checkpoints GROUP BY life)",
+            whole,
+        )
+
+    def _take_out(self, life: int, first: int) -> list[LoggedEvent]:
+        """Remove a chunk, and return its events; none if it is damaged."""
+        key = life, first
+        row = self._db.execute(
+            "SELECT events, checksum FROM events WHERE life = ? AND first = ?", key
         ).fetchone()
-        if oldest is not None:
-            self._db.execute("DELETE FROM events WHERE (life, first) < (?, ?)", oldest)
-            self._db.execute("DELETE FROM checkpoints WHERE (life, number) < (?, ? - 1)", oldest)
+        self._db.execute("DELETE FROM events WHERE life = ? AND first = ?", key)
+        self._db.execute("DELETE FROM tallies WHERE life = ? AND first = ?", key)
+        try:
+            return _events(*row) if row else []
+        except BrokenStoreError:
+            return []
 
 
 def _events(packed: Any, checksum: Any) -> list[LoggedEvent]:
@@ -525,14 +588,17 @@ class Reading:
         self._using = threading.Lock()  # of `_db`
 
     def events_after(
-        self, life: int, number: int, upto: int | None = None
+        self, life: int, number: int, upto: int | None = None, *, metas: bool = True
     ) -> list[LoggedEvent] | None:
-        """Return all events of an incarnation after this number; None if the log lacks some."""
+        """Return all events of an incarnation after this number; None if the log lacks some.
+
+        Without `metas`, events of metas may be missing, and the last event may lie beyond `upto`.
+        """
         found: list[LoggedEvent] = []
         while not (self._ends_with(life, number) if upto is None else number >= upto):
             before = len(found)
-            for event in self.logged(life, number, upto=upto):
-                if event.number != number + 1:
+            for event in self.logged(life, number, upto=upto, standing=True):
+                if (event.number if metas else event.first) > number + 1:
                     return None
                 found.append(event)
                 number = event.number
@@ -541,16 +607,25 @@ class Reading:
         return found
 
     def logged(
-        self, life: int, number: int, *, upto: int | None = None, needle: bytes = b""
+        self,
+        life: int,
+        number: int,
+        *,
+        upto: int | None = None,
+        needle: bytes = b"",
+        standing: bool = False,
     ) -> Iterator[LoggedEvent]:
         """Yield the events of an incarnation after this number; some may be missing.
 
         With a `needle`, events are left out if these bytes do not occur near them. The events are
-        read a few hundred at a time, so that the writer does not wait for long.
+        read a few hundred at a time, so that the writer does not wait for long. With
+        `standing`, a later event is included if it stands for the dropped event `upto`.
         """
         while True:
             found, reached = self._some(life, number, upto, needle)
-            yield from (it for it in found if upto is None or it.number <= upto)
+            yield from (
+                it for it in found if upto is None or (it.first if standing else it.number) <= upto
+            )
             if reached == number:
                 return
             number = reached

@@ -1,7 +1,7 @@
 """The values that the store writes, their packed form, and the batches of one transaction.
 
 events   msgpack, one after the other: [number, at_ms, kind, node, entry | nil, before | nil,
-         cause, actor, position | nil, {node: position | nil} | nil, seen_ms]
+         cause, actor, position | nil, {node: position | nil} | nil, seen_ms, skipped]
 entry    [kind, name, id, owner, body]
 position [incarnation, clock]
 checkpoint  zlib: msgpack, one after the other: [node, kind, name, id, owner, body]
@@ -10,7 +10,6 @@ A later version may append fields to each array; this one ignores them.
 """
 
 import zlib
-from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from io import BytesIO
@@ -188,7 +187,8 @@ class LoggedEvent(NamedTuple):
 
     After the event, its node is visible at `position`, or not at all (None). `also` has the
     positions of other nodes that have changed since the previous event without an event. `seen_ms`
-    is the time at which this agent observed the event, by its own clock.
+    is the time at which this agent observed the event, by its own clock. `skipped` is the number
+    of events of metas directly before it that the log has dropped.
     """
 
     number: int
@@ -197,11 +197,36 @@ class LoggedEvent(NamedTuple):
     position: Position | None
     also: Mapping[str, Position | None] | None = None
     seen_ms: int = 0
+    skipped: int = 0
+
+    @property
+    def first(self) -> int:
+        """The number of the first event for which this one stands."""
+        return self.number - self.skipped
+
+    @property
+    def of_meta(self) -> bool:
+        """True for an event of a presence meta."""
+        entry = self.event.entry or self.event.before
+        return entry is not None and entry.kind is Kind.PRESENCE
 
     @property
     def moves(self) -> Mapping[str, Position | None]:
         """The positions that have changed since the previous event."""
         return {**(self.also or {}), self.event.node: self.position}
+
+
+def thinned(events: Iterable[LoggedEvent]) -> list[LoggedEvent]:
+    """Drop each event of a meta that has a direct successor, which takes over its positions."""
+    kept: list[LoggedEvent] = []
+    for each in events:
+        if kept and kept[-1].of_meta and kept[-1].number + 1 == each.first:
+            before = kept[-1]
+            also = {**before.moves, **(each.also or {})}
+            kept[-1] = each._replace(also=also, skipped=each.number - before.first)
+        else:
+            kept.append(each)
+    return kept
 
 
 def pack_events(logged: Iterable[LoggedEvent]) -> bytes:
@@ -217,11 +242,11 @@ def unpack_events(packed: bytes) -> Iterator[LoggedEvent]:
         event = EntryEvent(
             EventKind(kind), node, _entry(entry), _entry(before), Cause(word, actor, at)
         )
-        yield LoggedEvent(number, at, event, position, also, seen)
+        yield LoggedEvent(number, at, event, position, also, seen, *values[11:12])
 
 
 def _values(logged: LoggedEvent) -> tuple[Any, ...]:
-    number, at, event, position, also, seen = logged
+    number, at, event, position, also, seen, skipped = logged
     entry, before = event.entry, event.before
     return (
         number,
@@ -235,6 +260,7 @@ def _values(logged: LoggedEvent) -> tuple[Any, ...]:
         position,
         also,
         seen,
+        skipped,
     )
 
 
@@ -243,12 +269,14 @@ def _entry(values: Any) -> Entry | None:
 
 
 def pack_checkpoint(shown: Iterable[tuple[str, Entry]]) -> bytes:
-    """Pack the visible entries. Call it in a thread, because there may be many."""
+    """Pack the visible entries, without metas. Call it in a thread, because there may be many."""
     pack_one = msgpack.Packer().pack
     deflater = zlib.compressobj(QUICKLY)
     parts: list[bytes] = []
     rows: list[bytes] = []
     for node, it in shown:
+        if it.kind is Kind.PRESENCE:
+            continue
         rows.append(pack_one((node, it.kind, it.name, it.id, it.owner, it.body)))
         if len(rows) == PACKED_TOGETHER:
             parts.append(deflater.compress(b"".join(rows)))
@@ -297,11 +325,19 @@ class Batch:
         self.whole = False
         self.entries: PackedRows = {}
         self.live = 0
-        self.events: deque[LoggedEvent] = deque(maxlen=EVENTS_WAITING)
+        self.events: list[LoggedEvent] = []
         self.peers: dict[str, KnownPeer] = {}
         self.gone_peers: set[str] = set()
         self.noted: dict[str, Any] = {}
         self.checkpoint: Checkpoint | None = None
+
+    def add_events(self, events: Iterable[LoggedEvent]) -> None:
+        """Append events. Beyond the limit the oldest are dropped, those of metas first."""
+        self.events.extend(events)
+        if len(self.events) > EVENTS_WAITING:
+            older, latest = self.events[:-EVENTS_WAITING], self.events[-EVENTS_WAITING:]
+            room = sum(it.of_meta for it in latest)
+            self.events = (thinned(older)[-room:] if room else []) + latest
 
     def merge(self, later: "Batch") -> None:
         """Add a later batch of the same incarnation."""
@@ -314,7 +350,7 @@ class Batch:
         if later.changes_entries:
             self.entries.update(later.entries)
             self.live = later.live
-        self.events.extend(later.events)
+        self.add_events(later.events)
         self.peers = {
             endpoint: peer
             for endpoint, peer in self.peers.items()

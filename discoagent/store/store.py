@@ -181,7 +181,7 @@ class Store(Reading):
 
     def append_events(self, events: Iterable[LoggedEvent]) -> None:
         """Append events with consecutive numbers to the log of this incarnation."""
-        self._batch.events.extend(events)
+        self._batch.add_events(events)
         self._empty = False
 
     def note(self, **fields: bytes | int | None) -> None:

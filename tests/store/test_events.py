@@ -40,6 +40,7 @@ LOGGED = st.builds(
     POSITIONS,
     st.none() | st.dictionaries(st.text(max_size=9), POSITIONS, max_size=3),
     NUMBERS,
+    NUMBERS,
 ).map(
     lambda it: it._replace(at_ms=it.event.cause.at)
 )  # or the time of the report, if no user acted

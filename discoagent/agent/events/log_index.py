@@ -15,8 +15,9 @@ K = TypeVar("K")
 class LogIndex:
     """The events of one incarnation after the number `after` and up to `upto`."""
 
-    def __init__(self, number: int) -> None:
-        """Begin without events, at this number."""
+    def __init__(self, number: int, *, metas: bool) -> None:
+        """Begin without events, at this number. `metas`: none of their events may be missing."""
+        self.metas = metas
         self.after = self.upto = number
         self.lacking = -1  # the log is known not to reach back to this number
         self._events: dict[int, LoggedEvent] = {}
@@ -28,6 +29,8 @@ class LogIndex:
         by_group: defaultdict[Group, list[int]] = defaultdict(list)
         by_node: defaultdict[str, list[int]] = defaultdict(list)
         for each in events:
+            if self.after < each.number <= self.upto:  # it also stands for dropped events
+                continue
             entry = each.event.entry or each.event.before
             assert entry is not None
             self._events[each.number] = each

@@ -80,7 +80,7 @@ class LogStore:
         self._checkpoint_after: int | None = None  # the event of the last one, if any
         self._checkpoint_at = 0.0
         self._checkpointing: asyncio.Handle | asyncio.Task[None] | None = None
-        self._indexes: dict[int, LogIndex] = {}  # by incarnation
+        self._indexes: dict[tuple[int, bool], LogIndex] = {}  # by incarnation and `metas`
         self._reading = asyncio.Lock()  # of `_indexes`
 
     def begin(self) -> None:
@@ -127,8 +127,11 @@ class LogStore:
         incarnations = (self._life, *self._former)
         return any(it.incarnation == giver.incarnation for it in incarnations)
 
-    async def since(self, giver: Giver) -> list[LogSegment] | None:
-        """Return everything since a token; None if the log does not reach back that far."""
+    async def since(self, giver: Giver, *, metas: bool) -> list[LogSegment] | None:
+        """Return everything since a token; None if the log does not reach back that far.
+
+        `metas`: their events are needed too. Those of instances reach back further.
+        """
         lives = [it for it in (*self._former, self._life) if it.incarnation >= giver.incarnation]
         if not lives or lives[0].incarnation != giver.incarnation:
             return None
@@ -138,7 +141,7 @@ class LogStore:
         ended: Positions | None = None
         number = giver.number
         for life in lives:
-            events = await self._after(life, number)
+            events = await self._after(life, number, metas=metas)
             if events is None:
                 return None
             present = life is lives[-1]
@@ -147,11 +150,11 @@ class LogStore:
             ended, number = _positions(life.vector), 0
         return segments
 
-    async def present(self) -> Excerpt | None:
+    async def present(self, *, metas: bool) -> Excerpt | None:
         """Return all events of this incarnation; None if the log lacks some."""
-        return await self._after(self._life, 0)
+        return await self._after(self._life, 0, metas=metas)
 
-    async def _after(self, life: StoredIncarnation, number: int) -> Excerpt | None:
+    async def _after(self, life: StoredIncarnation, number: int, *, metas: bool) -> Excerpt | None:
         """Return the events of an incarnation after a number, until its end or until now.
 
         After a restart all watches resume at once, so each event is read once for all of them.
@@ -159,11 +162,11 @@ class LogStore:
         key = life.incarnation
         present = key == self._life.incarnation
         async with self._reading:
-            index = self._indexes.get(key)
+            index = self._indexes.get((key, metas))
             if index is None:
-                index = LogIndex(self._event_log.number if present else life.number)
-                self._indexes[key] = index
-                self._loop.call_later(INDEX_SECONDS, self._indexes.pop, key)
+                index = LogIndex(self._event_log.number if present else life.number, metas=metas)
+                self._indexes[key, metas] = index
+                self._loop.call_later(INDEX_SECONDS, self._indexes.pop, (key, metas))
             if not await self._reach_back(index, key, number):
                 return None
             if present and not await self._reach_now(index, key):
@@ -173,11 +176,11 @@ class LogStore:
     async def _reach_back(self, index: LogIndex, life: int, number: int) -> bool:
         """Extend an index back to a number; return False if the log lacks events."""
         far = index.lacking < number < index.after - INDEXED_TOGETHER
-        if far and await self._read(life, number, number + 1) is None:  # before reading the rest
+        if far and await self._read(index, life, number, number + 1) is None:
             index.lacking = number
         while index.lacking < number < index.after:
             after = max(number, index.after - INDEXED_TOGETHER)
-            events = await self._read(life, after, index.after)
+            events = await self._read(index, life, after, index.after)
             if events is None:
                 index.lacking = after
             else:
@@ -189,13 +192,15 @@ class LogStore:
         """Extend an index to the latest event, with no pause after it."""
         while index.upto < self._event_log.number:
             upto = min(index.upto + INDEXED_TOGETHER, self._event_log.number)
-            events = await self._read(life, index.upto, upto)
+            events = await self._read(index, life, index.upto, upto)
             if events is None:
                 return False
             index.add(index.upto, events)
         return True
 
-    async def _read(self, life: int, number: int, upto: int) -> list[LoggedEvent] | None:
+    async def _read(
+        self, index: LogIndex, life: int, number: int, upto: int
+    ) -> list[LoggedEvent] | None:
         """Return the events between two numbers, from memory as far as they are there."""
         recent: list[LoggedEvent] = []
         if life == self._life.incarnation:
@@ -203,8 +208,13 @@ class LogStore:
             upto -= len(recent)
             if upto == number:
                 return recent
-        stored = await asyncio.to_thread(self._store.events_after, life, number, upto)
-        return None if stored is None else [*stored, *recent]
+        stored = await asyncio.to_thread(
+            self._store.events_after, life, number, upto, metas=index.metas
+        )
+        if stored is None:
+            return None
+        reached = stored[-1].number if stored else number
+        return [*stored, *(it for it in recent if it.number > reached)]
 
     async def checkpoint(self) -> None:
         """Store all visible entries, from which later incarnations can compute past states."""

@@ -75,11 +75,11 @@ class Resumer:
 
     async def missed(self, request: ResumeRequest) -> Iterator[bytes]:
         """Return the packed events from the token until now; the last one is `synced`."""
-        token = request.token
+        token, metas = request.token, request.scope.topics is not None
         if token.vector is None or token.cluster != self._event_log.cluster:
             return self._resend_all(request)
         if (giver := self._logged(token)) is not None:
-            segments = await self._log_store.since(giver)
+            segments = await self._log_store.since(giver, metas=metas)
             if segments is not None:
                 return self._by_log(request, segments)
             # One wait for all: only a few watches of a user are here at a time.
@@ -87,7 +87,7 @@ class Resumer:
             await self._reach(token.vector, self._own_until)
         continued = self._event_log.continues
         own = continued is not None and token.vector.get(self._replica.id.node) == continued
-        present = await self._log_store.present() if own or request.steps else None
+        present = await self._log_store.present(metas=metas) if own or request.steps else None
         return self._by_vector(request, token.vector, present)
 
     def _logged(self, token: Token) -> Giver | None:

@@ -11,6 +11,7 @@ from discoagent.agent.local_api.queries import Scope
 from discoagent.aio import AsyncDisco
 from discoagent.core.entry import Entry, Kind
 from discoagent.store import database
+from discoagent.store.rows import Bounds
 from tests.agent.events.token_world import Watcher, World
 from tests.agent.harness import DEADLINE, scratch_directory, start_agent
 from tests.core.vocabulary import calls_of, entry
@@ -100,3 +101,32 @@ async def test_five_thousand_watches_of_one_client():
                     asker.send("track", topic=topic, key="alice")
                 events = await asyncio.gather(*map(anext, watches))
     assert [(it.kind, it.topic) for it in events] == [("added", topic) for topic in topics]
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("burst", [300, 100_000])
+def test_metas_do_not_push_instances_out_of_the_log(world, monkeypatch, restart, burst):
+    """A watch of services resumes exactly; one of topics, whose events are gone, gets a reset."""
+    monkeypatch.setattr(event_log, "EVENTS_KEPT", 50)
+    monkeypatch.setattr(log_store, "INDEXED_TOGETHER", 170)
+    monkeypatch.setattr(database, "EVENTS_SLACK", 100)
+    monkeypatch.setattr("discoagent.store.rows.EVENTS_WAITING", burst)
+    world.stores["a"]._db.log._bounds = Bounds(rows=200)
+    services, topics = world.watch("a"), quiet(world, "room")
+    services.at = None
+    for part in range(3):
+        world.put("b", entry(f"svc{part}"))
+        world.put("b", *(meta("room", 500 * part + number) for number in range(500)))
+        world.checkpoint("a")
+    world.restart("b")
+    world.checkpoint("a")
+    stored = list(world.stores["a"].logged(1, 0))
+    if restart:
+        world.restart("a")
+
+    world.go_on(services, "a")
+    world.go_on(topics, "a")
+
+    assert len(stored) < 400
+    assert (services.told[:3], services.resets) == ([("added", f"svc{n}") for n in range(3)], [])
+    assert "b" in topics.resets
