@@ -306,10 +306,11 @@ def deregister(name: str, *, cause: str | None = None, own: bool = False) -> Cal
 def retrack(topic: str, name: str, meta: Mapping[str, Any] | None = None) -> Call[Row]:
     """Replace a meta, if one is given, and renew its lease; the result is its row."""
     from discoagent.api import rules
+    from discoagent.model.presence import without_ref
 
     arguments: dict[str, Any] = {"topic": topic, "id": name}
     if meta is not None:
-        arguments["meta"] = rules.json_meta(meta, "meta")
+        arguments["meta"] = rules.json_meta(without_ref(meta), "meta")
     return Call("retrack", arguments, row_of)
 
 

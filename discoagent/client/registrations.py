@@ -3,7 +3,8 @@
 After each restart of the agent the client registers an instance again, with its previous `ref` and
 times, so that the agent adopts it without an event. It renews a lease after a third of its time. It
 repeats the deregistration of a closed instance until an agent has confirmed it; otherwise an
-instance that was closed while the agent was away would come back with the agent.
+instance that was closed while the agent was away would come back with the agent. It makes the
+drafts of `drafts.py` when an agent answers.
 """
 
 import heapq
@@ -25,7 +26,7 @@ from discoagent.client.calls import Row, row_of, text_map, words
 from discoagent.client.overlaps import Overlaps
 from discoagent.client.server import Server, find_server
 from discoagent.client.session import Call, CallOutcome
-from discoagent.errors import Conflict, DiscoError, InvalidRequest, NoInstance
+from discoagent.errors import AgentUnavailable, Conflict, DiscoError, InvalidRequest, NoInstance
 from discoagent.model.instance import Body
 from discoagent.model.presence import MetaBody, full_ref, is_meta
 
@@ -232,8 +233,8 @@ class Spec(LifetimeSpec):
         return calls.deregister(self.name_of(row), cause=cause, own=self.ends_with_client)
 
     def name_of(self, row: Row) -> str:
-        """Return `SERVICE/INSTANCE@NODE`."""
-        return f"{row[0]}/{row[1]}@{row[2]}"
+        """Return `SERVICE/INSTANCE@NODE`; a draft has no node."""
+        return f"{row[0]}/{row[1]}@{row[2]}".removesuffix("@")
 
     def changed(self, call: Call[Row]) -> Self:
         """Return it with the address and the checks that the application has set."""
@@ -246,11 +247,12 @@ class Spec(LifetimeSpec):
 
 @dataclass(frozen=True, slots=True)
 class MetaSpec(LifetimeSpec):
-    """A meta to track; see `Disco.track`."""
+    """A meta to track; see `Disco.track`. `id`: of its row; None: the agent chooses it."""
 
     topic: str
     key: str
     meta: Mapping[str, Any] = field(default_factory=dict)
+    id: str | None = None
 
     def register_call(self) -> Call[Row]:
         """Return `track`. The meta is validated here, because not every value can be sent."""
@@ -262,6 +264,7 @@ class MetaSpec(LifetimeSpec):
                 "topic": self.topic,
                 "key": self.key,
                 "meta": json_meta(self.meta, "meta"),
+                **({} if self.id is None else {"id": self.id}),
                 **self.lifetime(),
             },
             row_of,
@@ -270,8 +273,7 @@ class MetaSpec(LifetimeSpec):
     def restore_call(self, row: Row, *, lapsed: bool) -> Call[Row]:
         """Return `track` with the same id, and with the ref and times unless it has expired."""
         body = MetaBody.unpack(row[5])
-        call = replace(self, meta=body.meta).register_call()
-        call = call._replace(arguments={**call.arguments, "id": row[1]})
+        call = replace(self, meta=body.meta, id=row[1]).register_call()
         return _restored(call, body, body.tracked_ms, lapsed=lapsed)
 
     def renew_call(self, row: Row) -> Call[Row]:
@@ -283,7 +285,9 @@ class MetaSpec(LifetimeSpec):
         return calls.untrack(row[0], row[1], cause=cause)
 
     def name_of(self, row: Row) -> str:
-        """Return topic, key and ref."""
+        """Return topic, key and ref; a draft has no ref."""
+        if not row[2]:
+            return f"{row[0]} {self.key}"
         return f"{row[0]} {self.key} {full_ref(row[2], MetaBody.unpack(row[5]).ref)}"
 
 
@@ -320,6 +324,9 @@ class HeldRegistration:
     `closing`: the application has closed it. `ended`: the reason why the agent does not have it any
     more. `successor`: a later registration of the same id by this process. `deregistered`: the
     application has ended it by its name, which also ends a shared one.
+
+    It is a draft until it is `made`. `sent`: an agent may have got the call that makes the draft.
+    `hold`: it stays held when it is made.
     """
 
     spec: LifetimeSpec
@@ -333,6 +340,9 @@ class HeldRegistration:
     deregistered: bool = False
     ended: DiscoError | None = None
     successor: "HeldRegistration | None" = None
+    made: bool = True
+    sent: bool = False
+    hold: bool = True
 
     @property
     def key(self) -> HeldKey:
@@ -360,6 +370,16 @@ class HeldRegistration:
         while held.successor is not None:
             held = held.successor
         return held
+
+    def confirmed_row(self) -> Row:
+        """Return the agent's last answer. Raises if there is none."""
+        if not self.made:
+            raise self.ended or self.unmade()
+        return self.row
+
+    def unmade(self) -> AgentUnavailable:
+        """Return the error for what a draft cannot do."""
+        return AgentUnavailable(f"{self.name} is not registered: no agent has answered for it")
 
     def check(self) -> None:
         """Raise an error if it cannot be changed any more."""
@@ -429,6 +449,7 @@ def endangered(
 class Purpose(Enum):
     """The purpose of a call for a held registration."""
 
+    MAKE = "register a draft"
     RESTORE = "register it again with a restarted agent"
     RENEW = "renew its lease"
     END = "end it"
@@ -443,12 +464,19 @@ class PendingCall:
     call: Call[Row]
 
 
+def newly_made(settled: Iterable[PendingCall]) -> list[HeldRegistration]:
+    """Return the drafts that these calls have made, unless they have a successor."""
+    drafts = (it.held for it in settled if it.purpose is Purpose.MAKE)
+    return [held for held in drafts if held.made and not held.over]
+
+
 class HeldRegistrations:
     """All registrations that one client holds. Methods take `now`, monotonic seconds."""
 
     def __init__(self) -> None:
         self._held: dict[HeldKey, HeldRegistration] = {}
         self._closing: dict[HeldKey, HeldRegistration] = {}
+        self._drafts: dict[HeldKey, HeldRegistration] = {}
         self._leases: list[tuple[float, int, HeldRegistration]] = []  # a heap by time of renewal
         self._sequence = count()
         self._incarnation: int | None = None  # of the agent that is connected
@@ -457,11 +485,11 @@ class HeldRegistrations:
     @property
     def idle(self) -> bool:
         """True if nothing is held, and no call is left to make."""
-        return not (self._held or self._closing)
+        return not (self._held or self._closing or self._drafts)
 
     def pause(self, now: float) -> float | None:
         """Return the seconds until the next call; None: no call is planned."""
-        if self._unconfirmed or self._closing:  # another call for one of them is under way
+        if self._unconfirmed or self._closing or self._drafts:  # another call for one is under way
             return BUSY_RETRY_SECONDS
         due = self.next_renewal()
         return None if due is None else due - now
@@ -470,18 +498,31 @@ class HeldRegistrations:
         """Return the registration of this id, if it is held."""
         return self._held.get(key)
 
+    def has_draft(self, key: HeldKey) -> bool:
+        """Return whether a draft of this id waits for the agent."""
+        return key in self._drafts
+
+    def holds(self, held: HeldRegistration) -> bool:
+        """Return whether it is held, or waits for the agent."""
+        return self._holds(held) or self._drafts.get(held.key) is held
+
     def instance(self, name: str) -> HeldRegistration | None:
         """Return the held instance with this name, or this part of it; None if not exactly one."""
         service, instance, _ = target(name, "id")
         found = [
             held
-            for key, held in self._held.items()
+            for key, held in (self._held | self._drafts).items()
             if key[1:] == (instance,) and service in (None, key[0])
         ]
         return found[0] if len(found) == 1 else None
 
     def add(self, held: HeldRegistration) -> None:
-        """Hold a registration that the agent has just confirmed."""
+        """Hold a registration that the agent has just confirmed, or a draft."""
+        if not held.made:
+            if (former := self._drafts.get(held.key)) is not None:
+                former.successor, held.sent = held, held.sent or former.sent
+            self._drafts[held.key] = held
+            return
         self._held[held.key] = held
         if held.incarnation != self._incarnation:
             self._unconfirmed.append(held)
@@ -489,7 +530,7 @@ class HeldRegistrations:
 
     def remove(self, held: HeldRegistration) -> None:
         """Stop holding it."""
-        for table in (self._held, self._closing):
+        for table in (self._held, self._closing, self._drafts):
             if table.get(held.key) is held:
                 del table[held.key]
 
@@ -497,15 +538,21 @@ class HeldRegistrations:
         return self._held.get(held.key) is held
 
     def close(self, held: HeldRegistration) -> None:
-        """Stop holding it, and deregister it with the next pending calls."""
-        self.remove(held)
+        """Stop holding it, and deregister it with the next pending calls.
+
+        A draft that an agent may have got is made first: only the answer tells whether it is ours.
+        """
         held.closing = True
-        self._closing[held.key] = held
+        if held.made:
+            self.remove(held)
+            self._closing[held.key] = held
+        elif not held.sent:
+            self.remove(held)
 
     def close_all(self) -> None:
         """Close the registrations that end with their client, and stop holding all."""
-        for held in list(self._held.values()):
-            if held.spec.ends_with_client:
+        for held in [*self._held.values(), *self._drafts.values()]:
+            if held.closing or (held.hold and held.spec.ends_with_client):
                 self.close(held)
             else:
                 self.remove(held)
@@ -528,7 +575,7 @@ class HeldRegistrations:
         if self._incarnation != incarnation:
             self._incarnation = incarnation
             self._unconfirmed = deque(self._held.values())
-        found = [*self._ends(now), *self._renewals(now), *self._restorations()]
+        found = [*self._ends(now), *self._renewals(now), *self._restorations(), *self._makings()]
         for pending in found:
             pending.held.busy = True
         return found
@@ -566,6 +613,14 @@ class HeldRegistrations:
             else:
                 found.append(PendingCall(held, Purpose.RESTORE, held.restore_call()))
         return found
+
+    def _makings(self) -> list[PendingCall]:
+        drafts = list(
+            islice((it for it in self._drafts.values() if not it.busy), PENDING_CALLS_MAX)
+        )
+        for held in drafts:
+            held.sent = True
+        return [PendingCall(held, Purpose.MAKE, held.spec.register_call()) for held in drafts]
 
     def _renewals(self, now: float) -> list[PendingCall]:
         found = []
@@ -616,6 +671,8 @@ class HeldRegistrations:
             case Purpose.END:
                 ENDS.finish(held)
                 self.remove(held)
+            case Purpose.MAKE:
+                self._made(held, row, error, asked)
             case Purpose.RENEW if isinstance(error, NoInstance):
                 self._unknown_lease(held, error, asked)
             case _ if error is None:
@@ -628,6 +685,25 @@ class HeldRegistrations:
             case _:
                 held.ended = error
                 self.remove(held)
+
+    def _made(
+        self, held: HeldRegistration, row: Row, error: DiscoError | None, asked: float
+    ) -> None:
+        if error is not None and isinstance(held.spec, Spec) and (other := held.spec.after(error)):
+            held.spec = other
+            return
+        wanted = self.holds(held)
+        self.remove(held)
+        if error is not None:
+            held.ended = None if held.closing else error
+            return
+        assert self._incarnation is not None
+        held.row, held.renewed, held.incarnation = row, asked, self._incarnation
+        held.made = True  # last: handles read it without a lock
+        if wanted and held.closing:
+            self.close(held)
+        elif wanted and held.hold:
+            self.add(held)
 
     def _unknown_lease(self, held: HeldRegistration, error: NoInstance, asked: float) -> None:
         """Register a lease again if it expired, for example because this process was suspended.

@@ -7,6 +7,7 @@ an instance.
 `manual/local-api.md` has the layout of a body. The key comes first, so that it is quick to read.
 """
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -39,6 +40,14 @@ def meta_id(ref: tuple[int, int]) -> str:
 def full_ref(node: str, ref: tuple[int, int]) -> str:
     """Return a ref as users see it."""
     return f"{node}.{meta_id(ref)}"
+
+
+def without_ref(shown: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a meta without the ref that an agent has added; any other value of `ref` stays."""
+    ref = shown.get("ref") if isinstance(shown, Mapping) else None
+    if isinstance(ref, str) and re.fullmatch(rf".+\.\d+\.\d{{{_CLOCK_DIGITS},}}", ref):
+        return {key: value for key, value in shown.items() if key != "ref"}
+    return shown
 
 
 def is_meta(row: Sequence[Any]) -> bool:

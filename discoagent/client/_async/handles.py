@@ -1,6 +1,7 @@
 """The registrations of an application, and the requests that make, change and end them."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
@@ -8,6 +9,7 @@ from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool
 from discoagent.client._async.keeper import AsyncKeeper, uncancelled
 from discoagent.client.calls import CheckReport, Row
+from discoagent.client.drafts import amend, draft_or_error
 from discoagent.client.registrations import (
     ENDS,
     HeldRegistration,
@@ -42,6 +44,39 @@ class AsyncRegistrationRequests:
         self, specs: Sequence[LifetimeSpec], *, hold: bool
     ) -> list[HeldRegistration | DiscoError]:
         """Register these; return each, or its error, in the same order."""
+        if not self._pool.require:
+            return await self._register_or_draft(specs, hold=hold)
+        results, broken = await self._register(specs, hold=hold)
+        if broken is not None and results and results[0] is broken:
+            raise broken
+        return results
+
+    async def _register_or_draft(
+        self, specs: Sequence[LifetimeSpec], *, hold: bool
+    ) -> list[HeldRegistration | DiscoError]:
+        """Register these; those that get no answer are left to the keeper as drafts."""
+        self._pool.check()
+        results = [draft_or_error(spec, hold=hold) for spec in specs]
+        # A draft of the same id would overwrite it later, so such a one goes the same way.
+        direct = {
+            index: it
+            for index, it in enumerate(results)
+            if isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key)
+        }
+        with suppress(AgentUnavailable, TimeoutExpired):
+            made, broken = await self._register([it.spec for it in direct.values()], hold=hold)
+            for (index, draft), result in zip(direct.items(), made, strict=True):
+                draft.sent = True
+                if not (result is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
+                    results[index] = result
+        if drafts := [it for it in results if isinstance(it, HeldRegistration) and not it.made]:
+            self.keeper.hold(drafts)
+        return results
+
+    async def _register(
+        self, specs: Sequence[LifetimeSpec], *, hold: bool
+    ) -> tuple[list[HeldRegistration | DiscoError], DiscoError | None]:
+        """Return each registration or its error, and the error of those without an answer."""
         timeout = self._pool.timeout
         with ENDS.observe() as ends:
             async with self._pool.connection() as connection:
@@ -63,9 +98,7 @@ class AsyncRegistrationRequests:
             results = [failed.get(it, it) for it in results]
         if hold and made:
             self.keeper.hold(made)
-        if broken is not None and results and results[0] is broken:
-            raise broken
-        return results
+        return results, broken
 
     async def _repeat(self, made: Sequence[HeldRegistration]) -> dict[object, DiscoError]:
         """Register again what a late deregistration may have removed; return the failures."""
@@ -94,8 +127,16 @@ class AsyncRegistrationRequests:
 
     @uncancelled
     async def _change(self, held: HeldRegistration, call: Call[Row]) -> None:
+        async with self.keeper.calling_for(held):
+            if held.made:
+                await self._ask_change(held, call)
+            else:
+                held.check()  # it may have been refused meanwhile
+                amend(held, call)
+
+    async def _ask_change(self, held: HeldRegistration, call: Call[Row]) -> None:
         timeout = self._pool.timeout
-        async with self.keeper.calling_for(held), self._pool.connection() as connection:
+        async with self._pool.connection() as connection:
             incarnation = (await connection.greeting(timeout)).incarnation
             if held.incarnation != incarnation:  # a restarted agent must know it first
                 held.row = (await connection.ask(held.restore_call(), timeout)).result()
@@ -106,7 +147,12 @@ class AsyncRegistrationRequests:
 
     async def end(self, held: HeldRegistration, cause: str | None = None) -> None:
         """End a registration for its handle: now, or when the agent is back."""
-        if not (held.over or held.closing or self._pool.closed) and self._pool.ours:
+        if held.over or held.closing or self._pool.closed or not self._pool.ours:
+            return
+        self._pool.check()
+        if not held.made:
+            self.keeper.end_later(held)
+        if held.made and not held.closing:  # the keeper may have made it just now
             await self._end(held, cause)
 
     @uncancelled
@@ -180,13 +226,15 @@ class AsyncRegistration(AsyncClosing):
 
     @property
     def name(self) -> str:
-        """`SERVICE/INSTANCE@NODE`."""
+        """`SERVICE/INSTANCE@NODE`; without the node while it waits for the agent."""
         return self._held.newest().name
 
     @property
     def instance(self) -> Instance:
-        """The instance as the agent last confirmed it."""
-        row = self._held.newest().row
+        """The instance as the agent last confirmed it; AgentUnavailable if none has."""
+        return self._instance(self._held.newest().confirmed_row())
+
+    def _instance(self, row: Row) -> Instance:
         if self._read is None or self._read[0] is not row:
             self._read = (row, Instance.from_row(row))
         return self._read[1]
@@ -226,7 +274,8 @@ class AsyncRegistration(AsyncClosing):
             unset: one or more keys of the meta to remove.
             check: the new health checks, in place of all present ones; [] removes them.
 
-        Returns: the instance afterwards.
+        Returns: the instance afterwards. While it waits for the agent, that is what will be
+            registered: its state is `pending` and its `node` is empty.
 
         Raises:
             InvalidRequest: a value breaks its rule; `field` names it, and nothing was changed.
@@ -249,7 +298,7 @@ class AsyncRegistration(AsyncClosing):
             check=check,
         )
         await self._requests.change(self._held.newest(), call)
-        return self.instance
+        return self._instance(self._held.newest().row)
 
     async def renew(self) -> Instance:
         """Renew the lease. With `hold`, that is also done in the background.
@@ -318,8 +367,13 @@ class AsyncTrack(AsyncClosing):
 
     @property
     def tracked(self) -> Tracked:
-        """The meta with its key and topic, as the agent last confirmed them."""
-        row = self._held.row
+        """The meta with its key and topic, as the agent last confirmed them.
+
+        Raises AgentUnavailable while it waits for the agent, as `ref` does.
+        """
+        return self._tracked(self._held.confirmed_row())
+
+    def _tracked(self, row: Row) -> Tracked:
         if self._read is None or self._read[0] is not row:
             self._read = (row, Tracked.from_row(row))
         return self._read[1]
@@ -331,7 +385,9 @@ class AsyncTrack(AsyncClosing):
 
     @property
     def meta(self) -> Json:
-        """The meta as `presence` shows it, with its ref."""
+        """The meta as `presence` shows it, with its ref once an agent has confirmed it."""
+        if not self._held.made:
+            return dict(self._tracked(self._held.row).meta)
         return self.tracked.shown
 
     @property
@@ -343,7 +399,8 @@ class AsyncTrack(AsyncClosing):
         """Replace the meta; the same meta again is no change.
 
         Args:
-            meta: a JSON object of at most 4 KiB, without the key `ref`.
+            meta: a JSON object of at most 4 KiB, without the key `ref`, except for the ref that
+                `meta` has added.
 
         Returns: the meta with its new ref.
 
@@ -354,7 +411,7 @@ class AsyncTrack(AsyncClosing):
 
         Example:
             alice = await disco.track("room:1", "alice", {"device": "tv"})
-            await alice.update({"device": "phone"})
+            await alice.update({**alice.meta, "away": True})
         """
         await self._requests.change(self._held, self._retrack(meta))
         return self.meta

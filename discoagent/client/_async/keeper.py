@@ -13,12 +13,14 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from discoagent.client._async.connection import AsyncConnection, AsyncConnectionPool
 from discoagent.client._sync.connection import ConnectionPool, pause_before
-from discoagent.client._sync.keeper import POLL_SECONDS, Keeper, log_lost
+from discoagent.client._sync.keeper import POLL_SECONDS, Keeper, log_lost, log_refusal
 from discoagent.client.registrations import (
     HeldKey,
     HeldRegistration,
     HeldRegistrations,
     PendingCall,
+    newly_made,
+    supersede,
 )
 from discoagent.client.session import Call
 from discoagent.errors import DiscoError, TimeoutExpired
@@ -52,7 +54,7 @@ class AsyncKeeper:
             self._start()
 
     def hold(self, registrations: Iterable[HeldRegistration]) -> None:
-        """Hold registrations that the agent has confirmed, in place of those of the same id."""
+        """Hold registrations and drafts, in place of those of the same id."""
         for held in registrations:
             self._held.add(held)
         self._start()
@@ -130,6 +132,10 @@ class AsyncKeeper:
         """Return the held registration of this id."""
         return self._held.find(key)
 
+    def has_draft(self, key: HeldKey) -> bool:
+        """Return whether a draft of this id waits for the agent."""
+        return self._held.has_draft(key)
+
     def instance(self, name: str) -> HeldRegistration | None:
         """Return the held instance with this name, or this part of it; None if not exactly one."""
         return self._held.instance(name)
@@ -141,7 +147,7 @@ class AsyncKeeper:
 
     def end_later(self, held: HeldRegistration) -> bool:
         """End a registration when the agent answers again; return False if it is not held."""
-        if self._held.find(held.key) is not held:
+        if not self._held.holds(held):
             return False
         self._end([held])
         return True
@@ -189,6 +195,7 @@ class AsyncKeeper:
     # -- the task ----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
+        failure: DiscoError | None = None
         tries = 0
         while True:
             self._wake.clear()  # before the calls are read, so that none is missed
@@ -196,8 +203,10 @@ class AsyncKeeper:
             try:
                 connection = await self._pool.connect()
                 await self._serve(connection)
-                tries = 0
+                failure, tries = None, 0
             except DiscoError as error:
+                log_refusal(error, failure)
+                failure = error
                 self._helpless = final or isinstance(error, TimeoutExpired)
                 self._move()
                 await self._sleep(pause_before(tries))
@@ -220,7 +229,9 @@ class AsyncKeeper:
         except asyncio.CancelledError:
             self._held.undone(pending)
             raise
-        log_lost(self._held.settle(pending, outcomes, broken, asked))
+        lost = self._held.settle(pending, outcomes, broken, asked)
+        supersede(connection.real_path, newly_made(pending))
+        log_lost(lost)
         self._move()
         if broken is not None:
             raise broken

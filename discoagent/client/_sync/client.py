@@ -46,7 +46,9 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         socket: the path of the agent's socket; None: DISCO_SOCKET, else the first default path
             where an agent listens.
         timeout: the longest time for one answer of the agent, such as "500ms", or seconds.
-        require: False: while no agent answers, wait for it where that is possible.
+        require: False: do without an agent while none answers. `register` and `track` return their
+            handle, and are made when it answers, unless they are closed before; a refusal then is
+            logged, and in `lost`. `wait` and watches wait for it, within their `timeout`.
 
     Example:
         with Disco() as disco:

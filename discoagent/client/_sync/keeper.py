@@ -18,9 +18,11 @@ from discoagent.client.registrations import (
     HeldRegistration,
     HeldRegistrations,
     PendingCall,
+    newly_made,
+    supersede,
 )
 from discoagent.client.session import Call
-from discoagent.errors import DiscoError, TimeoutExpired
+from discoagent.errors import DiscoError, Refused, TimeoutExpired
 
 T = TypeVar("T")
 
@@ -45,7 +47,7 @@ class Keeper:
         self._helpless = False  # the thread cannot reach the agent, or has ended
 
     def hold(self, registrations: Iterable[HeldRegistration]) -> None:
-        """Hold registrations that the agent has confirmed, in place of those of the same id."""
+        """Hold registrations and drafts, in place of those of the same id."""
         with self._lock:
             for held in registrations:
                 self._held.add(held)
@@ -101,6 +103,11 @@ class Keeper:
         with self._lock:
             return self._held.find(key)
 
+    def has_draft(self, key: HeldKey) -> bool:
+        """Return whether a draft of this id waits for the agent."""
+        with self._lock:
+            return self._held.has_draft(key)
+
     def instance(self, name: str) -> HeldRegistration | None:
         """Return the held instance with this name, or this part of it; None if not exactly one."""
         with self._lock:
@@ -115,7 +122,7 @@ class Keeper:
     def end_later(self, held: HeldRegistration) -> bool:
         """End a registration when the agent answers again; return False if it is not held."""
         with self._lock:
-            if self._held.find(held.key) is not held:
+            if not self._held.holds(held):
                 return False
             self._held.close(held)
             self._start()
@@ -151,6 +158,7 @@ class Keeper:
 
     def _run(self, waker: Waker) -> None:
         connection: Connection | None = None
+        failure: DiscoError | None = None
         tries = 0
         try:
             while not self._done(waker):
@@ -158,8 +166,10 @@ class Keeper:
                 try:
                     connection = connection or self._connect(waker)
                     self._serve(connection)
-                    tries = 0
+                    failure, tries = None, 0
                 except DiscoError as error:
+                    log_refusal(error, failure)
+                    failure = error
                     if connection is not None:
                         connection.close()
                     connection = None
@@ -226,6 +236,7 @@ class Keeper:
         outcomes, broken = connection.exchange((it.call for it in pending), self._pool.timeout)
         with self._lock:
             lost = self._held.settle(pending, outcomes, broken, asked)
+            supersede(connection.real_path, newly_made(pending))
             self._changed.notify_all()
         log_lost(lost)
         if broken is not None:
@@ -235,4 +246,11 @@ class Keeper:
 def log_lost(lost: Iterable[HeldRegistration]) -> None:
     """Log why the agent does not have these registrations any more."""
     for held in lost:
-        _logger.warning("%s is no longer registered: %s", held.name, held.ended)
+        state = "is no longer" if held.made else "was not"
+        _logger.warning("%s %s registered: %s", held.name, state, held.ended)
+
+
+def log_refusal(error: DiscoError, former: DiscoError | None) -> None:
+    """Log that the socket has begun to refuse this user, which no call would show."""
+    if isinstance(error, Refused) and not isinstance(former, Refused):
+        _logger.warning("registrations wait for the agent: %s", error)

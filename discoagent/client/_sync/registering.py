@@ -154,7 +154,7 @@ class RegistrationMethods:
         if isinstance(made, DiscoError):
             raise made
         registered = Registration(requests, made)
-        if seen is not None:
+        if seen is not None and made.made:
             registered.seen = requests.keeper.ask_for(made, seen)
         return registered
 
@@ -480,7 +480,8 @@ class RegistrationMethods:
         Args:
             topic: the topic.
             ref: the meta's ref, as `presence` shows it.
-            meta: a JSON object of at most 4 KiB, without the key `ref`; None: only renew the lease.
+            meta: a JSON object of at most 4 KiB, without the key `ref`, except for the ref that
+                `presence` has added; None: only renew the lease.
 
         Returns: the meta afterwards; it has another ref if it was changed.
 

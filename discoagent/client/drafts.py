@@ -1,0 +1,81 @@
+"""Registrations that no agent has confirmed yet, for clients with `require=False`.
+
+A draft is validated as the agent would, so that bad input raises at once. Its row is provisional:
+it has no node and no ref.
+"""
+
+import os
+from copy import deepcopy
+from dataclasses import replace
+from time import time
+
+from discoagent.api import check_rules, rules
+from discoagent.client.calls import Row
+from discoagent.client.registrations import HeldRegistration, LifetimeSpec, MetaSpec, Spec
+from discoagent.client.session import Call
+from discoagent.errors import DiscoError
+from discoagent.model.instance import Body, Lifetime, Owner, pack_owner
+from discoagent.model.presence import PRESENCE, MetaBody, meta_id
+
+NO_REF = (0, 0)
+
+
+def draft_or_error(spec: LifetimeSpec, *, hold: bool) -> HeldRegistration | DiscoError:
+    """Return the registration that is to be made, or the error if `spec` is invalid."""
+    try:
+        spec, row = _drafted(spec)
+    except DiscoError as error:
+        return error
+    return HeldRegistration(spec, row, 0, 0.0, made=False, hold=hold)
+
+
+def amend(held: HeldRegistration, call: Call[Row]) -> None:
+    """Apply `update` or `retrack` to a draft. Raises for other calls: they need the agent."""
+    spec, said = held.spec, call.arguments
+    if isinstance(spec, MetaSpec) and "meta" in said:
+        spec = replace(spec, meta=said["meta"])
+    elif isinstance(spec, Spec) and call.operation == "update":
+        untag = rules.tags(said.get("untag", ()), "untag")
+        unset = rules.names(said.get("unset", ()), "unset")
+        tags = [it for it in said.get("tags", spec.tags) if it not in untag]
+        meta = {key: it for key, it in said.get("meta", spec.meta).items() if key not in unset}
+        spec = replace(
+            spec.changed(call),
+            id=held.row[1],  # another port leaves the id as it is
+            port=said.get("port", spec.port),
+            tags=[*tags, *rules.tags(said.get("tag", ()), "tag")],
+            meta=meta | rules.meta(said.get("set", {}), "set"),
+        )
+    else:
+        raise held.unmade()
+    held.spec, held.row = _drafted(spec)
+
+
+def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
+    """Return a copy that later changes of the caller's values do not reach, and its row."""
+    said = spec.register_call().arguments
+    kind, pid, ttl_ms = rules.lifetime(said["lifetime"], "lifetime")
+    lifetime = Lifetime.unpacked([kind, ttl_ms or pid or os.getpid()])
+    rules.or_none(rules.pid)(spec.wrapper, "wrapper")
+    owner = pack_owner(Owner(os.geteuid(), os.getpid()), None, ())
+    now = int(time() * 1000)
+    if isinstance(spec, MetaSpec):
+        topic, key = rules.topic(spec.topic, "topic"), rules.topic(spec.key, "key")
+        # With an id of its own, a `track` that got no answer can be repeated without a second meta.
+        # No agent has the incarnation 0.
+        name = spec.id or meta_id((0, int.from_bytes(os.urandom(7)) + 1))
+        spec = replace(spec, meta=deepcopy(said["meta"]), id=name)
+        packed = MetaBody(key, spec.meta, lifetime, now, now, NO_REF).pack()
+        return spec, (topic, name, "", "", owner, packed, PRESENCE)
+    assert isinstance(spec, Spec)
+    service, port = rules.name(spec.name, "service"), rules.port(spec.port, "port")
+    suffix = lifetime.pid if port is None else port
+    default = service if suffix is None else f"{service}-{suffix}"
+    name = rules.name(default if spec.id is None else spec.id, "id")
+    address = "" if spec.address is None else rules.address(spec.address, "address")
+    tags, meta = rules.tags(said["tags"], "tags"), rules.meta(said["meta"], "meta")
+    check_rules.read(said.get("checks", []), "checks")
+    body = Body(address, port, tags, meta, "pending", lifetime, now, now, NO_REF)
+    checks = list(spec.checks) if isinstance(spec.checks, list) else spec.checks
+    spec = replace(spec, tags=tags, meta=meta, checks=checks)
+    return spec, (service, name, "", "", owner, body.pack())
