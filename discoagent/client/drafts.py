@@ -13,6 +13,7 @@ from discoagent.api import check_rules, rules
 from discoagent.client.calls import Row
 from discoagent.client.registrations import HeldRegistration, LifetimeSpec, MetaSpec, Spec
 from discoagent.client.session import Call
+from discoagent.core.limits import NUMBER_MAX
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Body, Lifetime, Owner, pack_owner
 from discoagent.model.presence import PRESENCE, MetaBody, meta_id
@@ -63,7 +64,7 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
         topic, key = rules.topic(spec.topic, "topic"), rules.topic(spec.key, "key")
         # With an id of its own, a `track` that got no answer can be repeated without a second meta.
         # No agent has the incarnation 0.
-        name = spec.id or meta_id((0, int.from_bytes(os.urandom(7)) + 1))
+        name = spec.id or meta_id((0, int.from_bytes(os.urandom(8)) % NUMBER_MAX + 1))
         spec = replace(spec, meta=deepcopy(said["meta"]), id=name)
         packed = MetaBody(key, spec.meta, lifetime, now, now, NO_REF).pack()
         return spec, (topic, name, "", "", owner, packed, PRESENCE)

@@ -42,7 +42,7 @@ def full_ref(node: str, ref: tuple[int, int]) -> str:
     return f"{node}.{meta_id(ref)}"
 
 
-def without_ref(shown: Mapping[str, Any]) -> Mapping[str, Any]:
+def without_ref(shown: Any) -> Any:
     """Return a meta without the ref that an agent has added; any other value of `ref` stays."""
     ref = shown.get("ref") if isinstance(shown, Mapping) else None
     if isinstance(ref, str) and re.fullmatch(rf".+\.\d+\.\d{{{_CLOCK_DIGITS},}}", ref):

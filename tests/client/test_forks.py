@@ -101,7 +101,10 @@ def test_a_fork_while_other_threads_hold_locks_and_wait_for_answers(agent: Agent
     program = """
 from discoagent.client import registrations
 disco = Disco(sys.argv[1], timeout=30)
+from discoagent.client._sync.connection import _forks
 disco.register("locks", id="parent")
+while len(_forks.connections) < 2:  # a socket that the keeper is just connecting is not known yet
+    os.sched_yield()
 locks = [disco._pool._lock, disco._requests.keeper._lock, disco._state.making]
 locks.append(registrations._newest_lock)
 holding, forked = threading.Event(), threading.Event()

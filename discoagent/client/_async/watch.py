@@ -12,7 +12,7 @@ from discoagent.client._sync.connection import pause_before
 from discoagent.client.calls import Since
 from discoagent.client.session import Call
 from discoagent.client.view import EventRow, WatchProgress
-from discoagent.errors import DiscoError, TimeoutExpired
+from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
 
@@ -156,7 +156,19 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
     # -- the connection ----------------------------------------------------------------------------
 
     async def _open(self) -> None:
-        """Ask the agent for the events. Raises AgentUnavailable, TimeoutExpired."""
+        """Ask the agent for the events. Raises if it does not answer, and is required."""
+        if self._pool.require:
+            await self._ask()
+            return
+        left = None if self._deadline is None else self._deadline - time.monotonic()
+        try:
+            async with asyncio.timeout(left):
+                await self._ask()
+        except (AgentUnavailable, TimeoutExpired, TimeoutError):
+            self._began = True
+            self._progress.report_link(up=False)
+
+    async def _ask(self) -> None:
         connection = await self._pool.connect()
         await connection.greeting(self._pool.timeout)
         if self.closed:

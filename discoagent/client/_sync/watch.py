@@ -186,9 +186,16 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
 
     def _begin(self) -> None:
         """Ask the agent for the first time. Raises AgentUnavailable, TimeoutExpired."""
-        self._open()
-        while self._watch is None:
-            self._step(None)
+        deadline = None if self._pool.require else self._deadline
+        try:
+            self._open()
+            while self._watch is None and (deadline is None or time.monotonic() < deadline):
+                self._step(deadline)
+        except (AgentUnavailable, TimeoutExpired):
+            if self._pool.require:
+                raise
+            self._drop()
+            self._progress.report_link(up=False)
         self._began = True
 
     def _open(self) -> None:
