@@ -8,6 +8,7 @@ from click.testing import CliRunner
 
 from tests.benchmarks import (
     adapters,
+    browsers,
     checks,
     crowd,
     doors,
@@ -108,6 +109,18 @@ def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture
     printed = capsys.readouterr().out.splitlines()
     assert all(any(figure in line for line in printed) for figure in figures)
     assert all(line.endswith(("met", "MISSED", " -")) for line in printed[3:])
+
+
+@pytest.mark.doors
+def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
+    """It needs a real server, and finds all lists right."""
+    for module in ("uvicorn", "websockets"):
+        pytest.importorskip(module, reason=f"needs {module}: pip install --group doors")
+
+    browsers.main(sockets=6, topics=4, each=2)
+
+    printed = capsys.readouterr().out
+    assert (printed.count(" 0 wrong lists"), printed.count("memory")) == (2, 2)
 
 
 def test_the_help_describes_every_benchmark() -> None:
