@@ -50,6 +50,7 @@ class Hub:
     def __init__(self, disco: AsyncDisco) -> None:
         self.disco = disco
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
+        self.waiting: set[object] = set()  # the sessions that have requests without a reply
         self._topics: dict[str, Topic] = {}
         self._watching: dict[Topic, asyncio.Task[None]] = {}
         self._users = Counter[Topic]()

@@ -22,6 +22,8 @@ from discoagent.errors import DiscoError, InvalidRequest, shorten
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests
 STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
+CROWD_SOCKETS = 32  # that wait for replies; from then on, each gets one request at a time
+CROWD_SECONDS = 4.0  # after STUCK_SECONDS; then a socket no longer waits for its turn
 CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
 
@@ -117,6 +119,8 @@ class Session:
         self._queues: dict[str, deque[Request]] = {}  # of the topics that have a task
         self._tasks: set[asyncio.Task[None]] = set()
         self._open = self._open_bytes = 0  # requests without a reply
+        self._begun = 0  # those of them that have had their turn
+        self._turns = asyncio.Lock()
         self._answered = asyncio.Event()
         self._stuck_at = 0.0
 
@@ -132,6 +136,7 @@ class Session:
         finally:
             for task in (*ends, *self._tasks):
                 task.cancel()
+            self._hub.waiting.discard(self)
             for channel in list(self._channels.values()):
                 self._close(channel)
 
@@ -166,6 +171,7 @@ class Session:
 
     def _queue(self, request: Request) -> None:
         if not self._open:
+            self._hub.waiting.add(self)
             self._note_progress()
         self._open += 1
         self._open_bytes += request.size
@@ -186,6 +192,7 @@ class Session:
         queue = self._queues[topic]
         while queue:
             request = queue.popleft()
+            await self._take_turn()
             try:
                 await self._answer(request)
             except DiscoError as error:
@@ -193,10 +200,27 @@ class Session:
             except Exception:  # noqa: BLE001 - its text is not for the client
                 _log.exception("%s of %s failed", shorten(request.event), shorten(topic))
                 self._reply(request, INTERNAL)
+            self._begun -= 1
             self._open -= 1
             self._open_bytes -= request.size
+            if not self._open:
+                self._hub.waiting.discard(self)
             self._note_progress()
         del self._queues[topic]
+
+    async def _take_turn(self) -> None:
+        """In a crowd, as after a restart of the server, answer one request at a time.
+
+        If all joins of all sockets began at once, most would run out of time together. Reading
+        goes on meanwhile, or the server would miss the answers to its pings.
+        """
+        async with self._turns:
+            with suppress(TimeoutError):
+                while self._begun and len(self._hub.waiting) >= CROWD_SOCKETS:
+                    self._answered.clear()
+                    async with asyncio.timeout_at(self._stuck_at + CROWD_SECONDS):
+                        await self._answered.wait()
+            self._begun += 1
 
     def _reply(self, request: Request, reason: str | None = None) -> None:
         self._outbox.put(frames.reply(request, reason))

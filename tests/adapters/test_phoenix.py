@@ -3,7 +3,7 @@
 import asyncio
 import json
 import signal
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import AsyncExitStack, ExitStack, nullcontext, suppress
 
 import pytest
 
@@ -441,3 +441,37 @@ async def test_a_request_without_a_websocket_is_told_so():
     await PresenceApp(authorize)({"type": "http"}, asyncio.Queue().get, sent.put)
 
     assert sent.get_nowait()["status"] == 426
+
+
+@in_loop
+async def test_a_crowd_joins_in_turns(agent, monkeypatch):
+    """All at once, the joins would wait for each other until they fail."""
+    monkeypatch.setenv("DISCO_SOCKET", agent.socket)
+    monkeypatch.setattr(session, "CROWD_SOCKETS", 1)
+    monkeypatch.setattr(session, "CROWD_SECONDS", DEADLINE)
+    begun, most = [], 0
+
+    async def counting(scope, topic, payload):
+        nonlocal most
+        begun.append(topic)
+        most = max(most, len(begun))
+        await asyncio.sleep(0.02)
+        begun.remove(topic)
+        return True
+
+    app = PresenceApp(counting)
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(connected(app)) for _ in range(3)]
+        sent = [(it, await it.send(f"crowd:{n}", "phx_join")) for it in clients for n in range(5)]
+        assert [await client.reply(ref) for client, ref in sent] == [OK] * 15
+
+    assert most <= len(clients)
+
+
+@in_loop
+async def test_in_a_crowd_a_join_that_hangs_only_delays_the_next(app, monkeypatch):
+    monkeypatch.setattr(session, "CROWD_SOCKETS", 1)
+    monkeypatch.setattr(session, "CROWD_SECONDS", 0)
+    async with connected(app) as client:
+        await client.send("hanging", "phx_join", {"hang": True})
+        assert await client.ask("next", "phx_join") == OK
