@@ -7,11 +7,13 @@ from dataclasses import replace
 import pytest
 
 from discoagent.agent.events import event_log, log_store
+from discoagent.agent.events.log_reader import Wanted
 from discoagent.agent.local_api.queries import Scope
 from discoagent.aio import AsyncDisco
 from discoagent.core.entry import Entry, Kind
 from discoagent.store import database
 from discoagent.store.rows import Bounds
+from tests.agent.events.test_log_reader import record, story
 from tests.agent.events.token_world import Watcher, World
 from tests.agent.harness import DEADLINE, scratch_directory, start_agent
 from tests.core.vocabulary import calls_of, entry
@@ -127,6 +129,8 @@ def test_metas_do_not_push_instances_out_of_the_log(world, monkeypatch, restart,
     world.go_on(services, "a")
     world.go_on(topics, "a")
 
+    history = record(world, "a").history(Wanted(id="svc0"), None, include_existing=True)
+    assert story(history.events)[0] == ("added", "svc0", "registered")
     assert len(stored) < 400
     assert (services.told[:3], services.resets) == ([("added", f"svc{n}") for n in range(3)], [])
     assert "b" in topics.resets
