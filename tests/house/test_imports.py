@@ -11,7 +11,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("endpoints", "model", "wire"),
     ("system",),
     ("api", "checks", "mesh", "store"),
-    ("client", "config", "sim"),
+    ("client", "config", "consul", "sim"),
     ("agent", "aio"),
     ("channels",),
     ("adapters", "testing"),

@@ -1,0 +1,1 @@
+"""Consul's notations in our terms, for the agent and the doors. Pure."""

@@ -1,0 +1,53 @@
+"""Consul's names and ids, which may have any characters, in our alphabet and back. Pure.
+
+A text that fits the alphabet stays as it is. Another one gets `_` for each foreign character and a
+digest at its end, and the instance carries the original.
+"""
+
+import hashlib
+import re
+
+from discoagent.core.names import is_name
+from discoagent.model.instance import Instance
+
+# Keys of an instance's meta that Consul's clients do not see. Doors up to 0.2.0 write the last two.
+VIA = "via"  # the user that registered the instance over HTTP
+ID = "consul-id"  # the original of an id outside the alphabet
+CHECK_ID, DEREGISTER = "consul-check-id", "consul-deregister-after"
+OWN_KEYS = frozenset({VIA, ID, CHECK_ID, DEREGISTER})
+
+_FOREIGN = re.compile(r"[^A-Za-z0-9._-]")
+
+
+def service_name(name: str) -> str:
+    """Return our name for a service. Names that differ only by case still do so afterwards."""
+    return name if is_name(name) else _fitted(name, name.lower())
+
+
+def instance_id(id: str) -> str:  # noqa: A002
+    """Return our id for the id of a service."""
+    return id if is_name(id) else _fitted(id, id)
+
+
+def _fitted(text: str, identity: str) -> str:
+    digest = hashlib.sha256(identity.encode(errors="replace")).hexdigest()
+    return f"{_FOREIGN.sub('_', text[:100])}-{digest[:12]}"
+
+
+def shown_name(instance: Instance) -> str:
+    """Return the name of an instance's service for Consul's clients.
+
+    An original counts only if it leads to the service, so that none can pose as another.
+    """
+    original: str | None = getattr(instance, "display_name", None)
+    return original if original and service_name(original) == instance.service else instance.service
+
+
+def service_id(instance: Instance) -> str:
+    """Return the id of an instance for Consul's clients."""
+    return instance.meta.get(ID, instance.id)
+
+
+def summary_check_id(instance: Instance) -> str:
+    """Return the id of the one check that stands for an instance whose checks have no ids."""
+    return instance.meta.get(CHECK_ID, f"service:{service_id(instance)}")
