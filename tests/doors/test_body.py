@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from discoagent.doors.http import consul_model
 from discoagent.doors.http.body import BODY_BYTES_MAX
+from discoagent.doors.http.consul import registration
 
 OWN, CONSUL = "/v1/instances/typed/typed", "/v1/agent/service/register"
 ROUTES = [
@@ -120,5 +120,5 @@ def test_a_body_of_20_mb(host, method, path):
 def test_a_long_time_until_deregistration():
     """It is stored without an exponent, which the doors of earlier releases cannot read."""
     check = {"TCP": "a:1", "DeregisterCriticalServiceAfter": "720h"}
-    found = consul_model.read_registration({"Name": "x", "Check": check})
-    assert found.meta[consul_model.DEREGISTER] == "2592000s"
+    found = registration.read_registration({"Name": "x", "Check": check})
+    assert found.meta[registration.DEREGISTER] == "2592000s"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from discoagent import Check
-from discoagent.doors.http import consul_model as model
+from discoagent.doors.http.consul import registration, shapes
 from tests.agent.harness import wait_until
 from tests.doors.door import Answer, Host
 from tests.processes import DEADLINE
@@ -147,7 +147,7 @@ def test_reports(host: Host) -> None:
     for how, word in {"pass": "passing", "warn": "warning", "fail": "critical"}.items():
         assert host.door.ask(f"/v1/agent/check/{how}/beat?note=n", "PUT").status == 200
         assert status(host, "told") == word
-        assert [it for it in model.WORDS if "beat" in checks(host, it)] == [word]
+        assert [it for it in shapes.WORDS if "beat" in checks(host, it)] == [word]
         assert {"beat", "serfHealth"} <= checks(host, "any")
         assert [it["Status"] for it in host.door.ask("/v1/health/checks/told").json] == [word]
         assert host.door.ask("/v1/agent/checks").json["beat"]["Status"] == word
@@ -168,7 +168,7 @@ def test_the_ends_of_instances_with_a_ttl(host: Host) -> None:
     def report(how: str, name: str) -> int:
         return host.door.ask(f"/v1/agent/check/{how}/service:{name}", "PUT").status
 
-    fields = {"ttl": "2s", "checks": ["ttl:1s"], "meta": {model.DEREGISTER: "1s"}}
+    fields = {"ttl": "2s", "checks": ["ttl:1s"], "meta": {shapes.DEREGISTER: "1s"}}
     first = {"warned": "pass", "fell": "pass", "never-passed": "fail", "silent": "pass"}
     for name, how in first.items():
         assert host.door.ask(f"/v1/instances/{name}/{name}", "PUT", fields).status == 200
@@ -279,9 +279,9 @@ def test_critical_instances_end(host: Host) -> None:
 
     Another program's odd value for that does not matter.
     """
-    host.disco.register("odd", meta={model.DEREGISTER: "soon"}, check=Check.tcp("127.0.0.1:1"))
+    host.disco.register("odd", meta={shapes.DEREGISTER: "soon"}, check=Check.tcp("127.0.0.1:1"))
     wait_until(lambda: status(host, "odd") == "critical")
-    brief, check = {model.DEREGISTER: "1s"}, Check.tcp("127.0.0.1:1")
+    brief, check = {shapes.DEREGISTER: "1s"}, Check.tcp("127.0.0.1:1")
     host.disco.register("failing", port=1, static=True, meta=brief, check=check)
     wait_until(lambda: status(host, "failing") == "critical")
     wait_until(lambda: status(host, "failing") is None)
@@ -294,14 +294,14 @@ def test_a_critical_instance_has_a_minute(host: Host) -> None:
     assert register(host, Name="slow", ID="static", Check={**TCP, **ends}).status == 200
     lease, static = host.disco.list("slow", all=True)
     assert lease.lifetime.ttl_ms == 90_000
-    assert lease.meta[model.DEREGISTER] == static.meta[model.DEREGISTER] == "60s"
+    assert lease.meta[shapes.DEREGISTER] == static.meta[shapes.DEREGISTER] == "60s"
     never = {**TCP, "DeregisterCriticalServiceAfter": "0s"}
     assert register(host, Name="slow", ID="static", Check=never).status == 200
-    assert model.DEREGISTER not in host.disco.list("slow", all=True)[1].meta
+    assert shapes.DEREGISTER not in host.disco.list("slow", all=True)[1].meta
 
 
 def test_ids_of_any_form() -> None:
     """They stay different, and become short enough for the agent."""
-    found = {model.instance_id(text) for text in ("a:1", "a/1", "a_1", "é" * 300, "é" * 301)}
+    found = {registration.instance_id(text) for text in ("a:1", "a/1", "a_1", "é" * 300, "é" * 301)}
     assert len(found) == 5
     assert all(len(it) <= 128 for it in found)

@@ -5,7 +5,7 @@ connections    bounds on their number and memory
 access         which requests are answered: token, `Host`, `Origin`
 api            discoagent's own API, and events as Server-Sent Events
 presence       topics and their metas, also over WebSockets
-consul         the part of Consul's API that its clients use; `consul_model` has its JSON
+consul         the part of Consul's API that its clients use
 registrations  registers, changes and deregisters instances for the users that send requests
 answers        what all routes share: query, JSON, errors
 metrics        the metrics of the agent and of the door

@@ -24,7 +24,7 @@ from discoagent.doors.http.api import (
 )
 from discoagent.doors.http.body import BODY_BYTES_MAX
 from discoagent.doors.http.connections import Connections
-from discoagent.doors.http.consul import Consul
+from discoagent.doors.http.consul.routes import Consul
 from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
 from discoagent.doors.http.registrations import Registrar
@@ -82,7 +82,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
         assert runner.server is not None
         listener = await _listen(connections.accepting(runner.server), settings.listen)
         host, port = listener.sockets[0].getsockname()[:2]
-        ending = asyncio.create_task(consul.end_critical())
+        ending = asyncio.create_task(consul.writes.end_critical())
         try:
             yield str(endpoints.Endpoint(host, port))
         finally:

@@ -1,0 +1,13 @@
+"""The part of Consul's HTTP API that its clients use to find and to register services.
+
+routes        puts the routes together; what all answers share
+catalog       the routes below `catalog/`
+health        those below `health/`
+agent         those that read below `agent/` and `status/`
+writes        those that write; `registration` reads their bodies
+blocking      blocking queries
+nodes         the nodes as Consul shows them
+shapes        Consul's JSON
+
+`manual/http.md` describes the routes, and what is refused.
+"""

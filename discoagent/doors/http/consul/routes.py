@@ -1,0 +1,94 @@
+"""Consul's routes put together, and what all their answers share."""
+
+import json
+from collections.abc import Awaitable, Callable, Iterator
+
+from aiohttp import web
+
+from discoagent.doors.follower import Follower
+from discoagent.doors.http.answers import (
+    JSON_TYPE,
+    STATUS,
+    Query,
+)
+from discoagent.doors.http.consul.agent import Agent
+from discoagent.doors.http.consul.blocking import Read
+from discoagent.doors.http.consul.catalog import Catalog
+from discoagent.doors.http.consul.health import Health
+from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.writes import Write, Writes
+from discoagent.doors.http.registrations import Registrar
+from discoagent.errors import DiscoError, InvalidRequest
+
+UNSUPPORTED = ("filter", "node-meta", "peer", "sg")  # they would change the answer
+
+
+class Consul:
+    """The routes. `datacenter` is the name of the only datacenter."""
+
+    def __init__(self, follower: Follower, registrar: Registrar, datacenter: str) -> None:
+        self._registrar = registrar
+        self._datacenter = datacenter
+        nodes = Nodes(follower, datacenter)
+        self._subjects = (
+            Catalog(follower, nodes, datacenter),
+            Health(follower, nodes, datacenter),
+            Agent(follower, nodes, datacenter),
+        )
+        self.writes = Writes(follower, registrar)
+
+    def routes(self) -> Iterator[web.RouteDef]:
+        """Yield the routes."""
+        for subject in self._subjects:
+            yield from (web.get(path, self._reading(it)) for path, it in subject.routes().items())
+        yield from (web.put(path, self._writing(it)) for path, it in self.writes.routes().items())
+
+    def _reading(self, read: Read) -> Callable[[web.Request], Awaitable[web.Response]]:
+        async def handle(request: web.Request) -> web.Response:
+            query = Query(request)
+            try:
+                self._check(query)
+                index, body = await read(request, query)
+            except DiscoError as error:
+                return _failure(error)
+            if body and query.flag("pretty"):
+                body = json.dumps(json.loads(body), indent=4, ensure_ascii=False).encode() + b"\n"
+            status = 200 if body else 404
+            return web.Response(
+                body=body, status=status, content_type=JSON_TYPE, headers=_headers(index)
+            )
+
+        return handle
+
+    def _writing(self, write: Write) -> Callable[[web.Request], Awaitable[web.Response]]:
+        async def handle(request: web.Request) -> web.Response:
+            try:
+                await write(request, self._registrar.requester(request))
+            except DiscoError as error:
+                return _failure(error)
+            return web.Response()
+
+        return handle
+
+    def _check(self, query: Query) -> None:
+        """Raise an error if the query has a parameter that discoagent does not support."""
+        for name in UNSUPPORTED:
+            if query.all(name):
+                raise InvalidRequest(f"{name}: is not supported by discoagent", field=name)
+        if query.one("dc") not in (None, "", self._datacenter):
+            raise DiscoError("No path to datacenter")
+
+
+def _headers(index: int) -> dict[str, str]:
+    return {
+        "X-Consul-Index": str(index),
+        "X-Consul-KnownLeader": "true",
+        "X-Consul-LastContact": "0",
+    }
+
+
+def _failure(error: DiscoError) -> web.Response:
+    """Return an error as Consul does: plain text."""
+    text = error.message.encode(errors="replace")  # JSON may have half a character
+    status = STATUS.get(error.code, 500)
+    return web.Response(body=text, status=status, content_type="text/plain", charset="utf-8")
