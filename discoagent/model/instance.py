@@ -235,6 +235,9 @@ class Instance:
 
     An instance from the local API is unpacked when an attribute other than its name is first read.
     So a list of thousands, of which the caller reads little, costs a quarter.
+
+    `maint` is the maintenance in effect: `own_maint`, else `node_maint`. `node_checks` are those of
+    its node, without their targets.
     """
 
     service: str
@@ -254,6 +257,9 @@ class Instance:
     # A default value would be an attribute of the class, and `__getattr__` would not be called.
     maint: MaintenanceShown | None = field(default_factory=lambda: None)
     reason: str | None = field(default_factory=lambda: None)
+    own_maint: MaintenanceShown | None = field(default_factory=lambda: None, kw_only=True)
+    node_maint: MaintenanceShown | None = field(default_factory=lambda: None, kw_only=True)
+    node_checks: tuple[Json, ...] = field(default_factory=tuple, kw_only=True)
 
     @property
     def name(self) -> str:
@@ -331,6 +337,9 @@ def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | Non
             "updated_at": rfc3339(it.updated_ms),
             "ref": f"{node}.{it.ref[0]}.{it.ref[1]}",
             "maint": _maint(it.mode),
+            "own_maint": _maint(it.mode),
+            "node_maint": None,
+            "node_checks": (),
             "reason": why if covered else _reason(it),
         }
     except Exception as error:  # msgpack and malformed values raise many types
@@ -450,7 +459,9 @@ class Member(NamedTuple):
     labels: Mapping[str, str] = NO_META
     key: str | None = None
     quarantined: str | None = None
+    checks: tuple[Json, ...] = ()
+    maint: MaintenanceShown | None = None
 
     def to_json(self) -> Json:
         """Return the JSON value of the contract."""
-        return {**self._asdict(), "labels": dict(self.labels)}
+        return {**self._asdict(), "labels": dict(self.labels), "checks": list(self.checks)}
