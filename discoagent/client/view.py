@@ -15,7 +15,7 @@ yet. So it is *missing*, and still shown, until the agent reports that it has `c
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Any, Generic, TypeVar
 
 import msgpack
@@ -23,6 +23,7 @@ import msgpack
 from discoagent.api.protocol import WATCH_CREDIT, Status
 from discoagent.api.token import doubted
 from discoagent.client.calls import Row, Since
+from discoagent.client.rows import RowKey, Rows, key_of
 from discoagent.client.session import Call, Reply, protocol_error
 from discoagent.model.presence import is_meta
 
@@ -32,7 +33,6 @@ UPDATED_MS, META_UPDATED_MS = 7, 4  # where a packed body has it
 REF = 8
 
 EventRow = Sequence[Any]
-RowKey = tuple[str, str, str, bool]
 E = TypeVar("E")
 
 
@@ -46,9 +46,10 @@ class WatchView(Generic[E]):
         """
         self._read = read
         self._token, self._number = token, 0  # the agent's last token; the number of later events
-        self._whole = token is None  # `_shown` has all rows that the watcher has seen
+        self._whole = token is None  # `rows` has all rows that the watcher has seen
         self._settled = False  # the last snapshot, or the missed changes, are complete
-        self._shown: dict[RowKey, Row] = {}
+        self.rows = Rows()
+        """The rows that the watcher has seen, or will see with the events of the last batch."""
         self._synced = False
         self._snapshot: dict[RowKey, EventRow] | None = None  # after a reset, until `synced`
         self._scope: set[str] | None = None  # the nodes that were reset; None: all
@@ -63,11 +64,11 @@ class WatchView(Generic[E]):
         since = None
         if not self._whole:
             assert self._token is not None
-            self._shown.clear()
+            self.rows.clear()
             since = Since(self._token, self._number, kept=True)
         elif settled and self._token is not None:
             since = Since(self._token, self._number)
-        elif self._shown or self._synced:
+        elif self.rows or self._synced:
             self._snapshot, self._scope = {}, None
         return since
 
@@ -113,7 +114,7 @@ class WatchView(Generic[E]):
             self._settled = False
             self._reset(row[7])
         else:
-            key = _key(row[2] or row[3])
+            key = key_of(row[2] or row[3])
             if self._snapshot is not None and (self._scope is None or key[2] in self._scope):
                 self._assemble(kind, key, row)
             else:
@@ -131,14 +132,13 @@ class WatchView(Generic[E]):
         if kind == "caught-up":
             return
         if kind == "reset":
-            node = row[7]
-            self._shown = {key: it for key, it in self._shown.items() if node not in (None, key[2])}
+            self.rows.clear(row[7])
         elif kind == "synced":
             self._whole = self._settled = self._synced = True
         elif kind == "removed":
-            self._shown.pop(_key(row[3]), None)
+            self.rows.pop(key_of(row[3]))
         else:
-            self._shown[_key(row[2])] = row[2]
+            self.rows.put(row[2])
         if kind != "kept":
             shown.append(row)
 
@@ -177,8 +177,9 @@ class WatchView(Generic[E]):
         scope, self._scope = self._scope, None
         if snapshot is None:
             return
-        for key in [key for key in self._shown if key not in snapshot]:
-            if (scope is None or key[2] in scope) and key not in self._missing:
+        seen = self.rows if scope is None else chain(*map(self.rows.of_node, sorted(scope)))
+        for key in seen:
+            if key not in snapshot and key not in self._missing:
                 self._missing[key] = now + MISSING_SECONDS_MAX
                 self._missing_of[key[2]] += 1
                 self._doubts = None
@@ -187,23 +188,23 @@ class WatchView(Generic[E]):
 
     def _apply(self, kind: str, key: RowKey, row: EventRow, shown: list[EventRow]) -> None:
         """Show an event, unless it changes nothing for the watcher."""
-        if key in self._missing and kind == "added" and _another(self._shown[key], row[2]):
+        if key in self._missing and kind == "added" and _another(self.rows[key], row[2]):
             stands = self._standing()  # with this node in doubt, because the addition follows
             shown.append(_with_token(self._unknown_removal(key), stands))
         self._end_missing(key)
         if kind == "removed":
-            before = self._shown.pop(key, None)
+            before = self.rows.pop(key)
             if before is not None:
                 self._show(shown, [kind, row[1], None, row[3] or before, *row[4:]])
             return
-        before = self._shown.get(key)
-        self._shown[key] = row[2]
+        before = self.rows.get(key)
+        kept = self.rows.put(row[2])
         if before is None:
-            self._show(shown, ["added", row[1], row[2], None, *row[4:]])
+            self._show(shown, ["added", row[1], kept, None, *row[4:]])
         elif not _alike(before, row[2]):
             # It ended and was registered again meanwhile, or the changes between are unknown.
             cause = "unknown" if kind == "added" and row[4] in (None, "registered") else row[4]
-            self._show(shown, ["updated", row[1], row[2], before, cause, *row[5:]])
+            self._show(shown, ["updated", row[1], kept, before, cause, *row[5:]])
 
     def _show(self, shown: list[EventRow], row: EventRow) -> None:
         if self._missing and isinstance(row[6], str):
@@ -238,7 +239,7 @@ class WatchView(Generic[E]):
 
     def _unknown_removal(self, key: RowKey) -> EventRow:
         self._end_missing(key)
-        before = self._shown.pop(key)
+        before = self.rows.pop(key)
         return ["removed", self._last_ms, None, before, "unknown", b"", self._standing(), None]
 
 
@@ -255,7 +256,7 @@ class WatchProgress(Generic[E]):
         """`call` returns the request that starts the watch, from a point or with a snapshot."""
         self.ready: deque[E] = deque()
         self.tries = 0  # to reach an agent that is away
-        self._view = WatchView(read, token)
+        self.view = WatchView(read, token)
         self._call = call
         self._on_link = on_link
         self._away = False
@@ -264,7 +265,7 @@ class WatchProgress(Generic[E]):
     def begin(self) -> Call[None]:
         """Return the request that starts the watch, or continues it with a restarted agent."""
         self._consumed = self.tries = 0
-        return self._call(self._view.begin())
+        return self._call(self.view.begin())
 
     def receive(self, reply: Reply, now: float) -> bool:
         """Process a reply of the agent; return False if the agent has ended the watch.
@@ -277,7 +278,7 @@ class WatchProgress(Generic[E]):
             return False
         batch = reply.bodies[0]
         self._consumed += 1 if batch else 0
-        self.ready.extend(self._view.receive(batch, now))
+        self.ready.extend(self.view.receive(batch, now))
         return True
 
     def room(self) -> int:
@@ -292,12 +293,12 @@ class WatchProgress(Generic[E]):
 
     def pause(self, now: float, *ends: float | None) -> float | None:
         """Return the seconds until the first of these times, or until a removal is due."""
-        known = [end for end in (*ends, self._view.deadline()) if end is not None]
+        known = [end for end in (*ends, self.view.deadline()) if end is not None]
         return min(known) - now if known else None
 
     def expire(self, now: float) -> None:
         """Show the removals that are due."""
-        self.ready.extend(self._view.expire(now))
+        self.ready.extend(self.view.expire(now))
 
     def report_link(self, *, up: bool) -> None:
         """Call `on_link`, once for each time that the agent goes away or comes back."""
@@ -305,10 +306,6 @@ class WatchProgress(Generic[E]):
             self._away = not up
             if self._on_link is not None:
                 self._on_link(up)
-
-
-def _key(row: Row) -> RowKey:
-    return (row[0], row[1], row[2], is_meta(row))
 
 
 def _with_token(row: EventRow, token: str | None) -> EventRow:

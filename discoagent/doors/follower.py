@@ -9,23 +9,15 @@ the members, which it requests once a second, with the status of the agent.
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 
 from discoagent.aio import AsyncDisco
 from discoagent.client import calls
-from discoagent.client.choice import WatchedInstances
+from discoagent.client._async.watch import keeping
+from discoagent.doors.instances import Instances
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, TimeoutExpired
-from discoagent.model.instance import (
-    OVERLAID_STATES,
-    Event,
-    Instance,
-    InstanceState,
-    JsonView,
-    Member,
-)
+from discoagent.model.instance import Event, Instance, JsonView, Member
 from discoagent.model.results import ServiceSummary
 
 MEMBERS_SECONDS = 1.0  # between two requests for the members
@@ -54,11 +46,10 @@ class Follower:
         """The nodes of the cluster, sorted, as of a second ago."""
         self.status: JsonView = {}
         """The status of the agent, as of a second ago; empty before its first answer."""
-        self._held = WatchedInstances()
+        self._held = Instances()
+        self._synced = False
         self._indexes: dict[str, int] = {}  # by name in lower case
         self._gone: dict[str, None] = {}  # services in `_indexes` without instances, oldest first
-        self._overlays: dict[str, InstanceState] = {}
-        self._shown: dict[str, list[Instance]] = {}  # as `instances` returns them, made when asked
         self._waiting: dict[str | None, set[asyncio.Future[None]]] = {}
         self._subscribers: list[Subscriber] = []
         self._linked = False
@@ -70,7 +61,7 @@ class Follower:
     @property
     def synced(self) -> bool:
         """True once the agent has sent all instances. Until then answers would be incomplete."""
-        return self._held.synced
+        return self._synced
 
     @property
     def stale_ms(self) -> int:
@@ -93,38 +84,33 @@ class Follower:
 
     def names(self) -> list[str]:
         """Return the names of the services, sorted."""
-        return sorted(self._held.services)
+        return sorted(self._held.rows.services)
+
+    def spellings(self, name: str) -> list[str]:
+        """Return the services that have this name in any case, sorted."""
+        return self._held.spellings(name)
 
     def services(self) -> list[ServiceSummary]:
         """Return each service with the number of its instances by state, as `Disco.services`."""
-        return calls.summaries(
-            (name, Counter(it.state for it in self._sorted(name))) for name in self.names()
-        )
+        return calls.summaries((name, self._held.states(name)) for name in self.names())
 
     def instances(self, service: str | None = None) -> list[Instance]:
         """Return the instances of a service, or all, usable or not; by service, id and node."""
         if service is not None:
-            return list(self._sorted(service))
-        return [it for name in self.names() for it in self._sorted(name)]
+            return list(self._held.of_service(service))
+        return [it for name in self.names() for it in self._held.of_service(name)]
+
+    def of_node(self, node: str) -> list[Instance]:
+        """Return the instances of a node, usable or not; by service and id."""
+        return self._held.of_node(node)
+
+    def own(self) -> list[Instance]:
+        """Return the instances of this node, as `of_node`."""
+        return self.of_node(self.node)
 
     def instance(self, service: str, id: str, node: str) -> Instance | None:  # noqa: A002
         """Return one instance, or None."""
-        found = self._held.services.get(service, {}).get((id, node))
-        return None if found is None else self._overlaid(found)
-
-    def _sorted(self, service: str) -> list[Instance]:
-        shown = self._shown.get(service)
-        if shown is None:
-            if service not in self._held.services:
-                return []  # not cached, because a client may ask for any name
-            shown = self._shown[service] = list(map(self._overlaid, self._held.of(service)))
-        return shown
-
-    def _overlaid(self, instance: Instance) -> Instance:
-        overlay = self._overlays.get(instance.node)
-        if overlay is None or instance.state not in OVERLAID_STATES:
-            return instance
-        return replace(instance, state=overlay)
+        return self._held.one(service, id, node)
 
     # -- changes -----------------------------------------------------------------------------------
 
@@ -187,7 +173,8 @@ class Follower:
     async def _follow(self) -> None:
         while True:
             try:
-                async for event in self.disco.watch(on_link=self._take_link):
+                watch = self.disco.watch(on_link=self._take_link)
+                async for event in keeping(watch, self._held.rows):
                     self._take(event)
             except (AgentUnavailable, TimeoutExpired) as error:  # it has not started yet
                 self.hindrance = error.message
@@ -202,11 +189,10 @@ class Follower:
 
     def _take(self, event: Event) -> None:
         about = event.instance or event.before
-        self._held.apply(event)
         if event.kind == "synced":
-            self._linked, self._away = True, False
+            self._synced, self._linked, self._away = True, True, False
         elif about is not None:
-            self._shown.pop(about.service, None)
+            self._held.changed(about)
             self._advance(about.service)
         for subscriber in list(self._subscribers):
             subscriber(event)
@@ -218,7 +204,7 @@ class Follower:
         if key is not None:
             self._indexes[key] = self.index
             self._gone.pop(key, None)
-            if service not in self._held.services:
+            if not self._held.spellings(key):
                 self._remember_gone(key)
         for waited in {key, None}:
             for woken in self._waiting.pop(waited, ()):
@@ -244,16 +230,14 @@ class Follower:
                     self._take_members(members)
             if time.monotonic() - self._answered > MEMBERS_SECONDS + self.disco.timeout:
                 self._away = True
+            self._held.trim()
             await asyncio.sleep(MEMBERS_SECONDS)
 
     def _take_members(self, members: Sequence[Member]) -> None:
         before, self.members = self.members, members
-        overlays: dict[str, InstanceState] = {
-            it.node: it.state for it in members if it.state in ("suspect", "restarting")
-        }
-        if overlays != self._overlays:
-            self._overlays = overlays
-            self._shown.clear()
+        self._held.overlay(
+            {it.node: it.state for it in members if it.state in {"suspect", "restarting"}}
+        )
         if list(map(_identity, before)) != list(map(_identity, members)):
             self._advance(None)
 

@@ -10,6 +10,7 @@ from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
 from discoagent.client._sync.connection import pause_before
 from discoagent.client.calls import Since
+from discoagent.client.rows import Rows
 from discoagent.client.session import Call
 from discoagent.client.view import EventRow, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
@@ -207,6 +208,16 @@ class AsyncWatch(AsyncWatchBase[Event]):
     """Events of services."""
 
     read = staticmethod(ServiceEvent.from_row)
+
+
+def keeping(watch: AsyncWatch, rows: Rows) -> AsyncWatch:
+    """Let a watch that has not begun keep its rows in `rows`, so that its reader needs no copy.
+
+    It shows only the differences from the rows that are there. They are ahead of the events while
+    a batch is read, during which no other task runs unless the reader awaits something else.
+    """
+    watch._progress.view.rows = rows  # noqa: SLF001 - not for the users of the library
+    return watch
 
 
 class AsyncPresenceWatch(AsyncWatchBase[PresenceEvent]):

@@ -1,0 +1,73 @@
+"""The rows that a watch has shown, by node and by service, in little memory. Pure."""
+
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from types import MappingProxyType
+
+from discoagent.client.calls import Row
+from discoagent.model.presence import is_meta
+
+RowKey = tuple[str, str, str, bool]
+"""Service or topic, id, node, and whether the row is a meta."""
+
+_NONE: Mapping[RowKey, Row] = MappingProxyType({})
+
+
+def key_of(row: Row) -> RowKey:
+    """Return the key of a row."""
+    return (row[0], row[1], row[2], is_meta(row))
+
+
+@lru_cache(maxsize=4096)
+def _shared(value: str | bytes) -> str | bytes:
+    """Return an equal value that other rows hold already. `sys.intern` may never free a name."""
+    return value
+
+
+class Rows:
+    """Packed rows. Each method but iteration touches only the rows that it is asked for."""
+
+    def __init__(self) -> None:
+        self.services: dict[str, dict[RowKey, Row]] = {}
+        """The rows by service or topic, of which none is empty."""
+        self._nodes: dict[str, dict[RowKey, Row]] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._nodes)
+
+    def __iter__(self) -> Iterator[RowKey]:
+        return (key for rows in self._nodes.values() for key in rows)
+
+    def __getitem__(self, key: RowKey) -> Row:
+        return self._nodes[key[2]][key]
+
+    def get(self, key: RowKey) -> Row | None:
+        """Return a row, or None."""
+        return self._nodes.get(key[2], _NONE).get(key)
+
+    def of_node(self, node: str) -> Mapping[RowKey, Row]:
+        """Return the rows of a node."""
+        return self._nodes.get(node, _NONE)
+
+    def put(self, row: Row) -> Row:
+        """Add or replace a row; return it as it is kept."""
+        kept: Row = (_shared(row[0]), row[1], _shared(row[2]), row[3], _shared(row[4]), *row[5:])
+        key = key_of(kept)
+        self.services.setdefault(key[0], {})[key] = kept
+        self._nodes.setdefault(key[2], {})[key] = kept
+        return kept
+
+    def pop(self, key: RowKey) -> Row | None:
+        """Remove a row; return it, or None."""
+        row = self.get(key)
+        if row is not None:
+            for index, name in ((self.services, key[0]), (self._nodes, key[2])):
+                del index[name][key]
+                if not index[name]:
+                    del index[name]
+        return row
+
+    def clear(self, node: str | None = None) -> None:
+        """Remove the rows of a node, or all."""
+        for key in list(self if node is None else self.of_node(node)):
+            self.pop(key)

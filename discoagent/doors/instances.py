@@ -1,0 +1,132 @@
+"""The instances of a door: packed rows, and unpacked ones for the services last asked for. Pure."""
+
+from collections import Counter, OrderedDict
+from collections.abc import Mapping
+
+from discoagent.client.calls import Row
+from discoagent.client.rows import RowKey, Rows
+from discoagent.model.instance import OVERLAID_STATES, Instance, packed_state
+
+UNPACKED_MAX = 2_500  # instances; with its JSON, each takes about seven times as much as its row
+
+
+class _Unpacked:
+    """The instances of a service that were asked for."""
+
+    __slots__ = ("instances", "ordered")
+
+    def __init__(self) -> None:
+        self.instances: dict[RowKey, Instance] = {}
+        self.ordered: list[Instance] | None = None  # all of them, until one changes
+
+
+class Instances:
+    """Instances as a door shows them, with the state of their node.
+
+    An instance is the same object until it changes or its service leaves the cache. The service
+    that was last asked for stays there even if it is too large, until `trim`.
+    """
+
+    def __init__(self) -> None:
+        self.rows = Rows()
+        """Filled by a watch. `changed` must follow each change."""
+        self._spellings: dict[str, tuple[str, ...]] = {}  # by name in lower case
+        self._overlays: Mapping[str, str] = {}
+        self._unpacked: OrderedDict[str, _Unpacked] = OrderedDict()  # the least recent first
+        self._count = 0  # of the instances in `_unpacked`
+        self._asked = False  # for a service, since the last `trim`
+
+    def spellings(self, name: str) -> list[str]:
+        """Return the services that have this name in any case, sorted."""
+        return list(self._spellings.get(name.lower(), ()))
+
+    def states(self, service: str) -> Counter[str]:
+        """Return the number of the instances of a service by state."""
+        return Counter(map(self._state, self.rows.services[service].values()))
+
+    def of_service(self, service: str) -> list[Instance]:
+        """Return the instances of a service by id and node. The list must not be changed."""
+        rows = self.rows.services.get(service)
+        if rows is None:
+            return []
+        held = self._held(service)
+        if held.ordered is None:
+            for key in rows.keys() - held.instances.keys():
+                held.instances[key] = self._instance(rows[key])
+                self._count += 1
+            held.ordered = [held.instances[key] for key in sorted(rows)]
+            self._evict(spared=1)
+        return held.ordered
+
+    def of_node(self, node: str) -> list[Instance]:
+        """Return the instances of a node by service and id."""
+        return [self._one(key, row) for key, row in sorted(self.rows.of_node(node).items())]
+
+    def one(self, service: str, id: str, node: str) -> Instance | None:  # noqa: A002
+        """Return an instance, or None."""
+        key = (service, id, node, False)
+        row = self.rows.get(key)
+        return None if row is None else self._one(key, row)
+
+    def changed(self, about: Instance) -> None:
+        """Take note that an instance was added to the rows, changed or removed."""
+        service = about.service
+        self._forget((service, about.id, about.node, False))
+        lower = service.lower()
+        known = self._spellings.get(lower, ())
+        if (service in known) != (service in self.rows.services):
+            if names := sorted({*known} ^ {service}):
+                self._spellings[lower] = tuple(names)
+            else:
+                del self._spellings[lower]
+
+    def overlay(self, overlays: Mapping[str, str]) -> None:
+        """Set the states of the nodes that are `suspect` or `restarting`."""
+        before, self._overlays = self._overlays, overlays
+        for node in {node for node, _ in before.items() ^ overlays.items()}:
+            for key in self.rows.of_node(node):
+                self._forget(key)
+
+    def trim(self) -> None:
+        """Drop a service that is too large, unless any was asked for since the last call."""
+        asked, self._asked = self._asked, False
+        if not asked:
+            self._evict(spared=0)
+
+    def _one(self, key: RowKey, row: Row) -> Instance:
+        held = self._held(key[0])
+        found = held.instances.get(key)
+        if found is None:
+            found = held.instances[key] = self._instance(row)
+            self._count += 1
+            self._evict(spared=1)
+        return found
+
+    def _held(self, service: str) -> _Unpacked:
+        held = self._unpacked.get(service)
+        if held is None:
+            held = self._unpacked[service] = _Unpacked()
+        self._unpacked.move_to_end(service)
+        self._asked = True
+        return held
+
+    def _evict(self, *, spared: int) -> None:
+        while self._count > UNPACKED_MAX and len(self._unpacked) > spared:
+            self._count -= len(self._unpacked.popitem(last=False)[1].instances)
+
+    def _forget(self, key: RowKey) -> None:
+        held = self._unpacked.get(key[0])
+        if held is not None:
+            held.ordered = None
+            self._count -= held.instances.pop(key, None) is not None
+            if not held.instances:
+                del self._unpacked[key[0]]
+
+    def _instance(self, row: Row) -> Instance:
+        overlay = self._overlays.get(row[2])
+        return Instance.from_row(row if overlay is None else (*row[:3], overlay, *row[4:6]))
+
+    def _state(self, row: Row) -> str:
+        state = packed_state(row[5])
+        overlay = self._overlays.get(row[2]) or row[3]
+        return overlay if overlay and state in OVERLAID_STATES else state
