@@ -93,6 +93,7 @@ LIMITS = {
     "time to make room for the next frame; then it is closed": "channels/SEND_SECONDS_MAX",
     "connections to a door, if it has the file descriptors": "doors/CLIENTS_MAX",
     "HTTP: a request body": "doors/http/BODY_BYTES_MAX",
+    "HTTP: RE2 instructions for the patterns of a `?filter=`": "PATTERN_SIZE_MAX",
     "HTTP: the token": "TOKEN_BYTES_MAX",
     "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
     "HTTP: event streams": "doors/http/STREAMS_MAX",
