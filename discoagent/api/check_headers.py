@@ -1,4 +1,4 @@
-"""The validation of the headers of an `http` check. Pure.
+"""The validation of the headers, the method and the body of an `http` check. Pure.
 
 They may be secrets, so no message has a value, or a name that is not valid.
 """
@@ -16,6 +16,7 @@ RESERVED = frozenset(
 )
 
 _is_name = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]{1,128}").fullmatch
+_is_method = re.compile(r"[A-Za-z][A-Za-z_-]{0,31}").fullmatch
 _host = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::([0-9]{1,5}))?").fullmatch
 
 
@@ -31,7 +32,7 @@ def read(value: object, field: str) -> Header:
         folded = name.lower()
         if folded in RESERVED:
             _refuse(field, f"{name} cannot be set, because the agent decides on it")
-        if folded in seen:
+        if folded == "host" and folded in seen:
             _refuse(field, f"{name} is given twice")
         seen.add(folded)
         if not text.isprintable():
@@ -39,6 +40,23 @@ def read(value: object, field: str) -> Header:
         if folded == "host" and not _is_host(text):
             _refuse(field, f"{name} must be HOST or HOST:PORT, such as shop.example")
     return pairs
+
+
+def method(value: object, field: str) -> str:
+    """Validate a method, and return it in capitals. Raises InvalidRequest."""
+    # After CONNECT a server would pass on the body, as a request without our mark.
+    if type(value) is not str or not _is_method(value) or value.upper() == "CONNECT":
+        raise InvalidRequest(
+            f"{field}: method must be one word such as POST or HEAD, and not CONNECT", field=field
+        )
+    return value.upper()
+
+
+def body(value: object, field: str) -> str:
+    """Validate a body. Raises InvalidRequest."""
+    if type(value) is not str or value.encode(errors="replace").decode() != value:
+        raise InvalidRequest(f"{field}: body must be a text in UTF-8", field=field)
+    return value
 
 
 def _is_host(text: str) -> bool:

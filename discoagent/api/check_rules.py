@@ -5,7 +5,7 @@ API, which alone are validated as a whole.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
 from discoagent.api import check_commands, check_headers, rules
@@ -13,17 +13,17 @@ from discoagent.api.check_commands import TEXT_MAX
 from discoagent.api.rules import refuse
 from discoagent.core.names import has_control
 from discoagent.errors import InvalidRequest, shorten
-from discoagent.model.check import TTL_FALL, WORDS, Check, without_user
+from discoagent.model.check import TTL_FALL, WORDS, Check, with_host, without_user
 
-KINDS = ("http", "tcp", "exec", "ttl")
+KINDS = ("http", "tcp", "grpc", "exec", "ttl")
 CHECKS_MAX = 8  # of one instance
-INTERVAL_MS_MIN, INTERVAL_MS_MAX = 100, 24 * 3600 * 1000
+INTERVAL_MS_MIN, INTERVAL_MS_MAX = 100, rules.TTL_MS_MAX
 TIMEOUT_MS_MIN, TIMEOUT_MS_MAX = 10, 300 * 1000
 COUNT_MAX = 100
 TARGET_BYTES_MAX = 2_048
 WORDS_MAX = 64
 MATCH_BYTES_MAX = 256
-HEADER_BYTES_MAX = 8_192  # of all checks of one instance
+HEADER_BYTES_MAX = 8_192  # of the headers and bodies of all checks of one instance
 NOTE_MAX = 4_096
 
 _stray = re.compile(r".*,([a-z]{3,}|tls_[a-z_]+)=[^,/&]*", re.DOTALL).fullmatch
@@ -46,9 +46,10 @@ def read(value: object, field: str) -> tuple[Check, ...]:
             field=field,
         )
     size = sum(len((name + text).encode()) for each in checks for name, text in each.header)
+    size += sum(len(each.body.encode()) for each in checks)
     if size > HEADER_BYTES_MAX:
         raise InvalidRequest(
-            f"{field}: the headers have {size} bytes, the maximum is {HEADER_BYTES_MAX}",
+            f"{field}: the headers and bodies have {size} bytes, the maximum is {HEADER_BYTES_MAX}",
             field=field,
         )
     return checks
@@ -61,7 +62,7 @@ def shown(value: object) -> str:
     if isinstance(value, list | tuple):
         return "a list"
     if isinstance(value, str):
-        value = re.sub(r"(?is)(head\w{0,3}\W).*", r"\1...", value)
+        value = re.sub(r"(?is)((?:head\w{0,3}|body)\W).*", r"\1...", value)
         value = re.sub(r"(?s)^(\w+://?)?.*@", r"\1...@", value)
     return shorten(value)
 
@@ -110,15 +111,20 @@ def read_one(value: object, field: str) -> Check:
         command=_command(value.get("command"), field) if kind == "exec" else (),
         match=_match(value.get("match"), field),
         tls_server_name=_server_name(value.get("tls_server_name"), field),
-        tls_skip_verify=_skip_verify(value.get("tls_skip_verify", False), field),
+        tls_skip_verify=_flag(value, "tls_skip_verify", field),
+        tls=_flag(value, "tls", field),
         header=header,
+        method=check_headers.method(value.get("method", "GET"), field),
+        body=check_headers.body(value.get("body", ""), field),
         **numbers,
     )
 
 
 _TIMED = frozenset({"kind", "interval_ms", "timeout_ms", "rise", "fall"})
+_TLS = ("tls_server_name", "tls_skip_verify")
 _KEYS: Mapping[str, frozenset[str]] = {
-    "http": _TIMED | {"target", "match", "tls_server_name", "tls_skip_verify", "header"},
+    "http": _TIMED | {"target", "match", *_TLS, "header", "method", "body"},
+    "grpc": _TIMED | {"target", "tls", *_TLS},
     "tcp": _TIMED | {"target"},
     "exec": _TIMED | {"command"},
     "ttl": frozenset({"kind", "interval_ms"}),
@@ -165,11 +171,27 @@ def _host_port(value: object, field: str) -> str | None:
     if value is None:
         return None
     rule = "tcp or tcp:HOST:PORT"
-    text = _text(value, field, rule, TARGET_BYTES_MAX)
+    text = with_host(_text(value, field, rule, TARGET_BYTES_MAX))
     try:
-        split_host_port(text)
+        split_host_port(str(text))
     except ValueError:
-        _refuse_discreetly(field, rule, text)
+        _refuse_discreetly(field, rule, value)
+    return text
+
+
+def _grpc_target(value: object, field: str) -> str | None:
+    if value is None:
+        return None
+    rule = "grpc, grpc:/NAME, grpc:HOST:PORT or grpc:HOST:PORT/NAME"
+    text = with_host(_text(value, field, rule, TARGET_BYTES_MAX))
+    host_port, _, name = str(text).partition("/")
+    if name.startswith("/") or _stray(name):
+        _refuse_discreetly(field, f"{rule}, with the options {', '.join(_OPTIONS['grpc'])}", value)
+    try:
+        if host_port:
+            split_host_port(host_port)
+    except ValueError:
+        _refuse_discreetly(field, rule, value)
     return text
 
 
@@ -190,7 +212,13 @@ def _nowhere(_value: object, _field: str) -> None:
     return None
 
 
-_TARGETS = {"http": _url, "tcp": _host_port, "exec": _nowhere, "ttl": _nowhere}
+_TARGETS = {
+    "http": _url,
+    "tcp": _host_port,
+    "grpc": _grpc_target,
+    "exec": _nowhere,
+    "ttl": _nowhere,
+}
 
 
 def _command(value: object, field: str) -> tuple[str, ...]:
@@ -227,10 +255,11 @@ def _server_name(value: object, field: str) -> str | None:
         ) from None
 
 
-def _skip_verify(value: object, field: str) -> bool:
+def _flag(options: Mapping[str, Any], name: str, field: str) -> bool:
+    value = options.get(name, False)
     if type(value) is not bool:
         raise InvalidRequest(
-            f"{field}: tls_skip_verify must be true or false, not {shorten(value)}", field=field
+            f"{field}: {name} must be true or false, not {shorten(value)}", field=field
         )
     return value
 
@@ -239,10 +268,15 @@ def _skip_verify(value: object, field: str) -> bool:
 
 _OPTION = r"(?:interval|timeout|rise|fall|match)=.*"
 _TLS_OPTION = r"tls_(?:server_name|skip_verify)(?:=.*)?"
-_is_option = re.compile(f"{_OPTION}|{_TLS_OPTION}", re.DOTALL).fullmatch
+_METHOD_OPTION = r"method=[^/&]*"
+_is_option = re.compile(f"{_OPTION}|{_TLS_OPTION}|{_METHOD_OPTION}", re.DOTALL).fullmatch
+# A URL may end with `,tls`.
+_is_grpc_option = re.compile(f"{_OPTION}|{_TLS_OPTION}|tls(?:=.*)?", re.DOTALL).fullmatch
 # The arguments of a command may look like the options for TLS.
 _is_command_option = re.compile(_OPTION, re.DOTALL).fullmatch
 _begins_header = re.compile(r" *header=([^:/&]*:.*)", re.DOTALL | re.IGNORECASE).fullmatch
+_begins_body = re.compile(r" *body=(.*)", re.DOTALL).fullmatch
+_has_body = re.compile(r", *(?:method=[^,/&]*|body=[^,/&]*)(?:,|\Z)").search
 _like_a_header = re.compile(r",headers?[=.][^,&]*(?:[: ,]|\Z)", re.IGNORECASE).search
 
 
@@ -250,14 +284,12 @@ def parse(text: str) -> Check:
     """Parse the text of a `--check`. Raises InvalidRequest."""
     if len(text) > TEXT_MAX:
         _refuse_discreetly("check", f"at most {TEXT_MAX} characters", text)
-    plain, headers = (text, []) if text.startswith("exec:") else _split_headers(text)
+    plain, private = (text, {}) if text.startswith("exec:") else _split_private(text)
     body, tail = _split_options(plain)
-    options = dict(map(_option, tail))
-    if headers:
-        options["header"] = [_header(each) for each in headers]
+    options = dict(map(_option, tail)) | private
     kind, colon, rest = body.partition(":")
     if kind not in {"https", *KINDS}:
-        rule = "http:/PATH, a URL, tcp, tcp:HOST:PORT, exec:CMD or ttl:10s"
+        rule = "http:/PATH, a URL, tcp, tcp:HOST:PORT, grpc:HOST:PORT/NAME, exec:CMD or ttl:10s"
         _refuse_discreetly("check", rule, text)
     if kind in ("exec", "ttl") and not rest:
         missing = "a command, such as exec:pg_isready" if kind == "exec" else "a time: ttl:10s"
@@ -275,6 +307,8 @@ def _split_options(text: str) -> tuple[str, list[str]]:
     # In a command, or in a URL with parameters, `,Timeout=5` may be the user's own.
     exact = command or "=" in parts[0] or "?" in text
     fits, end = _is_command_option if command else _is_option, len(parts)
+    if text.startswith("grpc"):
+        fits = _is_grpc_option
     while end > 1:
         name, equals, value = parts[end - 1].partition("=")
         if not fits((name if exact else name.strip().lower()) + equals + value):
@@ -283,25 +317,34 @@ def _split_options(text: str) -> tuple[str, list[str]]:
     return ",".join(parts[:end]), parts[end:]
 
 
-def _split_headers(text: str) -> tuple[str, list[str]]:
-    """Return the text of a `--check` without its headers, and these.
+def _split_private(text: str) -> tuple[str, dict[str, object]]:
+    """Return the text of a `--check` without its headers and its body, and these as options.
 
     A value may have commas: it ends at the next option.
     """
     first, *parts = text.split(",")
-    rest, within = [first], False
+    rest = [first]
     headers: list[str] = []
+    bodies: list[str] = []
+    within: list[str] | None = None
+    has_body = _has_body(text)  # without a method, `,body=a/b` is a part of the URL
     for part in parts:
         name, equals, value = part.partition("=")
         if found := _begins_header(part):
             headers.append(found[1])
-            within = True
+            within = headers
+        elif has_body and within is not bodies and (found := _begins_body(part)):
+            bodies.append(found[1])
+            within = bodies
         elif within and not _is_option(name.strip().lower() + equals + value):
-            headers[-1] += f",{part}"
+            within[-1] += f",{part}"
         else:
             rest.append(part)
-            within = False
-    return ",".join(rest), headers
+            within = None
+    options: dict[str, object] = {"body": bodies[-1]} if bodies else {}
+    if headers:
+        options["header"] = [_header(each) for each in headers]
+    return ",".join(rest), options
 
 
 def _header(text: str) -> tuple[str, str]:
@@ -341,17 +384,16 @@ def from_table(table: Mapping[str, Any]) -> Check:
         raise InvalidRequest(f"check: must have one of {', '.join(KINDS)}", field="check")
     kind, what = kinds[0], table[kinds[0]]
     options = _read_options(kind, {name: value for name, value in table.items() if name != kind})
-    if kind == "tcp" and what is True:
-        return Check.tcp(**options)
+    make: Callable[..., Check] = getattr(Check, kind)
+    if kind in ("tcp", "grpc") and what is True:
+        return make(**options)
     if kind == "exec" and isinstance(what, list):
         return Check.exec(what, **options)
     if not isinstance(what, str):
         raise InvalidRequest(f"check: {kind} must be a text, not {shown(what)}", field="check")
     if kind == "exec":
         return Check.exec(check_commands.words(what), **options)
-    makers: Mapping[str, Any] = {"http": Check.http, "tcp": Check.tcp, "ttl": Check.ttl}
-    made: Check = makers[kind](what, **options)
-    return made
+    return make(what, **options)
 
 
 def _read_options(kind: str, options: dict[str, Any]) -> dict[str, Any]:
@@ -363,16 +405,17 @@ def _read_options(kind: str, options: dict[str, Any]) -> dict[str, Any]:
     for name in ("rise", "fall"):
         if name in options:
             options[name] = _count(options[name], name)
-    if "tls_skip_verify" in options:
-        value = options["tls_skip_verify"]
-        value = value == "true" if value in ("true", "false") else value
-        options["tls_skip_verify"] = _skip_verify(value, "check")
+    for name in options.keys() & {"tls", "tls_skip_verify"}:
+        if options[name] in ("true", "false"):
+            options[name] = options[name] == "true"
+        _flag(options, name, "check")
     return options
 
 
 _TIMES = ("interval", "timeout", "rise", "fall")
 _OPTIONS: Mapping[str, tuple[str, ...]] = {
-    "http": (*_TIMES, "match", "tls_server_name", "tls_skip_verify", "header"),
+    "http": (*_TIMES, "match", *_TLS, "header", "method", "body"),
+    "grpc": (*_TIMES, "tls", *_TLS),
     "tcp": _TIMES,
     "exec": _TIMES,
     "ttl": (),

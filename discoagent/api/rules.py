@@ -25,8 +25,9 @@ from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.instance import LifetimeKind
 
 LOG_LEVELS = ("debug", "info", "warning", "error")
-TAGS_MAX = 64
-TAG_BYTES_MAX = 256
+TAGS_MAX = ENTRY_BYTES_MAX // 2  # the size of the entry is the limit that counts
+TAG_BYTES_MAX = ENTRY_BYTES_MAX
+LINE_BYTES_MAX = 256
 META_KEYS_MAX = 64
 META_VALUE_BYTES_MAX = 1024
 TTL_MS_MIN = 100
@@ -204,6 +205,11 @@ def tag(value: object, field: str) -> str:
     return text(value, field, TAG_BYTES_MAX)
 
 
+def line(value: object, field: str) -> str:
+    """Validate a short text, such as the reason for a maintenance."""
+    return text(value, field, LINE_BYTES_MAX)
+
+
 def text(value: object, field: str, most: int) -> str:
     """Validate a text of at most `most` bytes, without control characters."""
     if type(value) is str and value.isascii() and value.isprintable():
@@ -266,7 +272,8 @@ def entry_size(service: str, instance: str, body: bytes) -> int:
     size = len(service) + len(instance) + len(body)
     if size > ENTRY_BYTES_MAX:
         raise InvalidRequest(
-            f"meta: the entry must be at most {ENTRY_BYTES_MAX} bytes packed, this one is {size}",
+            f"meta: the entry must be at most {ENTRY_BYTES_MAX} bytes packed, this one is {size} "
+            "(meta, tags and checks count together)",
             field="meta",
         )
     return size

@@ -16,7 +16,7 @@ USER_AGENT = "discoagent"  # of `http` checks
 CHECK_HEADER = "Discoagent-Check"  # marks their requests, whatever headers their owner sets
 PORT = "port"  # checks that the process listens on its port; only the agent adds it
 TTL_FALL = 1  # a reported failure counts at once
-PRIVATE = ("header",)  # the private options
+PRIVATE = ("header", "method", "body")  # the private options
 
 Json = dict[str, Any]
 Header = tuple[tuple[str, str], ...]  # names and values, in the order in which they are sent
@@ -25,7 +25,7 @@ Header = tuple[tuple[str, str], ...]  # names and values, in the order in which 
 class Check(NamedTuple):
     """A health check: its target, its interval, and the outcomes in a row that change its state.
 
-    Create one with `http`, `tcp`, `exec` or `ttl`. Durations are texts such as "5s", or seconds.
+    Create one with `http`, `tcp`, `grpc`, `exec` or `ttl`. Durations are texts ("5s") or seconds.
     `rise` successes in a row improve the state, `fall` failures in a row worsen it.
     """
 
@@ -40,6 +40,9 @@ class Check(NamedTuple):
     tls_server_name: str | None = None
     tls_skip_verify: bool = False
     header: Header = ()
+    method: str = "GET"
+    body: str = ""
+    tls: bool = False
 
     @classmethod
     def http(  # noqa: PLR0917 - the order that users were promised
@@ -53,15 +56,18 @@ class Check(NamedTuple):
         *,
         tls_server_name: str | None = None,
         tls_skip_verify: bool = False,
-        header: Mapping[str, str] | Sequence[tuple[str, str]] = (),
+        header: Mapping[str, str | Sequence[str]] | Sequence[tuple[str, str]] = (),
+        method: str = "GET",
+        body: str = "",
     ) -> "Check":
-        """GET a path of the instance, or a URL. 2xx passes, 429 warns, everything else fails.
+        """Request a path of the instance, or a URL. 2xx passes, 429 warns, everything else fails.
 
         `match`: a text that must occur in the first 64 KiB of the response.
         `tls_server_name`: the name to ask for by SNI and to verify, in place of the URL's host.
         `tls_skip_verify`: accept any certificate.
-        `header`: headers to send, such as {"Host": "shop.example"}. `USER:PASSWORD@` in a URL
-        becomes the header `Authorization`. No other agent gets them.
+        `header`: headers to send, such as {"Host": "shop.example"}; a list for several values.
+        `USER:PASSWORD@` in a URL becomes the header `Authorization`.
+        `method`, `body`: those of the request. No other agent gets them, or the headers.
         """
         target = f"http:{path_or_url}" if path_or_url.startswith("/") else path_or_url
         target, pairs = without_user(target, header_of(header, "check"))
@@ -76,6 +82,8 @@ class Check(NamedTuple):
             tls_server_name=tls_server_name,
             tls_skip_verify=tls_skip_verify,
             header=pairs,
+            method=method,
+            body=body,
         )
 
     @classmethod
@@ -87,8 +95,39 @@ class Check(NamedTuple):
         rise: int = 1,
         fall: int = 2,
     ) -> "Check":
-        """Connect to the instance's own address and port, or to `HOST:PORT`."""
-        return _timed("tcp", interval, timeout, rise, fall, target=host_port)
+        """Connect to the instance's own address and port, or to `HOST:PORT`; `:PORT` is local."""
+        return _timed("tcp", interval, timeout, rise, fall, target=with_host(host_port))
+
+    @classmethod
+    def grpc(
+        cls,
+        target: str | None = None,
+        interval: str | float = "5s",
+        timeout: str | float = "2s",
+        rise: int = 1,
+        fall: int = 2,
+        *,
+        tls: bool = False,
+        tls_server_name: str | None = None,
+        tls_skip_verify: bool = False,
+    ) -> "Check":
+        """Call gRPC's health service; only SERVING passes. The agent needs the extra `grpc`.
+
+        `target`: `HOST:PORT/NAME`. Without `HOST:PORT` it is the instance's own; without `/NAME`
+        the server as a whole is asked for.
+        `tls`: connect with TLS. The other two options are those of `http`, and count with it.
+        """
+        return _timed(
+            "grpc",
+            interval,
+            timeout,
+            rise,
+            fall,
+            target=with_host(target),
+            tls=tls,
+            tls_server_name=tls_server_name,
+            tls_skip_verify=tls_skip_verify,
+        )
 
     @classmethod
     def exec(
@@ -128,6 +167,8 @@ class Check(NamedTuple):
         if self.match is not None:
             packed["match"] = self.match
         # Only if they are set, because agents without these options refuse their keys.
+        if self.tls:
+            packed["tls"] = self.tls
         if self.tls_server_name is not None:
             packed["tls_server_name"] = self.tls_server_name
         if self.tls_skip_verify:
@@ -137,17 +178,23 @@ class Check(NamedTuple):
     @property
     def same_thing(self) -> tuple[object, ...]:
         """The target without timing and headers: while it is unchanged, the state is preserved."""
-        tls = (self.tls_server_name, self.tls_skip_verify)
+        tls = (self.tls, self.tls_server_name, self.tls_skip_verify)
         return (self.kind, self.target, self.command, self.match, *tls)
 
     @property
     def needs_port(self) -> bool:
         """True if the check connects to the instance's own port."""
         own_url = self.kind == "http" and "://" not in str(self.target)
-        return own_url or (self.kind == "tcp" and self.target is None)
+        return own_url or (self.kind in ("tcp", "grpc") and self.host_port is None)
+
+    @property
+    def host_port(self) -> str | None:
+        """The `HOST:PORT` of a `tcp` or `grpc` check; None for the instance's own."""
+        return (self.target or "").partition("/")[0] or None
 
     def __repr__(self) -> str:
-        shown = self._replace(header=tuple((name, "...") for name, _ in self.header))._asdict()
+        header = tuple((name, "...") for name, _ in self.header)
+        shown = self._replace(header=header, body=self.body and "...")._asdict()
         return f"Check({', '.join(f'{name}={value!r}' for name, value in shown.items())})"
 
     def __str__(self) -> str:
@@ -180,9 +227,21 @@ def _milliseconds(value: str | float, name: str) -> int:
         raise InvalidRequest(f"check: {name} {error}", field="check") from None
 
 
+def with_host(target: str | None) -> str | None:
+    """Return a target with `localhost` in front of a bare `:PORT`."""
+    bare = isinstance(target, str) and target[:1] == ":" and target[1:2].isdigit()
+    return f"localhost{target}" if bare else target
+
+
 def header_of(value: object, field: str) -> Header:
     """Return a map of headers, or a list of pairs, as pairs. Raises InvalidRequest."""
-    pairs = list(value.items()) if isinstance(value, Mapping) else value
+    pairs = value
+    if isinstance(value, Mapping):
+        pairs = [
+            (name, text)
+            for name, texts in value.items()
+            for text in (texts if isinstance(texts, list | tuple) else [texts])
+        ]
     if not isinstance(pairs, list | tuple) or not all(map(_is_pair, pairs)):
         raise InvalidRequest(
             f'{field}: header must be a map of texts, such as {{ Host = "shop.example" }}',
@@ -216,7 +275,12 @@ def without_user(url: str, header: Header) -> tuple[str, Header]:
 
 def _private(check: Check) -> Json:
     """Return the private options that are set, packed. Agents without them refuse their keys."""
-    return {"header": [list(it) for it in check.header]} if check.header else {}
+    packed: Json = {"header": [list(it) for it in check.header]} if check.header else {}
+    if check.method != "GET":
+        packed["method"] = check.method
+    if check.body != "":
+        packed["body"] = check.body
+    return packed
 
 
 def private_of(checks: Iterable[Check]) -> tuple[Json, ...]:
@@ -227,7 +291,11 @@ def private_of(checks: Iterable[Check]) -> tuple[Json, ...]:
 
 def whole(held: Mapping[str, Any], private: Mapping[str, Any]) -> Check:
     """Return the check of an entry's map, with the private options of another map."""
-    return of(held)._replace(header=tuple(map(tuple, private.get("header", ()))))
+    return of(held)._replace(
+        header=tuple(map(tuple, private.get("header", ()))),
+        method=private.get("method", "GET"),
+        body=private.get("body", ""),
+    )
 
 
 def completed(held_checks: Iterable[Json], known: Iterable[Json]) -> tuple[Check, ...]:

@@ -161,7 +161,7 @@ def test_a_process_that_is_not_running(ask: Ask) -> None:
         (["register", "web", "--static", "--id", "a@b"], "id"),
         (["register", "web", "--static", "--tag", ""], "tags"),
         (["register", "web", "--static", "--tag", "a\nb"], "tags"),
-        (["register", "web", "--static", "--tag", "x" * 257], "tags"),
+        (["register", "web", "--static", "--tag", "x" * 16_385], "tags"),
         (["register", "web", "--static", "--tag", "\udcff"], "tags"),  # no UTF-8
         (["register", "web", "--static", "--meta", "a b=c"], "meta"),
         (["register", "web", "--static", "--meta", f"a={'x' * 1025}"], "meta"),

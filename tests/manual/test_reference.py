@@ -20,8 +20,8 @@ UNITS |= {"ms": 0.001, "s": 1, "min": MINUTE, "h": HOUR, "days": 24 * HOUR}
 LIMITS = {
     "a name, topic or presence key": "NAME_BYTES_MAX",
     "an address": "HOST_BYTES_MAX",
-    "tags of an instance": "TAGS_MAX",
-    "a tag, or the reason for a maintenance": "TAG_BYTES_MAX",
+    "tags of an instance, together": "TAG_BYTES_MAX",
+    "the reason for a maintenance": "LINE_BYTES_MAX",
     "meta keys of an instance": "META_KEYS_MAX",
     "a meta value": "META_VALUE_BYTES_MAX",
     "a whole instance, packed": "ENTRY_BYTES_MAX",

@@ -433,7 +433,7 @@ OPERATIONS: Mapping[str, Operation] = {
         {
             "on": rules.flag,
             "id": rules.or_none(rules.target),
-            "reason": rules.or_none(rules.tag),
+            "reason": rules.or_none(rules.line),
             "for_ms": rules.or_none(rules.ttl_ms),
         },
     ),
@@ -467,7 +467,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "forget": Operation(ForgetCall, {"node": rules.name}),
     "keys": Operation(KeysCall, {}),
     "change-keys": Operation(
-        ChangeKeysCall, {"action": rules.key_action, "key": rules.tag, "force": rules.flag}
+        ChangeKeysCall, {"action": rules.key_action, "key": rules.line, "force": rules.flag}
     ),
     "join": Operation(JoinCall, {"addresses": rules.addresses, **_WAIT}),
     "leave": Operation(LeaveCall, {}),
