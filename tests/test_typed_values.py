@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from discoagent import endpoints
-from discoagent.api import check_rules
+from discoagent.api import check_notation, check_rules
 from discoagent.cli.command import real_number, whole_number
 from discoagent.client.calls import moment_ms
 from discoagent.config import config
@@ -28,7 +28,7 @@ def texts(*pieces):
 
 def check(text):
     """Read a `--check` as `discoctl` does."""
-    return check_rules.read_one(check_rules.parse(text).packed(), "check")
+    return check_rules.read_one(check_notation.parse(text).packed(), "check")
 
 
 def registration(raw):
@@ -123,7 +123,7 @@ def test_long_input(piece):
     for parse, kind, _ in PARSERS.values():
         assert refusal(parse, text, kind)
     assert refusal(check, f"tcp{text}")
-    assert refusal(check_rules.from_table, {"exec": text})
+    assert refusal(check_notation.from_table, {"exec": text})
     assert refusal(RequestBody, f'"{text}'.encode()[:BODY_BYTES_MAX])
 
 

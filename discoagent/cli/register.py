@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 
 
 def _check(text: str) -> "Check":
-    from discoagent.api import check_rules
+    from discoagent.api import check_notation, check_rules
 
-    return check_rules.read_one(check_rules.parse(text).packed(), "check")
+    return check_rules.read_one(check_notation.parse(text).packed(), "check")
 
 
 def _node_count(text: str) -> str | int:

@@ -4,7 +4,7 @@ The *private* options of a check may be secrets. They stay on its host, so an en
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, TypedDict, Unpack
 
 from discoagent.errors import InvalidRequest
 from discoagent.model import duration
@@ -17,9 +17,21 @@ CHECK_HEADER = "Discoagent-Check"  # marks their requests, whatever headers thei
 PORT = "port"  # checks that the process listens on its port; only the agent adds it
 TTL_FALL = 1  # a reported failure counts at once
 PRIVATE = ("header", "method", "body")  # the private options
+NO_RESULT = "no result yet"  # the reason for an `initial` state
+COMMON = ("id", "name", "notes", "initial", "deregister_after_ms")  # optional keys of every kind
 
 Json = dict[str, Any]
 Header = tuple[tuple[str, str], ...]  # names and values, in the order in which they are sent
+
+
+class CommonOptions(TypedDict, total=False):
+    """The options of every kind of check; `Check` describes them."""
+
+    id: str | None
+    name: str | None
+    notes: str | None
+    initial: Literal["passing", "warning", "critical"] | None
+    deregister_after: str | float | None
 
 
 class Check(NamedTuple):
@@ -27,6 +39,11 @@ class Check(NamedTuple):
 
     Create one with `http`, `tcp`, `grpc`, `exec` or `ttl`. Durations are texts ("5s") or seconds.
     `rise` successes in a row improve the state, `fall` failures in a row worsen it.
+
+    Every kind has these options. `id`: unique within the instance, for `ttl`, `add_check` and
+    `remove_check`. `name`, `notes`: texts that every node shows. `initial`: the state until the
+    first result, in place of `pending`. `deregister_after`: the agent deregisters the instance when
+    this check has been critical for so long.
     """
 
     kind: str
@@ -43,6 +60,11 @@ class Check(NamedTuple):
     method: str = "GET"
     body: str = ""
     tls: bool = False
+    id: str | None = None
+    name: str | None = None
+    notes: str | None = None
+    initial: str | None = None
+    deregister_after_ms: int | None = None
 
     @classmethod
     def http(  # noqa: PLR0917 - the order that users were promised
@@ -59,6 +81,7 @@ class Check(NamedTuple):
         header: Mapping[str, str | Sequence[str]] | Sequence[tuple[str, str]] = (),
         method: str = "GET",
         body: str = "",
+        **common: Unpack[CommonOptions],
     ) -> "Check":
         """Request a path of the instance, or a URL. 2xx passes, 429 warns, everything else fails.
 
@@ -84,6 +107,7 @@ class Check(NamedTuple):
             header=pairs,
             method=method,
             body=body,
+            **_common(**common),
         )
 
     @classmethod
@@ -94,9 +118,12 @@ class Check(NamedTuple):
         timeout: str | float = "2s",
         rise: int = 1,
         fall: int = 2,
+        **common: Unpack[CommonOptions],
     ) -> "Check":
         """Connect to the instance's own address and port, or to `HOST:PORT`; `:PORT` is local."""
-        return _timed("tcp", interval, timeout, rise, fall, target=with_host(host_port))
+        return _timed(
+            "tcp", interval, timeout, rise, fall, target=with_host(host_port), **_common(**common)
+        )
 
     @classmethod
     def grpc(
@@ -110,6 +137,7 @@ class Check(NamedTuple):
         tls: bool = False,
         tls_server_name: str | None = None,
         tls_skip_verify: bool = False,
+        **common: Unpack[CommonOptions],
     ) -> "Check":
         """Call gRPC's health service; only SERVING passes. The agent needs the extra `grpc`.
 
@@ -127,6 +155,7 @@ class Check(NamedTuple):
             tls=tls,
             tls_server_name=tls_server_name,
             tls_skip_verify=tls_skip_verify,
+            **_common(**common),
         )
 
     @classmethod
@@ -137,6 +166,7 @@ class Check(NamedTuple):
         timeout: str | float = "2s",
         rise: int = 1,
         fall: int = 2,
+        **common: Unpack[CommonOptions],
     ) -> "Check":
         """Run a command as the owner of the instance, without a shell.
 
@@ -147,12 +177,14 @@ class Check(NamedTuple):
                 f'check: must be a list of words such as ["pg_isready", "-q"], not {command!r}',
                 field="check",
             )
-        return _timed("exec", interval, timeout, rise, fall, command=tuple(command))
+        return _timed(
+            "exec", interval, timeout, rise, fall, command=tuple(command), **_common(**common)
+        )
 
     @classmethod
-    def ttl(cls, interval: str | float) -> "Check":
+    def ttl(cls, interval: str | float, **common: Unpack[CommonOptions]) -> "Check":
         """Fail unless the owner reports `ttl pass` (or `warn`) again within this time."""
-        return _timed("ttl", interval, "2s", 1, TTL_FALL)
+        return _timed("ttl", interval, "2s", 1, TTL_FALL, **_common(**common))
 
     def packed(self) -> Json:
         """Return the map for the local API, which `api.check_rules.read` parses."""
@@ -173,6 +205,7 @@ class Check(NamedTuple):
             packed["tls_server_name"] = self.tls_server_name
         if self.tls_skip_verify:
             packed["tls_skip_verify"] = self.tls_skip_verify
+        packed |= {name: it for name in COMMON if (it := getattr(self, name)) is not None}
         return packed | _private(self)
 
     @property
@@ -218,6 +251,21 @@ def _timed(
         fall=fall,
         **what,
     )
+
+
+def _common(
+    *,
+    id: str | None = None,  # noqa: A002 - the contract's word
+    name: str | None = None,
+    notes: str | None = None,
+    initial: str | None = None,
+    deregister_after: str | float | None = None,
+) -> Json:
+    """Return the fields for the options of every kind."""
+    after = (
+        None if deregister_after is None else _milliseconds(deregister_after, "deregister_after")
+    )
+    return dict(zip(COMMON, (id, name or None, notes or None, initial, after), strict=True))
 
 
 def _milliseconds(value: str | float, name: str) -> int:
@@ -329,24 +377,48 @@ def held(
     return {**public, "state": state, "flapping": flapping, **known}
 
 
-def carried(wanted: Iterable[Check], before: Sequence[Json]) -> tuple[Json, ...]:
-    """Return the maps of these checks for an entry. With the same target the state is preserved."""
-    states: dict[object, list[Json]] = {}  # several may differ in their headers alone
-    for each in before:
-        states.setdefault(of(each).same_thing, []).append(each)
-    maps = []
-    for check in wanted:
-        same = states.get(check.same_thing, [{}])
-        known = same.pop(0) if len(same) > 1 else same[0]
-        maps.append(
-            held(
-                check,
-                known.get("state", PENDING),
-                flapping=known.get("flapping", False),
-                reason=known.get("reason"),
-            )
+def predecessors(wanted: Sequence[Check], before: Sequence[Check]) -> list[int | None]:
+    """Return for each check the index of the former one that it continues, if any.
+
+    That is the one with its id, else an equal one, else one with its target. Two checks with
+    different ids are never the same.
+    """
+    found: list[int | None] = [None] * len(wanted)
+    free = dict(enumerate(before))
+    for same in (_same_id, Check.__eq__, _same_target):
+        for index, check in enumerate(wanted):
+            if found[index] is None:
+                at = found[index] = next((at for at, it in free.items() if same(check, it)), None)
+                if at is not None:
+                    del free[at]
+    return found
+
+
+def _same_id(one: Check, other: Check) -> bool:
+    return one.id is not None and one.id == other.id
+
+
+def _same_target(one: Check, other: Check) -> bool:
+    return None in (one.id, other.id) and one.same_thing == other.same_thing
+
+
+def continued(check: Check, former: Json | None) -> Json:
+    """Return the map of a check for an entry, with the state of a former one, or its first."""
+    if former is not None and former["state"] != PENDING:
+        return held(
+            check, former["state"], flapping=former["flapping"], reason=former.get("reason")
         )
-    return tuple(maps)
+    reason = None if check.initial in (None, PASSING) else NO_RESULT
+    return held(check, check.initial or PENDING, reason=reason)
+
+
+def carried(wanted: Sequence[Check], before: Sequence[Json]) -> tuple[Json, ...]:
+    """Return the maps of these checks for an entry, with the states of their `predecessors`."""
+    found = predecessors(wanted, [of(each) for each in before])
+    return tuple(
+        continued(check, None if at is None else before[at])
+        for check, at in zip(wanted, found, strict=True)
+    )
 
 
 def worst(held_checks: Iterable[Json]) -> str:

@@ -22,6 +22,7 @@ _pack = msgpack.Packer().pack  # creating a packer costs more than packing a bod
 _new, _set = object.__new__, object.__setattr__
 
 MAINT, DRAINING = "maint", "draining"
+OWNER_EXTRAS = ("display_name", "weights", "tagged_addresses", "tag_override")  # of `register`
 
 
 class Mode(NamedTuple):
@@ -166,6 +167,7 @@ class Body(NamedTuple):
     ref: tuple[int, int]
     checks: tuple[Json, ...] = ()
     mode: Mode | None = None
+    extras: JsonView = NO_META  # optional fields by name; unknown ones are kept and ignored
 
     def pack(self) -> bytes:
         """Return the packed bytes for an entry."""
@@ -181,7 +183,11 @@ class Body(NamedTuple):
             self.ref,
             self.checks,
         ]
-        raw: bytes = _pack(fields if self.mode is None else [*fields, self.mode])
+        if self.extras:
+            fields += [self.mode, dict(self.extras)]
+        elif self.mode is not None:
+            fields.append(self.mode)
+        raw: bytes = _pack(fields)
         return raw
 
     @classmethod
@@ -201,6 +207,7 @@ class Body(NamedTuple):
             (ref[0], ref[1]),
             tuple(checks),
             Mode.unpacked(fields[10]) if len(fields) > 10 and fields[10] else None,
+            fields[11] if len(fields) > 11 and fields[11] else NO_META,
         )
 
 
@@ -213,7 +220,7 @@ def packed_state(body: bytes) -> str:
 
 
 def is_plain(body: bytes) -> bool:
-    """Return whether this is the packed body of an instance without checks and without a mode."""
+    """Return whether this is the packed body of an instance without checks, mode and extras."""
     return body[:1] == b"\x9a" and body[-1:] == b"\x90"
 
 
@@ -227,6 +234,13 @@ class MaintenanceShown(TypedDict):
 
     reason: str | None
     until: str | None
+
+
+class Weights(TypedDict):
+    """The share of requests that an instance asks for, by its state."""
+
+    passing: int
+    warning: int
 
 
 @dataclass(frozen=True)
@@ -257,6 +271,10 @@ class Instance:
     # A default value would be an attribute of the class, and `__getattr__` would not be called.
     maint: MaintenanceShown | None = field(default_factory=lambda: None)
     reason: str | None = field(default_factory=lambda: None)
+    display_name: str | None = field(default_factory=lambda: None)
+    weights: Weights | None = field(default_factory=lambda: None)
+    tagged_addresses: Mapping[str, Sequence[Any]] = field(default_factory=dict)  # address, port
+    tag_override: bool = field(default_factory=bool)
     own_maint: MaintenanceShown | None = field(default_factory=lambda: None, kw_only=True)
     node_maint: MaintenanceShown | None = field(default_factory=lambda: None, kw_only=True)
     node_checks: tuple[Json, ...] = field(default_factory=tuple, kw_only=True)
@@ -290,6 +308,7 @@ class Instance:
             "ref": self.ref,
             "maint": self.maint,
             "reason": self.reason,
+            **{name: it for name in OWNER_EXTRAS if (it := getattr(self, name))},
         }
 
     @classmethod
@@ -341,6 +360,10 @@ def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | Non
             "node_maint": None,
             "node_checks": (),
             "reason": why if covered else _reason(it),
+            "display_name": it.extras.get("display_name"),
+            "weights": it.extras.get("weights"),
+            "tagged_addresses": it.extras.get("tagged_addresses", {}),
+            "tag_override": it.extras.get("tag_override", False),
         }
     except Exception as error:  # msgpack and malformed values raise many types
         raise DiscoError("the agent sent a malformed instance", kind="protocol") from error
@@ -356,7 +379,9 @@ def _reason(it: Body) -> str | None:
     for check in it.checks:
         if check["state"] == it.state:
             text = check.get("reason") or _UNEXPLAINED.get(it.state, "it fails")
-            return f"{check['kind']}: {text}" + (", flapping" if check.get("flapping") else "")
+            return f"{check.get('id', check['kind'])}: {text}" + (
+                ", flapping" if check.get("flapping") else ""
+            )
     return None
 
 

@@ -1,13 +1,14 @@
 """Checks as users write them, as they travel, and what is refused by name."""
 
 import shlex
+from collections import Counter
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from discoagent.api import check_rules
+from discoagent.api import check_notation, check_rules
 from discoagent.errors import InvalidRequest
 from discoagent.model import check as spec
 from discoagent.model.check import Check
@@ -58,7 +59,7 @@ from discoagent.model.check import Check
 )
 def test_the_command_line(text: str, check: Check) -> None:
     """Every form, and options after a comma."""
-    assert check_rules.parse(text) == check
+    assert check_notation.parse(text) == check
     assert check_rules.read([check.packed()], "checks") == (check,)
 
 
@@ -82,7 +83,7 @@ def test_the_command_line(text: str, check: Check) -> None:
 )
 def test_service_files(table: dict[str, Any], check: Check) -> None:
     """The tables of TOML."""
-    assert check_rules.read_one(check_rules.from_table(table).packed(), "check") == check
+    assert check_rules.read_one(check_notation.from_table(table).packed(), "check") == check
 
 
 @pytest.mark.parametrize(
@@ -104,14 +105,14 @@ def test_service_files(table: dict[str, Any], check: Check) -> None:
 )
 def test_a_command_with_an_operator_runs_in_a_shell(rest):
     text = f"a  'x y' {rest}"
-    assert check_rules.from_table({"exec": text}).command == ("/bin/sh", "-c", text)
+    assert check_notation.from_table({"exec": text}).command == ("/bin/sh", "-c", text)
 
 
 @pytest.mark.parametrize(
     "word", ["up|ok", "'|'", '"&&"', r"\;", "'a | b'", r'"a \" | b"', "b;", ">5", "</html>", "$X"]
 )
 def test_what_is_no_operator_stays_an_argument(word):
-    assert check_rules.from_table({"exec": f"a {word}"}).command == ("a", *shlex.split(word))
+    assert check_notation.from_table({"exec": f"a {word}"}).command == ("a", *shlex.split(word))
 
 
 @pytest.mark.parametrize(
@@ -150,7 +151,7 @@ def test_what_is_no_operator_stays_an_argument(word):
 )
 def test_a_refusal_names_the_cause_and_no_secret(given, said):
     is_text = isinstance(given, str)
-    read = check_rules.parse if is_text else check_rules.from_table
+    read = check_notation.parse if is_text else check_notation.from_table
     with pytest.raises(InvalidRequest) as caught:
         check_rules.read([read(given if is_text else {"http": "/h", **given}).packed()], "check")
 
@@ -181,7 +182,7 @@ def test_checks_that_differ_in_their_headers_alone_keep_their_own_states():
         ("ping", "must be http:/PATH"),
         ("ttl", "ttl needs a time"),
         ("ttl:soon", "interval"),
-        ("ttl:10s,fall=2", "ttl has no option fall; it has no options"),
+        ("ttl:10s,fall=2", "ttl has no option fall; it has id, name, notes"),
         ("tcp:nohost", "tcp:HOST:PORT"),
         ("tcp:h:99999", "tcp:HOST:PORT"),
         ("tcp:::1:80", "tcp:HOST:PORT"),
@@ -207,7 +208,7 @@ def test_checks_that_differ_in_their_headers_alone_keep_their_own_states():
 def test_an_error_names_the_field_and_the_part(text: str, said: str) -> None:
     """With the field, and the part of it."""
     with pytest.raises(InvalidRequest) as caught:
-        check_rules.read_one(check_rules.parse(text).packed(), "check")
+        check_rules.read_one(check_notation.parse(text).packed(), "check")
 
     assert caught.value.field == "check"
     assert said in caught.value.message
@@ -238,7 +239,16 @@ def test_an_error_names_the_field_and_the_part(text: str, said: str) -> None:
         [{"kind": "exec", "command": ["x" * 3_000]}],
         [{"kind": "exec", "command": ["x"] * 65}],
         [{"kind": "ttl", "interval_ms": 1_000}] * 2,
-        [{"kind": "tcp"}] * 9,
+        [{"kind": "tcp"}] * 65,
+        [{"kind": "tcp", "id": "a"}, {"kind": "ttl", "id": "a"}],
+        [{"kind": "tcp", "id": ""}],
+        [{"kind": "tcp", "id": 5}],
+        [{"kind": "tcp", "name": "a\nb"}],
+        [{"kind": "tcp", "notes": "\x1b"}],
+        [{"kind": "tcp", "notes": "x" * 5_000}],
+        [{"kind": "tcp", "initial": "pending"}],
+        [{"kind": "tcp", "initial": []}],
+        [{"kind": "tcp", "deregister_after_ms": 0}],
     ],
 )
 def test_nonsense_over_the_local_api(value: Any) -> None:
@@ -293,7 +303,7 @@ def test_a_check_outlives_every_form(check: Check) -> None:
     if check.kind in ("exec", "tcp"):
         rest = f",interval={check.interval_ms}ms,timeout={check.timeout_ms}ms"
         rest += f",rise={check.rise},fall={check.fall}"
-        assert check_rules.parse(f"{check}{rest}") == check
+        assert check_notation.parse(f"{check}{rest}") == check
 
 
 @given(st.lists(CHECKS, max_size=4), st.lists(CHECKS, max_size=4))
@@ -303,14 +313,11 @@ def test_only_a_check_of_the_same_target_inherits_its_state(
     """And no other has one."""
     before = tuple(spec.held(check, "critical", flapping=True) for check in one)
     after = spec.carried(two, before)
-    known = {check.same_thing for check in one}
+    known, wanted = (Counter(check.same_thing for check in it) for it in (one, two))
 
     assert [spec.of(each) for each in after] == two
-    for each in after:
-        kept = spec.of(each).same_thing in known
-        assert (each["state"], each["flapping"]) == (
-            ("critical", True) if kept else ("pending", False)
-        )
+    assert Counter(spec.of(it).same_thing for it in after if it["flapping"]) == known & wanted
+    assert all(it["state"] == ("critical" if it["flapping"] else "pending") for it in after)
 
 
 def test_the_worst_counts() -> None:

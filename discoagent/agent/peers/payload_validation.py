@@ -140,13 +140,39 @@ def _is_service(fields: list[Any]) -> bool:
         and type(ref) is list
         and (not checks or all(map(_is_check, checks)))
         and (len(fields) == 10 or _is_mode(fields[10]))
+        and (len(fields) < 12 or fields[11] is None or _is_extras(fields[11]))
     )
+
+
+def _is_extras(value: dict[str, Any]) -> bool:
+    return type(value) is dict and all(
+        fits(value[name]) for name, fits in _EXTRAS.items() if name in value
+    )
+
+
+def _is_weights(value: dict[str, Any]) -> bool:
+    numbers = value["passing"], value["warning"]
+    return _is_json(value) and all(type(it) is int and 0 <= it < 2**16 for it in numbers)
+
+
+def _is_tagged_addresses(value: dict[str, Any]) -> bool:
+    return _is_json(value) and all(
+        _is_line(name) and is_address(address) and (port is None or _is_port(port))
+        for name, (address, port, *_) in value.items()
+    )
+
+
+def _is_port(value: object) -> bool:
+    return type(value) is int and 0 < value < 2**16
 
 
 def _is_check(value: dict[str, Any]) -> bool:
     return (
         all(type(value[name]) is kind for name, kind in _CHECK_FIELDS.items())
         and all(type(word) is str for word in value.get("command", ()))
+        and all(_is_line(value.get(name, "")) for name in ("id", "name", "initial"))
+        and type(value.get("notes", "")) is str
+        and _is_number(value.get("deregister_after_ms"))
         and _LOCAL_FIELDS.isdisjoint(value)
         and _is_json(value)
     )
@@ -190,6 +216,14 @@ def _is_time(value: object) -> bool:
 def _is_line(value: object) -> bool:
     """Return whether this is text without control characters."""
     return type(value) is str and (value.isprintable() or has_control(value) is None)
+
+
+_EXTRAS: dict[str, Callable[[Any], bool]] = {
+    "display_name": _is_line,
+    "weights": _is_weights,
+    "tagged_addresses": _is_tagged_addresses,
+    "tag_override": lambda value: type(value) is bool,
+}
 
 
 def _is_lifetime(value: list[Any]) -> bool:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from discoagent.agent.local_api.operations import RegisterCall
-from discoagent.api import check_rules, rules
+from discoagent.api import check_notation, check_rules, rules
 from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX
@@ -166,7 +166,7 @@ def _checks(value: object, field: str) -> Any:
     if any(len(str(it.get("exec"))) > ENTRY_BYTES_MAX for it in tables):  # too slow to split
         limit = check_rules.TARGET_BYTES_MAX
         raise InvalidRequest(f"{field}: a command must have at most {limit} bytes", field=field)
-    return check_rules.read([check_rules.from_table(it).packed() for it in tables], field)
+    return check_rules.read([check_notation.from_table(it).packed() for it in tables], field)
 
 
 def _port(value: object, field: str) -> int | None:

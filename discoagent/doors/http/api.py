@@ -15,7 +15,7 @@ from functools import partial
 from aiohttp import web
 
 from discoagent.aio import AsyncWatch
-from discoagent.api import check_rules
+from discoagent.api import check_notation, check_rules
 from discoagent.api.rules import refuse
 from discoagent.client import choice
 from discoagent.doors.follower import Follower
@@ -214,7 +214,8 @@ def _checks(value: object) -> list[Check]:
     if len(value) > check_rules.CHECKS_MAX:  # before the work of parsing them
         refuse("checks", f"at most {check_rules.CHECKS_MAX}", len(value))
     return [
-        check_rules.parse(it) if isinstance(it, str) else check_rules.from_table(it) for it in value
+        check_notation.parse(it) if isinstance(it, str) else check_notation.from_table(it)
+        for it in value
     ]
 
 
