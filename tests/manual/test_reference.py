@@ -34,6 +34,8 @@ LIMITS = {
     "TOML: parts of a dotted key, and levels of brackets": "system/DEPTH_MAX",
     "TOML: characters of a number, or of a key without quotes": "system/WORD_MAX",
     "TOML: dots outside of strings and comments": "system/DOTS_MAX",
+    "HCL: levels of blocks, labels and lists": "consul/NESTING_MAX",
+    "HCL: characters of a number": "NUMBER_LENGTH_MAX",
     "`policy.register`: patterns with wildcards": "WILDCARD_PATTERNS_MAX",
     "deregistered instances that an agent remembers": "TOMBSTONES_MAX",
     "checks of an instance": "CHECKS_MAX",
