@@ -8,6 +8,7 @@ One change at a time after quiet, each beside the bare ZeroMQ chain in the same 
     serf        a user event on one agent, a stream of events from another
 
 Programs that are not installed are left out (Debian: redis-server, etcd-server, serf).
+The comparison with Consul is the benchmark `consul`.
 """
 
 import base64

@@ -10,6 +10,7 @@ from tests.benchmarks import (
     adapters,
     browsers,
     checks,
+    consul,
     crowd,
     doors,
     encryption,
@@ -121,6 +122,19 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
 
     printed = capsys.readouterr().out
     assert (printed.count(" 0 wrong lists"), printed.count("memory")) == (2, 2)
+
+
+@pytest.mark.doors
+def test_the_benchmark_beside_consul(capsys: pytest.CaptureFixture[str]) -> None:
+    """Each row is measured, or names the program that it lacks. `growth` runs with it."""
+    consul.main(consul.Load(sizes=(3,), samples=2, rounds=1, seconds=1, others=(20, 40)))
+
+    printed = capsys.readouterr().out
+    if "a right to unshare" in printed:
+        pytest.skip("needs a network namespace")
+    for figure in ("blocking query, 3 ", "health/service", "DNS queries", "PSS", "an instance"):
+        assert figure in printed
+    assert ("lead >=" in printed) != ("consul is not installed" in printed)
 
 
 def test_the_help_describes_every_benchmark() -> None:

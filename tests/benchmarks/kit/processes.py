@@ -1,6 +1,7 @@
 """The memory and processor time of a process, from the kernel."""
 
 import time
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -11,8 +12,36 @@ ROOT = Path(__file__).parents[3]
 
 def resident(pid: int) -> int:
     """Return the resident memory in bytes."""
+    return _rolled_up(pid, "Rss:")
+
+
+def proportional(pid: int) -> int:
+    """Return the resident memory in bytes, with its share of the pages that others map, too."""
+    return _rolled_up(pid, "Pss:")
+
+
+def alone(pids: Sequence[int]) -> int:
+    """Estimate the proportional memory of processes if no other process mapped their files.
+
+    It is their anonymous memory, and of each file the most that one of them has resident.
+    """
+    files: Counter[str] = Counter()
+    for pid in pids:
+        own: Counter[str] = Counter()
+        for words in map(str.split, Path(f"/proc/{pid}/smaps").read_text().splitlines()):
+            if not words[0].endswith(":"):
+                file = words[-1]
+            elif words[0] == "Rss:":
+                own[file] += int(words[1])
+            elif words[0] == "Anonymous:":
+                own[file] -= int(words[1])
+        files |= own
+    return files.total() * 1024 + sum(_rolled_up(pid, "Anonymous:") for pid in pids)
+
+
+def _rolled_up(pid: int, field: str) -> int:
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-        if line.startswith("Rss:"):
+        if line.startswith(field):
             return int(line.split()[1]) * 1024
     raise ValueError(f"process {pid} has no resident memory")
 

@@ -1,0 +1,202 @@
+"""discoagent beside the real Consul, both asked by Consul's API and names; then `growth`.
+
+The floor is Consul: three servers and two clients, beside five agents with a key. Writes go to one
+host and reads to another. All run in a network namespace of their own, on its loopback.
+
+Rows that need a missing program are left out (Debian: wrk, dnsperf; conda-forge: consul).
+"""
+
+import json
+import os
+import re
+import shutil
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.agent.harness import scratch_directory, wait_until
+from tests.benchmarks import growth
+from tests.benchmarks.kit import hosts, load, report
+from tests.benchmarks.kit.hosts import System, definition
+from tests.benchmarks.kit.processes import ROOT, alone, proportional, resident
+from tests.benchmarks.kit.report import at_least, at_most, row, title
+
+LEAD = 3  # times as fast as Consul
+SMALL = 20  # instances
+QUIET = 0.02  # seconds in which a blocking query reaches its server
+TURN = 100  # registrations, after which the other system has its turn
+REGISTER = "agent/service/register"
+NUMBERS = count(100_000)  # of instances that are new
+
+
+class Load(NamedTuple):
+    """How much is measured. `sizes`: instances of the larger services; `seconds`: of each round."""
+
+    sizes: Sequence[int] = (200, 2_000)
+    samples: int = 60
+    rounds: int = 3
+    seconds: int = 2
+    others: Sequence[int] = growth.SIZES
+
+
+def main(much: Load = Load()) -> None:  # noqa: B008 - immutable
+    """Measure in a network namespace, where Consul has its fixed ports and reaches nothing."""
+    unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
+    inside = [*unshare, "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    if not shutil.which("unshare") or subprocess.run([*inside, "true"], check=False).returncode:
+        title("consul")
+        row("all rows", "needs ip, and a right to unshare")
+        return
+    with scratch_directory() as directory:
+        file = directory / "figures.json"
+        command = [*inside, sys.executable, "-m", __name__, str(file), json.dumps(much)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
+            for line in process.stdout or ():
+                print(line, end="", flush=True)
+        assert process.returncode == 0
+        report.figures += json.loads(file.read_text())
+
+
+def _measure(much: Load) -> None:
+    title("consul: by Consul's API; the floor is Consul, and the ratio our lead")
+    with ExitStack() as stack:
+        systems = [stack.enter_context(hosts.discoagent())]
+        if _installed("consul", "Consul"):
+            systems.append(stack.enter_context(hosts.consul()))
+        _fill(systems, "small", SMALL)
+        _latency(systems, "small", SMALL, much.samples)
+        if _installed("wrk", "health/service a second"):
+            for query in ("", "?cached"):
+                rates = _in_turns(systems, much.rounds, partial(_wrk, query, much.seconds))
+                _rate(f"health/service{query}, {SMALL} instances", rates)
+        if _installed("dnsperf", "DNS queries a second"):
+            _rate("DNS queries", _in_turns(systems, much.rounds, partial(_dnsperf, much.seconds)))
+        _memory(systems, f"{SMALL} instances")
+        for size in much.sizes:
+            _rate(f"registrations in turn, {size:,}", _fill(systems, f"of{size}", size))
+            _latency(systems, f"of{size}", size, much.samples // 2)
+        _memory(systems, f"{SMALL + sum(much.sizes):,} instances")
+    growth.main(sizes=much.others, samples=much.samples)
+
+
+def _installed(program: str, figure: str) -> bool:
+    if not (found := bool(shutil.which(program))):
+        row(figure, f"{program} is not installed")
+    return found
+
+
+def _in_turns(
+    systems: Sequence[System], rounds: int, measure: Callable[[System], float]
+) -> list[float]:
+    """Return the median of each system."""
+    taken = [[measure(it) for it in systems] for _ in range(rounds)]
+    return [statistics.median(values) for values in zip(*taken, strict=True)]
+
+
+def _lead(figure: str, values: Sequence[float], form: str, *, more_is_better: bool) -> None:
+    texts = [form.format(it) for it in values]
+    if len(values) == 1:
+        row(figure, *texts)
+        return
+    lead = values[0] / values[1] if more_is_better else values[1] / values[0]
+    row(figure, texts[0], texts[1], at_least("lead", lead, LEAD), ratio=lead)
+
+
+_rate = partial(_lead, form="{:,.0f}/s", more_is_better=True)
+
+
+def _fill(systems: Sequence[System], service: str, size: int) -> list[float]:
+    """Register a service, one instance after another; return each system's rate."""
+    seconds = [0.0] * len(systems)
+    for first in range(0, size, TURN):
+        for place, system in enumerate(systems):
+            began = time.perf_counter()
+            for number in range(first, min(first + TURN, size)):
+                system.writer.put(REGISTER, definition(service, number))
+            seconds[place] += time.perf_counter() - began
+    for system in systems:
+        _until_held(system, service, size)
+    return [size / it for it in seconds]
+
+
+def _until_held(system: System, service: str, size: int) -> None:
+    read = partial(system.reader.http.get, f"health/service/{service}")
+    wait_until(lambda: read().count(b'"Service":{') == size)
+
+
+def _latency(systems: Sequence[System], service: str, size: int, samples: int) -> None:
+    times = _in_turns(systems, samples, partial(_until_seen, service, size))
+    _lead(
+        f"register -> blocking query, {size:,} instances", times, "{:.2f} ms", more_is_better=False
+    )
+
+
+def _until_seen(service: str, size: int, system: System) -> float:
+    """Return the milliseconds from a registration to the last byte of an answer that has it."""
+    reader, body = system.reader.http, definition(service, next(NUMBERS))
+    wanted = f'"{body["ID"]}"'.encode()
+    reader.send("GET", f"health/service/{service}?index={reader.index}")
+    load.pause(QUIET)
+    began = time.perf_counter()
+    system.writer.send("PUT", REGISTER, body)
+    while True:
+        answer = reader.receive()
+        took = time.perf_counter() - began
+        if wanted in answer:
+            break
+        reader.send("GET", f"health/service/{service}?index={reader.index}")
+    system.writer.receive()
+    system.writer.put(f"agent/service/deregister/{body['ID']}")
+    _until_held(system, service, size)
+    return took * 1000
+
+
+def _output(*command: str) -> str:
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+def _wrk(query: str, seconds: int, system: System) -> float:
+    host, port = system.reader.http.address
+    url = f"http://{host}:{port}/v1/health/service/small{query}"
+    printed = _output("wrk", "-t1", "-c16", f"-d{seconds}s", url)
+    assert "Non-2xx" not in printed, printed
+    return float(re.findall(r"Requests/sec:\s+(\S+)", printed)[0])
+
+
+def _dnsperf(seconds: int, system: System) -> float:
+    host, port = system.reader.dns
+    with scratch_directory() as directory:
+        file = directory / "queries"
+        file.write_text("small.service.consul A\n")
+        printed = _output("dnsperf", f"-s{host}", f"-p{port}", f"-d{file}", f"-l{seconds}", "-t1")
+    assert re.search(r"NOERROR \d+ \(100", printed), printed
+    return float(re.findall(r"Queries per second:\s+(\S+)", printed)[0])
+
+
+def _memory(systems: Sequence[System], when: str) -> None:
+    """Print the memory of the host that answers HTTP and DNS."""
+    ways: dict[str, Callable[[list[int]], int]] = {
+        "RSS": lambda pids: sum(map(resident, pids)),
+        "PSS": lambda pids: sum(map(proportional, pids)),
+        "PSS if alone": alone,
+    }
+    for name, measure in ways.items():
+        ours, *theirs = (measure([*it.reader.pids.values()]) / 2**20 for it in systems)
+        figure = f"a host's {name}, {when}"
+        if theirs:
+            goal = at_most("memory", ours / theirs[0], 1, "x floor")
+            row(figure, f"{ours:.0f} MiB", f"{theirs[0]:.0f} MiB", goal, ratio=theirs[0] / ours)
+        else:
+            row(figure, f"{ours:.0f} MiB")
+
+
+if __name__ == "__main__":
+    _measure(Load(*json.loads(sys.argv[2])))
+    Path(sys.argv[1]).write_text(json.dumps(report.figures))
