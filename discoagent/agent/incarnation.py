@@ -332,6 +332,7 @@ class Incarnation:
         )
         self._events.open(restored.kept, self._settling.incomplete_until)
         self._driver.run(Emit(event) for event in restored.events)
+        self.registry.revive_node()
         removed = self.registry.services.apply().removed
         self.registry.instances.follow_node()
         reason = Cause(CauseWord.RELOAD, b"", self._clock.wall_ms())

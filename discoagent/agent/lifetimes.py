@@ -8,6 +8,7 @@ import heapq
 from collections.abc import Callable, Iterable, Sequence
 
 from discoagent.agent.host.processes import Process, Processes
+from discoagent.agent.node_health import StoredNode
 from discoagent.agent.private_options import PrivateOptions
 from discoagent.core.entry import CauseWord, Entry, Key
 
@@ -197,6 +198,7 @@ class Lifetimes:
         self.given = GivenAddresses()
         self._wrappers: dict[Key, Process] = {}
         self.private = PrivateOptions()
+        self.node = StoredNode()
         self._waiting: dict[Key, asyncio.TimerHandle] = {}
 
     def bind(self, key: Key, process: Process, wrapper: Process | None) -> None:

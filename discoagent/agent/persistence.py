@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 
 from discoagent.agent.host import credentials
 from discoagent.agent.lifetimes import Lifetimes
+from discoagent.agent.node_health import NODE_KEY, as_stored
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent, NodeState
@@ -126,7 +127,8 @@ class Persistence:
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
         """Return the rows of these entries for the store, with the clock that they belong to."""
         shown = (self._row(entry) for entry in entries if entry.shown)
-        return [self._mark(), *shown, *map(_tombstone, self._lifetimes.tombstones.names)]
+        node = [self._lifetimes.node.row()] if self._lifetimes.node.used else []
+        return [self._mark(), *node, *shown, *map(_tombstone, self._lifetimes.tombstones.names)]
 
     def rewrite(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
@@ -134,11 +136,12 @@ class Persistence:
         self._store.replace_entries(self.rows(entries))
 
     def leave(self, entries: Iterable[Entry]) -> None:
-        """Store only static entries and tombstones, for the next start; ignore later changes."""
+        """Store only what outlasts all processes and leases; ignore later changes."""
         self._over = True
         self._changed.clear()
         rows = self.rows(entries)
-        self._store.replace_entries(it for it in rows if _is_static(it) or it[:2] == TOMBSTONE)
+        lasting = (TOMBSTONE, NODE_KEY[:2])
+        self._store.replace_entries(it for it in rows if _is_static(it) or it[:2] in lasting)
 
     def write_ahead(self) -> int:
         """Make the recorded changes survive a kill; return 0, or the number that must be written.
@@ -151,13 +154,17 @@ class Persistence:
             while without_event and not self._over:
                 key = without_event.pop()
                 changed.setdefault(key, self._find(key))
-        if changed:
+        node = lifetimes.node
+        if changed or (node.changed and not self._over):
             rows, self._changed = changed, {}
             with_address = given.keys.intersection(rows)
-            for key in {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}:
+            special = {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}
+            for key in list(rows) if node.checks else special:
                 entry = self._find(key)
                 if entry is not None:
                     rows[key] = self._row(entry)
+            if node.changed:
+                rows[NODE_KEY], node.changed = node.row(), False
             rows[MEMBER_KEY] = self._mark()
             self._keep(rows)
         number = self._store.write_ahead()
@@ -181,6 +188,8 @@ class Persistence:
 
     def _row(self, entry: Entry) -> StoredEntry:
         row = self._row_with_lifetime(entry)
+        if self._lifetimes.node.checks and entry.kind is Kind.SERVICE:
+            row = row._replace(body=as_stored(row.body))
         if entry.key in self._lifetimes.given.keys:
             row = row._replace(address_given=True)
         private = self._lifetimes.private.get(entry.key)

@@ -142,6 +142,18 @@ def read_named(value: object, field: str) -> Check:
     return check
 
 
+def of_node(value: object, field: str) -> Check:
+    """Validate a check of the node."""
+    (check,) = together((read_named(value, field),), field)
+    if check.needs_port:
+        raise InvalidRequest(
+            f"{field}: a node has no port: give {check} a whole URL, or HOST:PORT", field=field
+        )
+    if check.deregister_after_ms is not None:
+        raise InvalidRequest(f"{field}: deregister_after is not for a node's check", field=field)
+    return check
+
+
 def check_id(value: object, field: str) -> str:
     """Validate the id of a check."""
     return _label(value, field, "id")

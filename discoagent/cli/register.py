@@ -308,7 +308,7 @@ def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str) -> int:
 @subcommand(
     "maint",
     example="discoctl maint on web --reason 'new disk' --for 30m\ndiscoctl maint off web\n"
-    "discoctl maint on                     # all instances of this node",
+    "discoctl maint on                     # this node, with all its instances",
     exits=NOT_HERE,
     formats=output.INSTANCE,
 )
@@ -316,25 +316,34 @@ def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str) -> int:
 @click.argument("id", metavar="[ID]", required=False, shell_complete=completes("own instances"))
 @click.option("--reason", metavar="TEXT", help="Reason, shown with the instance on all nodes.")
 @click.option("--for", "duration", type=DURATION, help="End the maintenance after this time.")
+@click.option("--node-only", is_flag=True, help="End that of the node; instances keep their own.")
 def maint(
     options: GlobalOptions,
+    *,
     switch: str,
     id: str | None,  # noqa: A002
     reason: str | None,
     duration: float | None,
+    node_only: bool,
 ) -> int:
-    """Put an instance of this node into maintenance, or end it.
+    """Put an instance, or this node, into maintenance, or end it.
 
-    During maintenance the instance is not usable, whatever its checks report. Without ID the
-    command applies to all instances of this node. `off` also ends `discoctl drain`.
+    During maintenance the instance is not usable, whatever its checks report. `off` also ends
+    `discoctl drain`. Without ID, `on` is for the node: all its instances, also later ones. `off`
+    without ID ends the maintenance of the node and of each instance.
     """
     printer = options.printer()
     if switch == "off" and (reason is not None or duration is not None):
         wrong = "for" if reason is None else "reason"
         usage(f"--{wrong}: only for `discoctl maint on`", wrong)
+    if node_only and id is not None:
+        usage("--node-only: only without an ID", "node-only")
     with options.disco() as disco:
-        found = disco.maint(id, on=switch == "on", reason=reason, duration=duration)
+        on = switch == "on"
+        found = disco.maint(id, on=on, reason=reason, duration=duration, node_only=node_only)
         _print(printer, found, id)
+        if not on and any(it.node_maint for it in found):
+            printer.info("its node is still in maintenance: `discoctl maint off --node-only`")
         return 0
 
 

@@ -250,10 +250,18 @@ def round_trip(ms: float | None) -> str:
     return f"{ms:.2f}ms" if ms < 1 else f"{ms:.1f}ms" if ms < 10 else f"{ms:.0f}ms"
 
 
+def _member_state(it: Member) -> str:
+    """Return the state of a node, with its maintenance or its worst check: `alive (maint)`."""
+    from discoagent.model.check import PASSING, worst
+
+    health = "maint" if it.maint else worst(it.checks)
+    return it.state if health == PASSING else f"{it.state} ({plain(health)})"
+
+
 MEMBERS: TableView[Member] = TableView(
     (
         Column("NODE", lambda it: it.node),
-        Column("STATE", lambda it: it.state),
+        Column("STATE", _member_state),
         Column("ADDRESS", lambda it: plain(it.address)),
         Column("INSTANCES", lambda it: str(it.instances)),
         Column("HEARD", lambda it: span(it.heard_ms)),
@@ -322,6 +330,11 @@ def check_line(it: JsonView) -> str:
     return line + (f": {details}" if details else "")
 
 
+def node_check_line(it: JsonView) -> str:
+    """Return a check of a node by its id, with its state and the reason for it."""
+    return f"{it['id']}: {it['state']}" + (f": {it['reason']}" if it.get("reason") else "")
+
+
 def instance_lines(it: Instance, when: When) -> Iterator[tuple[str, str]]:
     """Yield all fields of an instance as (label, text); the title has no label."""
     yield "", it.name
@@ -333,6 +346,10 @@ def instance_lines(it: Instance, when: When) -> Iterator[tuple[str, str]]:
     yield "Meta", pairs(it.meta)
     for check in it.checks:
         yield "Check", plain(check_line(check))
+    for check in it.node_checks:
+        yield "Node check", plain(node_check_line(check))
+    if it.node_maint and it.own_maint:
+        yield "Node maint", plain(it.node_maint["reason"] or "no reason given")
     yield "Registered", when.ago(it.registered_at)
     yield "Updated", when.ago(it.updated_at)
     yield "Ref", it.ref

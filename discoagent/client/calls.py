@@ -326,10 +326,17 @@ def maint(
     on: bool,
     reason: str | None = None,
     duration: str | float | None = None,
+    node_only: bool = False,
 ) -> Call[list[Instance]]:
-    """Put an instance, or all of the node, into maintenance, or end that."""
+    """Put an instance, or the node, into maintenance, or end that."""
     for_ms = None if duration is None else milliseconds(duration, "for")
-    return Call("maint", {"on": on, "id": name, "reason": reason, "for_ms": for_ms}, _rows)
+    arguments = {"on": on, "id": name, "reason": reason, "for_ms": for_ms}
+    return Call("maint", arguments | ({"node_only": True} if node_only else {}), _rows)
+
+
+def node_checks(operation: str = "node-checks", **arguments: object) -> Call[list[dict[str, Any]]]:
+    """Ask for the checks of the node, or change one; the result has all of them."""
+    return Call(operation, arguments, lambda _, body: list(body["checks"]))
 
 
 def drain(name: str | None) -> Call[list[Instance]]:
@@ -580,7 +587,8 @@ def _detailed(_: list[Any], body: Any) -> Instance:
 
 
 def _member(raw: Mapping[str, Any]) -> Member:
-    return Member(**{name: raw[name] for name in Member._fields if name in raw})
+    member = Member(**{name: raw[name] for name in Member._fields if name in raw})
+    return member._replace(checks=tuple(member.checks))
 
 
 def summaries(

@@ -26,7 +26,7 @@ _STATUSES = {it.value: it for it in Status}
 FOREVER_MS = 2**31  # longer than any agent takes to become ready
 CHANGES_NOTHING = frozenset(
     {"at", "get", "hello", "history", "keys", "list", "members", "ping", "presence", "services"}
-    | {"settings", "status", "topics", "why"}
+    | {"node-checks", "settings", "status", "topics", "why"}
 )
 CHANGES_INSTANCES = frozenset(
     {"deregister", "drain", "maint", "register", "reload", "ttl", "update"}

@@ -3,6 +3,7 @@
     [policy]
     verify_ports = true
     operators = ["alice", "@admin"]
+    maintainers = ["discoagent-door"]
     register = { "web*" = ["www-data", "@deploy"], "db" = ["postgres"], "*" = ["*"] }
     check_networks = ["10.0.0.0/8"]
 
@@ -16,6 +17,7 @@ from fnmatch import fnmatchcase
 from ipaddress import ip_network
 
 EVERYBODY = "*"
+DOOR_USER = "discoagent-door"
 WILDCARD_PATTERNS_MAX = 10_000  # fewer than `fnmatch` keeps compiled
 Grants = tuple[tuple[str, tuple[str, ...]], ...]
 WHO_RULE = 'a list of users, of groups as "@staff", or "*"'
@@ -30,6 +32,7 @@ class Policy:
     operators: tuple[str, ...] = ()
     verify_ports: bool = False
     check_networks: tuple[str, ...] = ()
+    maintainers: tuple[str, ...] = (DOOR_USER,)  # the HTTP door does this for root alone
 
     def grant(self, service: str) -> tuple[str, tuple[str, ...]] | None:
         """Return the pattern for a service and its users; None if everyone may register it."""

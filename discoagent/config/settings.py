@@ -337,6 +337,7 @@ KEYS: Mapping[str, Key] = {
     "log_format": Key(_one_of(LOG_FORMATS)),
     "policy.verify_ports": Key(_flag, _worded),
     "policy.operators": Key(_read(policy.who), _listed),
+    "policy.maintainers": Key(_read(policy.who), _listed),
     "policy.register": Key(_read(policy.grants)),
     "policy.check_networks": Key(_read(policy.networks), _listed),
     "history.rows": Key(_whole(EVENTS_LEAST, HISTORY_ROWS_MAX)),

@@ -53,6 +53,8 @@ class MemberRecord:
 
     `keys` are the fingerprints of the node's cluster keys. The first is that of the key with which
     it listens, empty if it listens without one. `ring` is the digest of its `KeyRing`.
+
+    `health` has the maintenance and the checks of the node, packed; it is empty without them.
     """
 
     endpoint: str
@@ -65,6 +67,7 @@ class MemberRecord:
     ended: "Mapping[Key, Cause]" = field(default_factory=dict)
     keys: tuple[str, ...] = ()
     ring: str = ""
+    health: bytes = b""
 
 
 @dataclass(slots=True, unsafe_hash=True)  # `Final`, not `frozen`, which is slow to create

@@ -17,6 +17,8 @@ BODY_BYTES_MAX = ENTRY_BYTES_MAX + 1024  # with the states and the mode that the
 CAUSE_WORD_BYTES_MAX = 32
 ENDPOINT_BYTES_MAX = 300
 LABELS_MAX = 64
+NODE_CHECKS_MAX = 16
+HEALTH_BYTES_MAX = 2 * ENTRY_BYTES_MAX  # of a node: its checks as added, their states, its mode
 FEATURES_MAX = 64
 REASON_BYTES_MAX = 1_280
 

@@ -38,7 +38,7 @@ def _weight_of_own(body: MemberRecord | ReplicaId) -> int:
         return RECORD_WEIGHT
     labels = sum(len(name) + len(value) for name, value in body.labels.items())
     ends = (weight_of_end(cause, *key[1:]) for key, cause in body.ended.items())
-    return RECORD_WEIGHT + labels + sum(ends)
+    return RECORD_WEIGHT + labels + len(body.health) + sum(ends)
 
 
 @dataclass(slots=True)

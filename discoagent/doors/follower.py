@@ -233,6 +233,13 @@ class Follower:
             self._held.trim()
             await asyncio.sleep(MEMBERS_SECONDS)
 
+    async def refresh_own_member(self) -> Member | None:
+        """Request the members now; return this node's if its checks or maintenance have changed."""
+        before = [(it.checks, it.maint) for it in self.members if it.node == self.node]
+        self._take_members(await self.disco.members())
+        own = (it for it in self.members if it.node == self.node)
+        return next((it for it in own if (it.checks, it.maint) not in before), None)
+
     def _take_members(self, members: Sequence[Member]) -> None:
         before, self.members = self.members, members
         self._held.overlay(

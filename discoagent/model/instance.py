@@ -42,6 +42,16 @@ Json = dict[str, Any]
 JsonView = Mapping[str, Any]  # only read; also fits the types of `model.results`
 NO_META: Mapping[str, str] = MappingProxyType({})
 
+
+class NodeHealth(NamedTuple):
+    """The maintenance and the checks of a node, which count for each of its instances."""
+
+    maint: Mode | None = None
+    checks: tuple[Json, ...] = ()
+
+
+HEALTHY = NodeHealth()
+
 InstanceState = Literal[
     "passing", "warning", "critical", "pending", "maint", "draining", "suspect", "restarting"
 ]
@@ -168,6 +178,12 @@ class Body(NamedTuple):
     checks: tuple[Json, ...] = ()
     mode: Mode | None = None
     extras: JsonView = NO_META  # optional fields by name; unknown ones are kept and ignored
+    node: NodeHealth = HEALTHY  # a copy, which is packed into the extras
+
+    @property
+    def mode_in_effect(self) -> Mode | None:
+        """Its own `maint`, else that of its node, else its `draining`."""
+        return self.mode if self.node.maint is None or _maint(self.mode) else self.node.maint
 
     def pack(self) -> bytes:
         """Return the packed bytes for an entry."""
@@ -183,8 +199,8 @@ class Body(NamedTuple):
             self.ref,
             self.checks,
         ]
-        if self.extras:
-            fields += [self.mode, dict(self.extras)]
+        if self.extras or self.node != HEALTHY:
+            fields += [self.mode_in_effect, _extras_with_node(self)]
         elif self.mode is not None:
             fields.append(self.mode)
         raw: bytes = _pack(fields)
@@ -195,7 +211,7 @@ class Body(NamedTuple):
         """Read the packed bytes of an entry."""
         fields = msgpack.unpackb(raw)
         state, address, port, tags, meta, lifetime, registered, updated, ref, checks = fields[:10]
-        return cls(
+        body = cls(
             address,
             port,
             tuple(tags),
@@ -209,6 +225,24 @@ class Body(NamedTuple):
             Mode.unpacked(fields[10]) if len(fields) > 10 and fields[10] else None,
             fields[11] if len(fields) > 11 and fields[11] else NO_META,
         )
+        return _node_from_extras(body) if body.extras else body
+
+
+def _extras_with_node(body: Body) -> Json:
+    """Return the extras to pack. Readers that ignore them take the mode in effect for its own."""
+    extras = dict(body.extras)
+    if body.node.maint is not None:
+        extras |= {"node_maint": body.node.maint, "own_mode": body.mode}
+    if body.node.checks:
+        extras["node_checks"] = body.node.checks
+    return extras
+
+
+def _node_from_extras(body: Body) -> Body:
+    extras = dict(body.extras)
+    maint, mode = extras.pop("node_maint", None), extras.pop("own_mode", body.mode)
+    node = NodeHealth(maint and Mode.unpacked(maint), tuple(extras.pop("node_checks", ())))
+    return body._replace(mode=mode and Mode.unpacked(mode), extras=extras or NO_META, node=node)
 
 
 PACKED_PASSING = b"\x9a\xa7passing"  # the first bytes of a passing body with ten fields
@@ -251,7 +285,7 @@ class Instance:
     So a list of thousands, of which the caller reads little, costs a quarter.
 
     `maint` is the maintenance in effect: `own_maint`, else `node_maint`. `node_checks` are those of
-    its node, without their targets.
+    its node, without their targets and long notes.
     """
 
     service: str
@@ -291,6 +325,7 @@ class Instance:
 
     def to_json(self) -> Json:
         """Return the JSON value of the contract."""
+        maint = self.node_maint
         return {
             "service": self.service,
             "id": self.id,
@@ -309,6 +344,8 @@ class Instance:
             "maint": self.maint,
             "reason": self.reason,
             **{name: it for name in OWNER_EXTRAS if (it := getattr(self, name))},
+            **({"own_maint": self.own_maint, "node_maint": maint} if maint else {}),
+            **({"node_checks": list(self.node_checks)} if self.node_checks else {}),
         }
 
     @classmethod
@@ -355,10 +392,10 @@ def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | Non
             "registered_at": rfc3339(it.registered_ms),
             "updated_at": rfc3339(it.updated_ms),
             "ref": f"{node}.{it.ref[0]}.{it.ref[1]}",
-            "maint": _maint(it.mode),
+            "maint": _maint(it.mode_in_effect),
             "own_maint": _maint(it.mode),
-            "node_maint": None,
-            "node_checks": (),
+            "node_maint": _maint(it.node.maint),
+            "node_checks": it.node.checks,
             "reason": why if covered else _reason(it),
             "display_name": it.extras.get("display_name"),
             "weights": it.extras.get("weights"),
@@ -373,16 +410,22 @@ def _reason(it: Body) -> str | None:
     """Return the reason for a state that is not passing: its mode, or the check that decides it."""
     if it.state == "passing":
         return None
-    if it.mode is not None:
-        given = it.mode.reason
+    if (mode := it.mode_in_effect) is not None:
+        given = mode.reason
         return f"{it.state}: {given}" if given else _UNEXPLAINED.get(it.state, it.state)
-    for check in it.checks:
-        if check["state"] == it.state:
-            text = check.get("reason") or _UNEXPLAINED.get(it.state, "it fails")
-            return f"{check.get('id', check['kind'])}: {text}" + (
-                ", flapping" if check.get("flapping") else ""
-            )
+    for whose, checks in (("", it.checks), ("node check ", it.node.checks)):
+        for check in checks:
+            if check["state"] == it.state:
+                text = check.get("reason") or _UNEXPLAINED.get(it.state, "it fails")
+                flapping = ", flapping" if check.get("flapping") else ""
+                return f"{whose}{check.get('id', check['kind'])}: {text}{flapping}"
     return None
+
+
+def health_shown(packed: bytes) -> Json:
+    """Return `checks` and `maint` of a `Member`, from the `health` of its member record."""
+    maint, checks = msgpack.unpackb(packed)[:2] if packed else (None, [])
+    return {"checks": checks, "maint": _maint(maint and Mode.unpacked(maint))}
 
 
 def _maint(mode: Mode | None) -> MaintenanceShown | None:

@@ -33,6 +33,7 @@ from discoagent.core.limits import (
     ENTRIES_PER_NODE_MAX,
     FEATURES_MAX,
     FINGERPRINT_CHARACTERS,
+    HEALTH_BYTES_MAX,
     KEYS_HELD_MAX,
     LABELS_MAX,
     NAME_BYTES_MAX,
@@ -341,6 +342,7 @@ def _pack_record(record: MemberRecord) -> list[Any]:
         [[*key, *cause] for key, cause in record.ended.items()],
         record.keys,
         record.ring,
+        *([record.health] if record.health else ()),
     ]
 
 
@@ -357,8 +359,9 @@ def _read_record(reader: Reader) -> MemberRecord:
         ended=_read_ended(reader),
         keys=_read_fingerprints(reader) if width > 9 else (),
         ring=reader.text("member.ring", FINGERPRINT_CHARACTERS, 0) if width > 10 else "",
+        health=reader.blob("member.health", HEALTH_BYTES_MAX) if width > 11 else b"",
     )
-    reader.skip(width - 11)
+    reader.skip(width - 12)
     return record
 
 

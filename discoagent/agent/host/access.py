@@ -33,6 +33,19 @@ class Privileges:
                 kind="permission",
             )
 
+    def is_operator(self, asker: ClientCredentials) -> bool:
+        """Return whether the client may operate this node."""
+        return self._may(asker, self.policy.operators)
+
+    def check_maintainer(self, asker: ClientCredentials, what: str) -> None:
+        """Raise Refused unless the client may set the maintenance and the checks of this node."""
+        if not self._may(asker, (*self.policy.operators, *self.policy.maintainers)):
+            raise Refused(
+                f"{what} is for root, the agent's own user (uid {self._uid}) and operators, not "
+                f'for uid {asker.uid}; `maintainers = ["{asker.uid}"]` in [policy] permits it',
+                kind="permission",
+            )
+
     def check_register(self, asker: ClientCredentials, service: str) -> None:
         """Raise Refused unless the client may register a service with this name."""
         grant = self.policy.grant(service)
@@ -48,7 +61,7 @@ class Privileges:
 
     def sees_output(self, asker: ClientCredentials, owner: bytes) -> bool:
         """Return whether the client may see the output of this owner's checks (maybe secrets)."""
-        return asker.uid == unpack_owner(owner).uid or self._may(asker, self.policy.operators)
+        return asker.uid == unpack_owner(owner).uid or self.is_operator(asker)
 
     def is_trusted(self, uid: int) -> bool:
         """Return whether a user may do everything: root, or the agent's own user."""

@@ -129,6 +129,31 @@ class MaintCall(NamedTuple):
     id: Target | None = None
     reason: str | None = None
     for_ms: int | None = None
+    node_only: bool = False
+
+
+class NodeChecksCall(NamedTuple):
+    """Ask for the checks of this node."""
+
+
+class AddNodeCheckCall(NamedTuple):
+    """Add a check to this node, or replace the one with its id."""
+
+    check: HealthCheck
+
+
+class RemoveNodeCheckCall(NamedTuple):
+    """Remove the check of this node with this id."""
+
+    check: str
+
+
+class NodeTtlCall(NamedTuple):
+    """Report the state of a `ttl` check of this node."""
+
+    word: str
+    note: str = ""
+    check: str | None = None
 
 
 class DrainCall(NamedTuple):
@@ -435,6 +460,18 @@ OPERATIONS: Mapping[str, Operation] = {
             "id": rules.or_none(rules.target),
             "reason": rules.or_none(rules.line),
             "for_ms": rules.or_none(rules.ttl_ms),
+            "node_only": rules.flag,
+        },
+    ),
+    "node-checks": Operation(NodeChecksCall, {}),
+    "add-node-check": Operation(AddNodeCheckCall, {"check": check_rules.of_node}),
+    "remove-node-check": Operation(RemoveNodeCheckCall, {"check": check_rules.check_id}),
+    "node-ttl": Operation(
+        NodeTtlCall,
+        {
+            "word": check_rules.word,
+            "note": check_rules.note,
+            "check": rules.or_none(check_rules.check_id),
         },
     ),
     "drain": Operation(DrainCall, {"id": rules.or_none(rules.target)}),

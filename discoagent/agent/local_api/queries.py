@@ -22,6 +22,7 @@ from discoagent.model.instance import (
     PACKED_PASSING,
     USABLE_STATES,
     Instance,
+    health_shown,
     packed_state,
     packed_tags,
 )
@@ -383,6 +384,7 @@ class Queries:
                 "labels": dict(view.record.labels) if view.record else {},
                 "key": self._key(view),
                 "quarantined": view.quarantined or None,
+                **health_shown(view.record.health if view.record else b""),
             }
             for view in views
         ]

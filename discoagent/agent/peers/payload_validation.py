@@ -98,6 +98,8 @@ def _check_entries(entries: Iterable[Entry]) -> None:
             if type(entry.body) is MemberRecord:
                 for cause in entry.body.ended.values():
                     _check_cause(cause)
+                if entry.body.health and not _holds(entry.body.health, _is_health):
+                    raise WireError("entry", "the health of a node cannot be read")
             continue
         if not _holds(entry.body, is_body):
             raise WireError("entry", f"the body of {entry.name}/{entry.id} cannot be read")
@@ -178,6 +180,14 @@ def _is_check(value: dict[str, Any]) -> bool:
     )
 
 
+def _is_health(fields: list[Any]) -> bool:
+    return _is_mode(fields[0]) and _is_node_checks(fields[1])
+
+
+def _is_node_checks(value: object) -> bool:
+    return type(value) is list and all(_is_check(it) and "id" in it for it in value)
+
+
 def _is_mode(value: object) -> bool:
     if value is None:
         return True
@@ -223,6 +233,9 @@ _EXTRAS: dict[str, Callable[[Any], bool]] = {
     "weights": _is_weights,
     "tagged_addresses": _is_tagged_addresses,
     "tag_override": lambda value: type(value) is bool,
+    "node_maint": _is_mode,
+    "own_mode": _is_mode,
+    "node_checks": _is_node_checks,
 }
 
 

@@ -15,10 +15,12 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Row, body_of, row_of
+from discoagent.agent.node_health import without_copy
 from discoagent.agent.registry.quotas import UserShares, size_of
 from discoagent.api import rules
 from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
+from discoagent.core.limits import ENTRY_BYTES_MAX, NAME_BYTES_MAX
 from discoagent.errors import InvalidRequest, NoInstance, Refused
 from discoagent.model.instance import Lifetime, Owner, unpack_owner
 
@@ -88,6 +90,7 @@ class Entries:
         self.given = lifetimes.given
         self.wall_ms = driver.wall_ms
         self.private = lifetimes.private
+        self.stored_node = lifetimes.node
         self._uid = uid
         self._gone = gone
         self._last_own: tuple[ClientCredentials, Ownership] | None = None
@@ -210,7 +213,7 @@ class Entries:
 
     def check_size(self, before: Entry, after: Entry) -> None:
         """Raise InvalidRequest if a user may not make this change because of its size."""
-        rules.entry_size(after.name, after.id, body_of(after))
+        check_entry_size(after)
         self._shares.check_growth(unpack_owner(after.owner).uid, size_of(after) - size_of(before))
 
     def check_may_change(self, asker: ClientCredentials, entry: Entry, what: str) -> None:
@@ -268,8 +271,8 @@ class Entries:
     ) -> Row:
         """Add an entry."""
         entry = Entry(*key, ownership.owner, body)
-        size = rules.entry_size(entry.name, entry.id, body) + len(ownership.owner)
-        self._shares.add(ownership.owner, size)
+        check_entry_size(entry)
+        self._shares.add(ownership.owner, size_of(entry))
         self._driver.put(entry, Cause(word, ownership.actor, at_ms))
         self._bind(key, ownership)
         return self.row(entry)
@@ -366,6 +369,14 @@ class Entries:
 
     def _process_of(self, asker: ClientCredentials) -> Process | None:
         return self._lifetimes.processes.find(asker.pid) if asker.pid else None
+
+
+def check_entry_size(entry: Entry) -> None:
+    """Raise InvalidRequest if an entry is too large. What its node adds does not count."""
+    body = body_of(entry)
+    if entry.kind is Kind.SERVICE and len(body) > ENTRY_BYTES_MAX - 2 * NAME_BYTES_MAX:
+        body = without_copy(body)
+    rules.entry_size(entry.name, entry.id, body)
 
 
 def _is_root_master(process: Process, asker: ClientCredentials) -> bool:

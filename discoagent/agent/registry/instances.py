@@ -24,13 +24,13 @@ from discoagent.agent.local_api.operations import (
 from discoagent.agent.local_api.queries import Queries, Row, body_of, name_of
 from discoagent.agent.private_options import Private
 from discoagent.agent.registry.admission import Admission
-from discoagent.agent.registry.entries import Entries, Ownership, Stamp
+from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_entry_size
 from discoagent.api import rules
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.replica import Shown
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused
-from discoagent.model.check import PASSING, PORT, Json, carried, of, private_of, worst
+from discoagent.model.check import PASSING, PORT, Json, carried, of, private_of
 from discoagent.model.instance import DRAINING, Body, unpack_owner
 
 _OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on
@@ -52,6 +52,7 @@ class Instances:
     ) -> None:
         """`address` is the default address of an instance."""
         self._entries = entries
+        self._node = entries.stored_node
         self._queries = queries
         self._checking = checking
         self._admission = admission
@@ -70,7 +71,7 @@ class Instances:
         It saves about 3 % of the time that a change takes to reach another node's watcher.
         A test compares it with `register`. Add another fast path only for a gain that users notice.
         """
-        if call[_OPTIONS] != _NO_OPTIONS or self._admission.restricts:
+        if call[_OPTIONS] != _NO_OPTIONS or self._admission.restricts or any(self._node.copy):
             return None
         entries = self._entries
         service, port, address, instance, tags, meta = call[:6]
@@ -235,7 +236,7 @@ class Instances:
             return True
         body = self._new(call, key, ownership, self._entries.stamp(call, self._entries.wall_ms()))
         self._entries.check_room("service", ownership.owner)
-        rules.entry_size(key[1], key[2], body.pack())
+        check_entry_size(Entry(*key, ownership.owner, body.pack()))
         uid = unpack_owner(ownership.owner).uid
         if not body.checks or not self._checking.start_first_checks(
             key, uid, body, private_of(call.checks), lambda: self._looked(key)
@@ -283,7 +284,7 @@ class Instances:
         if call.checks:
             found = self._checking.found(key, unpack_owner(ownership.owner).uid, body)
             checks = carried(call.checks, found) + checks
-        return body._replace(checks=checks, state=worst(checks)) if checks else body
+        return self._node.stamp(body._replace(checks=checks))
 
     def _change(self, call: RegisterCall, before: Entry, ownership: Ownership) -> Row:
         """Repeat a registration of the same owner: nothing happens if nothing differs."""
@@ -336,7 +337,7 @@ class Instances:
         held = Body.unpack(body_of(entry))
         body = Body.unpack(body_of(former))._replace(address=held.address, mode=held.mode)
         try:
-            self._pass_on(body._replace(state=_state(body)), private, entry, ownership)
+            self._pass_on(self._node.stamp(body), private, entry, ownership)
         except DiscoError:  # it is larger, and its user has no room left
             return False
         return True
@@ -376,7 +377,7 @@ class Instances:
             lifetime=ownership.lifetime,
             checks=carried(call.checks, held.checks) + port_checks,
         )
-        return body._replace(state=_state(body))
+        return self._node.stamp(body)
 
     def _port_checks(self, call: RegisterCall, ownership: Ownership) -> tuple[Json, ...]:
         """Return the check that the process listens on its port, if that is required."""
@@ -444,10 +445,17 @@ class Instances:
         """Change the body of an entry, and its private options if given; its owner stays."""
         if private is None:
             private = self._entries.private.get(entry.key)
-        body = body._replace(state=_state(body), updated_ms=max(cause.at, body.registered_ms))
+        body = self._node.stamp(body._replace(updated_ms=max(cause.at, body.registered_ms)))
         row = self._entries.alter(entry, body.pack(), cause)
         self._bind(entry.key, entry.owner, body, private)
         return row
+
+    def follow_health(self, entry: Entry, cause: Cause) -> Row:
+        """Give an instance the present maintenance and checks of its node, unless it has them."""
+        held = Body.unpack(body_of(entry))
+        if self._node.stamp(held) == held:
+            return self._entries.row(entry)
+        return self.alter(entry, held, cause._replace(at=self._entries.wall_ms()))
 
     def follow_node(self) -> None:
         """Move the restored instances that were given no address to the node's present one."""
@@ -513,11 +521,6 @@ class Instances:
             entry = shown.entry
         self._entries.check_may_change(asker, entry, name_of(node, entry))
         return entry
-
-
-def _state(body: Body) -> str:
-    """Return the state of an instance: its mode if it has one, else that of its checks."""
-    return body.mode.state if body.mode is not None else worst(body.checks)
 
 
 def _is_child(ownership: Ownership, entry: Entry) -> bool:

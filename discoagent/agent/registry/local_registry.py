@@ -20,11 +20,14 @@ from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.node_health import NODE_KEY, as_stored
 from discoagent.agent.persistence import TOMBSTONE, boot_of, marks_given_addresses
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.maintenance import Maintenance
+from discoagent.agent.registry.node_checks import NodeChecks
+from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.core.effects import EntryEvent, EventKind
@@ -79,11 +82,25 @@ class LocalRegistry:
             uid=uid,
             gone=self._gone,
         )
-        self.instances = Instances(
-            self._entries, queries, self.checking, Admission(uid, privileges), address
+        admission = Admission(uid, privileges)
+        self.instances = Instances(self._entries, queries, self.checking, admission, address)
+        self._node = NodeState(
+            loop=loop, driver=driver, entries=self._entries, instances=self.instances
         )
         self.maintenance = Maintenance(
-            loop=loop, entries=self._entries, instances=self.instances, privileges=privileges
+            loop=loop,
+            entries=self._entries,
+            instances=self.instances,
+            node=self._node,
+            privileges=privileges,
+        )
+        self._node_checks = NodeChecks(
+            entries=self._entries,
+            state=self._node,
+            checking=self.checking,
+            admission=admission,
+            privileges=privileges,
+            address=address,
         )
         self.tracked = TrackedMetas(self._entries)
         self.services = ServiceFiles(
@@ -96,8 +113,15 @@ class LocalRegistry:
         )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
-        """Return the handlers of the operations for maintenance and service files."""
-        return {**self.maintenance.handlers(replies), **self.services.handlers(replies)}
+        """Return the handlers of the operations for the node and for service files."""
+        parts = (self.maintenance, self._node_checks, self.services)
+        return {call: it for part in parts for call, it in part.handlers(replies).items()}
+
+    def revive_node(self) -> None:
+        """Continue the checks and the maintenance of the node from the previous incarnation."""
+        self._node.revive()
+        self._node_checks.revive()
+        self.maintenance.end_in_time(NODE_KEY, self.lifetimes.node.maint)
 
     def revive(self, entry: Entry) -> None:
         """Continue the checks and the mode of an entry from the previous incarnation."""
@@ -106,7 +130,7 @@ class LocalRegistry:
             body = Body.unpack(raw)
             uid, private = unpack_owner(entry.owner).uid, self.lifetimes.private.get(entry.key)
             self.checking.bind(entry.key, uid, body, Hurry.NONE, private)
-            self.maintenance.revive(entry, body)
+            self.maintenance.end_in_time(entry.key, body.mode)
 
     def _ended(self, keys: Sequence[Key], word: str) -> None:
         self._entries.ended([key for key in keys if not self.instances.give_back(key)], word)
@@ -115,11 +139,15 @@ class LocalRegistry:
         self.instances.forget(key)
 
     def _checked(self, key: Key) -> None:
-        self.instances.checked(key)
+        if key[0] is Kind.MEMBER:
+            self._node_checks.checked(key)
+        else:
+            self.instances.checked(key)
 
     def close(self) -> None:
         """Stop all checks and timers. No entry ends because of this."""
         self.maintenance.close()
+        self._node.close()
         self.checking.close()
         self.lifetimes.close()
 
@@ -147,13 +175,18 @@ def restore(
     back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
     boot = boot_of(driver.replica.own)
     all_given = not marks_given_addresses(rows)  # any address may have been given, so each stays
+    node = next((row for row in rows if row.key == NODE_KEY), None)
+    if node is not None:
+        lifetimes.node.restore(node)
+        restored.kept.append(node)
     for row in rows:
         if row.kind == Kind.MEMBER:
             if row[:2] == TOMBSTONE:
                 lifetimes.tombstones.names[row.id] = None
                 restored.kept.append(row)
             continue
-        entry = Entry(Kind(row.kind), row.name, row.id, row.owner, row.body)
+        body = lifetimes.node.restored(row.body) if row.kind == Kind.SERVICE else row.body
+        entry = Entry(Kind(row.kind), row.name, row.id, row.owner, body)
         try:
             bound = _bound(row, entry, lifetimes, boot, wall_ms)
         except DiscoError as error:  # the agent must start nevertheless
@@ -166,7 +199,8 @@ def restore(
             given = entry.kind is Kind.SERVICE and (all_given or row.address_given)
             if given:
                 lifetimes.given.keys.add(entry.key)
-            restored.kept.append(row._replace(address_given=True) if given else row)
+            kept = row if body is row.body else row._replace(body=as_stored(body))
+            restored.kept.append(kept._replace(address_given=True) if given else kept)
         else:
             cause = Cause(_ending(entry), b"", wall_ms)
             restored.ended[entry.key] = cause

@@ -9,13 +9,14 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import DrainCall, MaintCall
 from discoagent.agent.local_api.queries import Row, body_of
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.node_health import NODE_KEY
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
-from discoagent.api.rules import Target
+from discoagent.agent.registry.node_state import TURN, NodeState
 from discoagent.core.entry import Cause, CauseWord, Entry, Key
+from discoagent.errors import InvalidRequest
 from discoagent.model.instance import DRAINING, MAINT, Body, Mode
 
-TURN = 0.005  # seconds for the changes of a whole node before other work gets a turn
 LOOK_SECONDS = 30.0  # between two looks at the wall clock
 
 
@@ -31,7 +32,7 @@ class End(NamedTuple):
 
 
 class Maintenance:
-    """Sets and ends the modes of this node's instances. A `maint` may end by itself."""
+    """Sets and ends the modes of this node and of its instances. A `maint` may end by itself."""
 
     def __init__(
         self,
@@ -39,12 +40,14 @@ class Maintenance:
         loop: asyncio.AbstractEventLoop,
         entries: Entries,
         instances: Instances,
+        node: NodeState,
         privileges: Privileges,
     ) -> None:
         """`privileges` decide which users may change all instances of the node."""
         self._loop = loop
         self._entries = entries
         self._instances = instances
+        self._node = node
         self._privileges = privileges
         self._ends: dict[Key, End] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -71,19 +74,33 @@ class Maintenance:
         return {MaintCall: maint, DrainCall: drain}
 
     def maint(self, call: MaintCall, asker: ClientCredentials) -> Iterator[Row]:
-        """Set or end maintenance, one instance for each row; ending it also ends `draining`."""
-        if not call.on:
-            return self._set(call.id, asker, "maint", None)
+        """Set or end maintenance, one instance for each row; ending it also ends `draining`.
+
+        Ending that of the node also ends those of its instances, unless `node_only`.
+        """
         until_ms = None if call.for_ms is None else self._entries.wall_ms() + call.for_ms
-        return self._set(call.id, asker, "maint", Mode(MAINT, call.reason, until_ms))
+        mode = Mode(MAINT, call.reason, until_ms) if call.on else None
+        cause = Cause(CauseWord.MAINT, self._entries.actor(asker), self._entries.wall_ms())
+        if call.id is not None:
+            if call.node_only:
+                raise InvalidRequest("node_only: is not allowed with an id", field="node_only")
+            return self._set([self._instances.own(call.id, asker)], mode, cause)
+        if call.on or call.node_only:
+            self._privileges.check_maintainer(asker, "maint of a whole node")
+            self._set_node(mode, cause)
+            found = self._present(self._entries.services())
+            return (self._instances.follow_health(entry, cause) for entry in found)
+        self._privileges.check_operator(asker, "maint of a whole node")
+        self._set_node(None, cause)
+        return self._set(self._entries.services(), None, cause)
 
     def drain(self, call: DrainCall, asker: ClientCredentials) -> Iterator[Row]:
         """Set instances to draining, one for each row: they get no new requests."""
-        return self._set(call.id, asker, "drain", Mode(DRAINING))
-
-    def revive(self, entry: Entry, body: Body) -> None:
-        """Continue the mode of an entry from the previous incarnation."""
-        self._keep(entry.key, body.mode)
+        if call.id is None:
+            self._privileges.check_operator(asker, "drain of a whole node")
+        found = [self._instances.own(call.id, asker)] if call.id else self._entries.services()
+        cause = Cause(CauseWord.DRAINED, self._entries.actor(asker), self._entries.wall_ms())
+        return self._set(found, Mode(DRAINING), cause)
 
     def close(self) -> None:
         """Stop the timer."""
@@ -91,30 +108,28 @@ class Maintenance:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _set(
-        self, target: Target | None, asker: ClientCredentials, word: str, mode: Mode | None
-    ) -> Iterator[Row]:
-        if target is not None:
-            found = [self._instances.own(target, asker)]
-        else:
-            self._privileges.check_operator(asker, f"{word} of a whole node")
-            found = self._entries.services()
-        cause = CauseWord.DRAINED if mode == Mode(DRAINING) else CauseWord.MAINT
-        actor = self._entries.actor(asker)
-        present = (self._entries.get(key) for key in [entry.key for entry in found])
-        return (self._become(entry, mode, cause, actor) for entry in present if entry is not None)
+    def _set_node(self, mode: Mode | None, cause: Cause) -> None:
+        self._node.set_maint(mode, cause)
+        self.end_in_time(NODE_KEY, mode)
 
-    def _become(self, entry: Entry, mode: Mode | None, word: str, actor: bytes) -> Row:
+    def _set(self, found: list[Entry], mode: Mode | None, cause: Cause) -> Iterator[Row]:
+        return (self._become(entry, mode, cause) for entry in self._present(found))
+
+    def _present(self, found: list[Entry]) -> Iterator[Entry]:
+        """Yield these entries as they are at that moment, unless they have ended."""
+        return filter(None, (self._entries.get(entry.key) for entry in found))
+
+    def _become(self, entry: Entry, mode: Mode | None, cause: Cause) -> Row:
         body = Body.unpack(body_of(entry))
         if body.mode == mode:
-            return self._entries.row(entry)
-        cause = Cause(word, actor, self._entries.wall_ms())
-        row = self._instances.alter(entry, body._replace(mode=mode), cause)
-        self._keep(entry.key, mode)
+            return self._instances.follow_health(entry, cause)
+        now = cause._replace(at=self._entries.wall_ms())
+        row = self._instances.alter(entry, body._replace(mode=mode), now)
+        self.end_in_time(entry.key, mode)
         return row
 
-    def _keep(self, key: Key, mode: Mode | None) -> None:
-        """Schedule the end of a mode."""
+    def end_in_time(self, key: Key, mode: Mode | None) -> None:
+        """Schedule the end of the mode of an instance, or of the node."""
         self._ends.pop(key, None)
         if mode is not None and mode.until_ms is not None:
             left = (mode.until_ms - self._entries.wall_ms()) / 1000
@@ -141,8 +156,11 @@ class Maintenance:
             self._look_in(min(end.at for end in self._ends.values()) - now)
 
     def _over(self, key: Key) -> None:
-        entry = self._entries.get(key)
-        if entry is not None:
+        cause = Cause(CauseWord.MAINT, b"", self._entries.wall_ms())
+        if key == NODE_KEY:
+            self._node.set_maint(None, cause)
+            self._node.spread(cause)
+        elif (entry := self._entries.get(key)) is not None:
             mode = Body.unpack(body_of(entry)).mode
             if mode is not None and mode.until_ms is not None:
-                self._become(entry, None, CauseWord.MAINT, b"")
+                self._become(entry, None, cause)

@@ -347,18 +347,20 @@ class RegistrationMethods:
         on: bool = True,
         reason: str | None = None,
         duration: str | float | None = None,
+        node_only: bool = False,
     ) -> list[Instance]:
-        """Put instances of this node into maintenance, or end it.
+        """Put an instance of this node, or the node, into maintenance, or end it.
 
-        During maintenance they are not usable, whatever their checks report.
+        During maintenance instances are not usable, whatever their checks report. That of the node
+        covers all its instances, also later ones.
 
         Args:
             id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node; None:
-                all instances of this node, for which only root and the agent's own user have the
-                permission.
-            on: False ends the maintenance, and also a `drain`.
+                the node, for which only operators have the permission.
+            on: False ends the maintenance, and also a `drain`; without `id` those of all instances.
             reason: a text that all nodes show with the instance.
             duration: end the maintenance after this time, such as "10m", or seconds.
+            node_only: end that of the node alone; instances keep their own, and their `drain`.
 
         Returns: the instances afterwards.
 
@@ -371,7 +373,19 @@ class RegistrationMethods:
         Example:
             disco.maint("web/web-8080", reason="new disk", duration="10m")
         """
-        return self._pool.ask(calls.maint(id, on=on, reason=reason, duration=duration))
+        call = calls.maint(id, on=on, reason=reason, duration=duration, node_only=node_only)
+        return self._pool.ask(call)
+
+    def node_checks(self) -> list[dict[str, Any]]:
+        """Return the checks of this node, with the details that `get` has for an instance's.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            failing = [it["id"] for it in disco.node_checks() if it["state"] != "passing"]
+        """
+        return self._pool.ask(calls.node_checks())
 
     def drain(self, id: str | None = None) -> list[Instance]:  # noqa: A002
         """Stop sending new clients to instances of this node: their state becomes `draining`.

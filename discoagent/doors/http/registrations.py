@@ -25,7 +25,7 @@ from discoagent.doors.follower import Follower
 from discoagent.endpoints import parse_ip
 from discoagent.errors import AgentUnavailable, NoInstance, Refused
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
-from discoagent.model.instance import Instance
+from discoagent.model.instance import Instance, Json
 
 VIA = "via"  # the key of the meta with the requester
 SHOWN_SECONDS = 0.25  # for a change to arrive from the agent
@@ -172,6 +172,26 @@ class Registrar:
             await self._until(before, lambda shown: shown is None)
             return before
 
+    async def node_maint(self, requester: str, *, on: bool, reason: str | None = None) -> None:
+        """Set or end the maintenance of this node. Instances keep their own."""
+        _check_root(requester, "the maintenance of the node")
+        await self._follower.disco.maint(on=on, reason=reason or None, node_only=True)
+        await self._node_shown()
+
+    async def _node_shown(self) -> None:
+        """Wait until the follower has a change of the node, so that the client can read it."""
+        if (me := await self._follower.refresh_own_member()) is None:
+            return
+        wanted = _health(me.maint, me.checks)
+
+        def same(shown: Instance | None) -> bool:
+            return shown is None or _health(shown.node_maint, shown.node_checks) == wanted
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SHOWN_SECONDS):
+                for instance in self._follower.own():
+                    await self._until(instance, same)
+
     async def _shown(self, made: Instance) -> Instance:
         """Wait until the follower has a change, so that the client can read it."""
 
@@ -191,6 +211,20 @@ class Registrar:
                 return
             index = self._follower.service_index(about.service)
             await self._follower.wait_change(about.service, index, left)
+
+
+def _health(maint: object, checks: Iterable[Json]) -> object:
+    return maint, [(it["id"], it["state"]) for it in checks]
+
+
+def _check_root(requester: str, what: str) -> None:
+    """Raise Refused unless this is root, or the door's own user, who could ask the agent itself."""
+    if requester not in {ROOT, f"http/{os.geteuid()}"}:
+        raise Refused(
+            f"{what} takes out the instances of all users, so over HTTP only root may change it, "
+            f"not {requester}; operators can use `discoctl`",
+            kind="owner",
+        )
 
 
 def sees_output(request: web.BaseRequest, instance: Instance) -> bool:

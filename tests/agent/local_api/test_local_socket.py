@@ -83,6 +83,8 @@ def test_members(agent: AgentProcess, asker: Raw) -> None:
         "labels": {},
         "key": None,
         "quarantined": None,
+        "checks": [],
+        "maint": None,
     }
 
 

@@ -1,0 +1,113 @@
+"""The maintenance and the checks of this node: as they are stored, and in its instances' bodies."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import msgpack
+
+from discoagent.core.entry import Kind
+from discoagent.core.limits import BODY_BYTES_MAX
+from discoagent.model.check import Json, worst
+from discoagent.model.instance import HEALTHY, MAINT, Body, Mode, NodeHealth
+from discoagent.store.rows import StoredEntry
+
+NODE_KEY = (Kind.MEMBER, "node", "health")  # of its row in the store; no entry can have it
+COPIED = ("kind", "state", "flapping", "interval_ms", "id", "name", "notes", "reason")
+NOTES_COPIED = 256  # characters: thousands of instances may have them
+_MARK = b"\xaanode_maint", b"\xabnode_checks"  # packed keys: a body without them has no copy
+
+
+class NodeCheck(NamedTuple):
+    """A check of the node. It runs as `uid`; `file` is its service file, if it has one."""
+
+    held: Json
+    private: Json
+    uid: int
+    file: str | None = None
+
+
+class StoredNode:
+    """The maintenance of this node, and its checks by id."""
+
+    def __init__(self) -> None:
+        self.maint: Mode | None = None
+        self.checks: Mapping[str, NodeCheck] = {}
+        self.copy = HEALTHY  # for each instance
+        self.used = False  # the store has a row, or gets one
+        self.changed = False  # since it was last persisted
+
+    def set(self, maint: Mode | None, checks: Mapping[str, NodeCheck]) -> None:
+        """Replace both."""
+        self.maint, self.checks = maint, checks
+        self.copy = NodeHealth(maint, tuple(_copied(it.held) for it in checks.values()))
+        self.used = self.changed = True
+
+    def row(self) -> StoredEntry:
+        """Return the row for the store."""
+        return StoredEntry(*NODE_KEY, b"", msgpack.packb([self.maint, list(self.checks.values())]))
+
+    def restore(self, row: StoredEntry) -> None:
+        """Take what is stored."""
+        maint, checks = msgpack.unpackb(row.body)[:2]
+        by_id = {it[0]["id"]: NodeCheck(*it[: len(NodeCheck._fields)]) for it in checks}
+        self.set(maint and Mode.unpacked(maint), by_id)
+
+    def stamp(self, body: Body) -> Body:
+        """Return a body with its state, and with as much of the copy as an entry has room for."""
+        body = body._replace(state=_state(body, self.copy), node=self.copy)
+        if self.copy == HEALTHY or len(body.pack()) <= BODY_BYTES_MAX:
+            return body
+        body = body._replace(node=_brief(self.copy))
+        return body if len(body.pack()) <= BODY_BYTES_MAX else body._replace(node=HEALTHY)
+
+    def restored(self, raw: bytes) -> bytes:
+        """Return the body of a stored instance as it was before `as_stored`."""
+        if not has_copy(raw):
+            return raw
+        body = Body.unpack(raw)
+        if not self.used:  # a release dropped the row, and took the maintenance for the instance's
+            body = body._replace(mode=body.mode_in_effect, node=HEALTHY)
+        return body._replace(state=_state(body, body.node)).pack()
+
+
+def as_stored(raw: bytes) -> bytes:
+    """Return a body whose state ignores the node's checks.
+
+    After a rollback nothing runs them, so an instance would stay critical for ever.
+    """
+    if not has_copy(raw):
+        return raw
+    body = Body.unpack(raw)
+    return body._replace(state=_state(body, NodeHealth(body.node.maint))).pack()
+
+
+def has_copy(raw: bytes) -> bool:
+    """Return whether a packed body may have a copy of its node's health."""
+    return _MARK[0] in raw or _MARK[1] in raw
+
+
+def without_copy(raw: bytes) -> bytes:
+    """Return the part of an instance's body that counts for its size."""
+    return Body.unpack(raw)._replace(node=HEALTHY).pack() if has_copy(raw) else raw
+
+
+def _state(body: Body, node: NodeHealth) -> str:
+    if node.maint is not None:
+        return MAINT
+    return worst((*body.checks, *node.checks)) if body.mode is None else body.mode.state
+
+
+def _brief(node: NodeHealth) -> NodeHealth:
+    """Return a copy without texts, and with the worst check alone."""
+    state = worst(node.checks)
+    deciding = [_part(it, COPIED[:5]) for it in node.checks if it["state"] == state]
+    return NodeHealth(node.maint and node.maint._replace(reason=None), tuple(deciding[:1]))
+
+
+def _copied(check: Json) -> Json:
+    copy = _part(check, COPIED)
+    return copy | {"notes": copy["notes"][:NOTES_COPIED]} if "notes" in copy else copy
+
+
+def _part(check: Json, keys: tuple[str, ...]) -> Json:
+    return {key: check[key] for key in keys if key in check}

@@ -1,0 +1,128 @@
+"""Passes the health of this node on: to its member record, and to each of its instances."""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+import msgpack
+
+from discoagent.agent.driver import Driver
+from discoagent.agent.local_api.queries import HERE, body_of
+from discoagent.agent.node_health import NodeCheck, has_copy
+from discoagent.agent.registry.entries import Entries
+from discoagent.agent.registry.instances import Instances
+from discoagent.core.entry import Cause, CauseWord, Key, Kind
+from discoagent.model.instance import HEALTHY, Mode
+
+TURN = 0.005  # seconds for the changes of a whole node before other work gets a turn
+REPEAT_SECONDS = 5.0
+DROPPING_VERSIONS = ("0.1.", "0.2.")  # they pass a member record on without its health
+
+
+class NodeState:
+    """Changes the maintenance and the checks of this node."""
+
+    def __init__(
+        self,
+        *,
+        loop: asyncio.AbstractEventLoop,
+        driver: Driver,
+        entries: Entries,
+        instances: Instances,
+    ) -> None:
+        self._loop = loop
+        self._driver = driver
+        self._entries = entries
+        self._instances = instances
+        self._stored = entries.stored_node
+        self._behind: deque[Key] = deque()  # instances whose copy may be outdated
+        self._cause = Cause(CauseWord.CHECK, b"", 0)
+        self._waiting: list[Callable[[], object]] = []
+        self._turn: asyncio.Handle | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._repeats = 0
+        self._was_mixed = False
+
+    def set_maint(self, maint: Mode | None, cause: Cause) -> None:
+        """Set or end the maintenance. The caller passes it to the instances."""
+        if maint != self._stored.maint:
+            self._stored.set(maint, self._stored.checks)
+            self._announce(cause)
+
+    def set_checks(self, checks: Mapping[str, NodeCheck], cause: Cause) -> None:
+        """Replace the checks, and begin to pass them to the instances."""
+        if checks != self._stored.checks:
+            before = self._stored.copy
+            self._stored.set(self._stored.maint, checks)
+            self._announce(cause)
+            if self._stored.copy != before:
+                self.spread(cause)
+
+    def revive(self) -> None:
+        """Continue after a restart, which may have interrupted `spread`."""
+        if not self._stored.used:
+            return
+        cause = Cause(CauseWord.UPDATED, b"", self._entries.wall_ms())
+        self._announce(cause)
+        copies = (has_copy(body_of(entry)) for entry in self._entries.services())
+        if self._stored.copy != HEALTHY or any(copies):
+            self.spread(cause)
+
+    def spread(self, cause: Cause) -> None:
+        """Update the copy in each instance; other work gets turns meanwhile."""
+        # Those that still wait stay first, so that frequent changes leave none behind.
+        waiting = set(self._behind)
+        own = (it.key for it in self._driver.replica.own if it.kind is Kind.SERVICE)
+        self._behind.extend(key for key in own if key not in waiting)
+        self._cause = cause
+        if self._turn is None:
+            self._take_turn()
+
+    def when_spread(self, then: Callable[[], object]) -> None:
+        """Call `then` once each instance has the changes so far."""
+        if self._turn is None:
+            then()
+        else:
+            self._waiting.append(then)
+
+    def close(self) -> None:
+        """Stop the timers."""
+        for handle in (self._turn, self._timer):
+            if handle is not None:
+                handle.cancel()
+
+    def _take_turn(self) -> None:
+        self._turn = None
+        until = self._loop.time() + TURN
+        while self._behind:
+            entry = self._entries.get(self._behind.popleft())
+            if entry is not None:
+                self._instances.follow_health(entry, self._cause)
+            if self._behind and self._loop.time() >= until:
+                self._turn = self._loop.call_soon(self._take_turn)
+                return
+        waiting, self._waiting = self._waiting, []
+        for then in waiting:
+            then()
+
+    def _announce(self, cause: Cause) -> None:
+        record = self._driver.replica.own.record
+        assert record is not None
+        health = b""
+        if self._stored.copy != HEALTHY:
+            checks = [it.held for it in self._stored.checks.values()]
+            health = msgpack.packb([self._stored.maint, checks, self._repeats])
+            if self._timer is None:
+                self._timer = self._loop.call_later(REPEAT_SECONDS, self._repeat)
+        self._driver.update_record(replace(record, health=health), cause)
+
+    def _repeat(self) -> None:
+        """Make the record a new step while a peer may have got it through an earlier release."""
+        self._timer = None
+        records = (it.record for it in self._driver.members() if it.state in HERE)
+        mixed = any(it and it.version.startswith(DROPPING_VERSIONS) for it in records)
+        if mixed or self._was_mixed:
+            self._repeats += 1
+        self._was_mixed = mixed
+        self._announce(Cause(CauseWord.UPDATED, b"", self._entries.wall_ms()))
