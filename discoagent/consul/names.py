@@ -7,7 +7,8 @@ digest at its end, and the instance carries the original.
 import hashlib
 import re
 
-from discoagent.core.names import is_name
+from discoagent.api.check_rules import LABEL_BYTES_MAX
+from discoagent.core.names import has_control, is_name
 from discoagent.model.instance import Instance
 
 # Keys of an instance's meta that Consul's clients do not see. Doors up to 0.2.0 write the last two.
@@ -27,6 +28,12 @@ def service_name(name: str) -> str:
 def instance_id(id: str) -> str:  # noqa: A002
     """Return our id for the id of a service."""
     return id if is_name(id) else _fitted(id, id)
+
+
+def check_id(id: str) -> str:  # noqa: A002
+    """Return our id for the id of a check. It differs only if that is very long, or no line."""
+    fits = len(id.encode(errors="replace")) <= LABEL_BYTES_MAX and not has_control(id)
+    return id if fits else _fitted(id, id)
 
 
 def _fitted(text: str, identity: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
+from discoagent.consul.fields import folded
 from discoagent.errors import InvalidRequest, shorten
 
 BODY_BYTES_MAX = 256 * 1024
@@ -29,11 +30,6 @@ async def body_of(request: web.Request) -> "RequestBody":
         return RequestBody(await request.read())
     except web.RequestPayloadError:
         raise _invalid("does not fit its Content-Encoding or Transfer-Encoding") from None
-
-
-def folded(key: str) -> str:
-    """Return a key without what writers vary: letter case, underscores, and spaces around it."""
-    return key.strip().lower().replace("_", "")
 
 
 class RequestBody:
