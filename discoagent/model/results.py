@@ -3,7 +3,7 @@
 They are dictionaries: `disco.status()["ready"]`. `discoctl schema COMMAND` explains the fields.
 """
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from discoagent.model.instance import InstanceState, MemberState
 
@@ -210,6 +210,14 @@ class ServiceFileChange(TypedDict):
     file: str | None
 
 
+class NodeCheckChange(TypedDict):
+    """A difference in a check of the node from a service file."""
+
+    change: Literal["added", "updated", "removed"]
+    id: str
+    file: str
+
+
 class ReloadProblem(TypedDict):
     """A part of a file that could not be used."""
 
@@ -225,5 +233,6 @@ class ReloadResult(TypedDict):
     dry_run: bool
     config: ConfigChanges
     services: list[ServiceFileChange]
+    checks: NotRequired[list[NodeCheckChange]]
     problems: list[ReloadProblem]
     warnings: list[str]

@@ -107,6 +107,7 @@ class LocalRegistry:
             directory=services_dir,
             entries=self._entries,
             instances=self.instances,
+            node_checks=self._node_checks,
             uid=uid,
             privileges=privileges,
             reload=reload,

@@ -16,8 +16,10 @@ from discoagent.agent.local_api.operations import ReloadCall
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.registry.entries import Entries, Ownership
 from discoagent.agent.registry.instances import Instances
-from discoagent.agent.registry.service_reader import Problem, Service, read_all
+from discoagent.agent.registry.node_checks import CheckChange, NodeChecks
+from discoagent.agent.registry.service_reader import FileCheck, Problem, Service, read_all
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
+from discoagent.core.limits import NODE_CHECKS_MAX
 from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json, Lifetime, Owner, unpack_owner
 
@@ -42,6 +44,7 @@ class ReloadOutcome(NamedTuple):
     changes: list[ServiceChange]
     problems: list[Problem]
     warnings: list[str]
+    checks: list[CheckChange]
 
     @property
     def removed(self) -> list[Key]:
@@ -52,6 +55,7 @@ class ReloadOutcome(NamedTuple):
         """Return the part of a reload's answer about services."""
         return {
             "services": [change._asdict() for change in self.changes],
+            "checks": [change._asdict() for change in self.checks],
             "problems": [problem._asdict() for problem in self.problems],
         }
 
@@ -72,6 +76,7 @@ class ServiceFiles:
         directory: str | None,
         entries: Entries,
         instances: Instances,
+        node_checks: NodeChecks,
         uid: int,
         privileges: Privileges,
         reload: Reloads,
@@ -82,6 +87,7 @@ class ServiceFiles:
         self._directory = directory
         self._entries = entries
         self._instances = instances
+        self._node_checks = node_checks
         self._uid = uid
         self._privileges = privileges
         self._reload = reload
@@ -101,8 +107,10 @@ class ServiceFiles:
     def apply(self, *, dry_run: bool = False, actor: bytes = b"") -> ReloadOutcome:
         """Apply the differences to the files; with `dry_run` only return them."""
         warnings: list[str] = []
-        wanted, problems = read_all(self._directory, warnings)
-        outcome = ReloadOutcome([], problems, warnings)
+        checks: list[FileCheck] = []
+        wanted, problems = read_all(self._directory, warnings, checks)
+        outcome = ReloadOutcome([], problems, warnings, [])
+        self._compare_checks(checks, outcome, actor, dry_run=dry_run)
         for _ in self._compare(wanted, outcome, actor, dry_run=dry_run):
             pass
         return outcome
@@ -111,14 +119,31 @@ class ServiceFiles:
         """Do the same, while the agent answers requests and sends heartbeats."""
         loop = asyncio.get_running_loop()
         warnings: list[str] = []
-        wanted, problems = await asyncio.to_thread(read_all, self._directory, warnings)
-        outcome = ReloadOutcome([], problems, warnings)
+        checks: list[FileCheck] = []
+        wanted, problems = await asyncio.to_thread(read_all, self._directory, warnings, checks)
+        outcome = ReloadOutcome([], problems, warnings, [])
+        self._compare_checks(checks, outcome, actor, dry_run=dry_run)
         until = loop.time() + TURN
         for _ in self._compare(wanted, outcome, actor, dry_run=dry_run):
             if loop.time() >= until:
                 await asyncio.sleep(0)
                 until = loop.time() + TURN
         return outcome
+
+    def _compare_checks(
+        self, wanted: list[FileCheck], outcome: ReloadOutcome, actor: bytes, *, dry_run: bool
+    ) -> None:
+        """Add the differences in the checks of the node, and apply them unless `dry_run`."""
+        node, bad = self._node_checks, {problem.file for problem in outcome.problems}
+        if self._directory not in bad:
+            ids = {str(each.check.id) for each in wanted}
+            outcome.checks.extend(node.keep_declared(ids, bad, actor, dry_run=dry_run))
+        for file, line, check in wanted[: NODE_CHECKS_MAX + 1]:  # one error tells of the limit
+            try:
+                if change := node.declare(check, self._uid, file, actor, dry_run=dry_run):
+                    outcome.checks.append(change)
+            except DiscoError as error:
+                outcome.problems.append(Problem(file, line, error.field, error.message))
 
     def _compare(
         self, wanted: Mapping[Key, Service], outcome: ReloadOutcome, actor: bytes, *, dry_run: bool
@@ -194,6 +219,8 @@ def _log_changes(outcome: ReloadOutcome) -> Iterator[None]:
     for problem in outcome.problems:
         yield
         _log.error("%s; the services of this file stay unchanged", problem)
+    for check in outcome.checks:
+        _log.info("service files: check %s of the node %s", check.id, check.change)
     for change in outcome.changes:
         yield
         _log.info("service files: %s/%s %s", change.service, change.id, change.change)

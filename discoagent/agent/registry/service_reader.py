@@ -8,6 +8,8 @@
 Keys: name, id, port, address, tags, meta, check and user. The user may change the instance, and
 runs its check commands; the default is the agent's own user. So the files need the same protection
 as the agent's configuration: no file is read that other users may write to.
+
+A `[[check]]` at the top is a check of the node.
 """
 
 import errno
@@ -24,12 +26,14 @@ from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest, shorten
+from discoagent.model.check import Check
 from discoagent.system import safe_paths, toml_files
 from discoagent.system.text_files import TextFileError, printable, read_text
 from discoagent.system.toml_files import REPORTS_MAX, clipped
 
 LIKELY_MILLISECONDS = 1_000  # an interval without a unit, from here on
 _is_header = re.compile(r"\s*\[\[\s*service\s*\]\]").match
+_is_check_header = re.compile(r"\s*\[\[\s*check\s*\]\]").match
 
 
 class Problem(NamedTuple):
@@ -73,8 +77,18 @@ class Service(NamedTuple):
         return call.service if call.port is None else f"{call.service}-{call.port}"
 
 
-def read(file: str, text: str, warnings: list[str] | None = None) -> list[Service]:
-    """Return all services of a file, and add to `warnings`.
+class FileCheck(NamedTuple):
+    """One check of the node in a file."""
+
+    file: str
+    line: int
+    check: Check
+
+
+def read(
+    file: str, text: str, warnings: list[str] | None = None, checks: list[FileCheck] | None = None
+) -> list[Service]:
+    """Return all services of a file, and add to `warnings` and to the `checks` of the node.
 
     Raises WrongFileError for the first error.
     """
@@ -83,10 +97,10 @@ def read(file: str, text: str, warnings: list[str] | None = None) -> list[Servic
     except TextFileError as error:
         raise WrongFileError(file, error.line, None, error.cause) from None
     for key in table:
-        if key != "service":
-            raise WrongFileError(
-                file, _line_of(text, key, 0), key, f"{key}: there is no such key, only [[service]]"
-            )
+        if key not in ("service", "check"):
+            message = f"{key}: there is no such key, only [[service]] and [[check]]"
+            raise WrongFileError(file, _line_of(text, key, 0), key, message)
+    of_node = list(_node_checks(file, text, table.get("check", [])))
     services = table.get("service", [])
     if not isinstance(services, list) or not all(isinstance(it, dict) for it in services):
         raise WrongFileError(file, 1, "service", "service: must be written [[service]]")
@@ -97,7 +111,24 @@ def read(file: str, text: str, warnings: list[str] | None = None) -> list[Servic
         doubts = ((at, it) for at, one in zip(starts, services, strict=True) for it in _doubts(one))
         for start, doubt in islice(doubts, REPORTS_MAX):
             warnings.append(f"{file}:{_line_of(text, 'check', start)}: {doubt}")
+    if checks is not None:
+        checks += of_node
     return found
+
+
+def _node_checks(file: str, text: str, tables: object) -> Iterator[FileCheck]:
+    hint = "[[check]] is for the node, [[service.check]] for a service"
+    if not isinstance(tables, list):
+        raise WrongFileError(file, _line_of(text, "check", 0), "check", f"check: {hint}")
+    lines = [at for at, line in enumerate(text.split("\n"), 1) if _is_check_header(line)]
+    if len(lines) != len(tables):
+        lines = [_line_of(text, "check", 0)] * len(tables)
+    for line, table in zip(lines, tables, strict=True):
+        try:
+            (check,) = _checks([table], "check")
+            yield FileCheck(file, line, check_rules.of_node(check.packed(), "check"))
+        except InvalidRequest as error:
+            raise WrongFileError(file, line, "check", f"{error.message} ({hint})") from None
 
 
 def _doubts(service: Mapping[str, Any]) -> Iterator[str]:
@@ -211,15 +242,16 @@ def _line_of(text: str, field: str, start: int) -> int:
 
 
 def read_all(
-    directory: str | None, warnings: list[str] | None = None
+    directory: str | None, warnings: list[str] | None = None, checks: list[FileCheck] | None = None
 ) -> tuple[dict[Key, Service], list[Problem]]:
-    """Return the services of all files, and all errors; add to `warnings`."""
+    """Return the services of all files, and all errors; add to `warnings` and `checks`."""
     wanted: dict[Key, Service] = {}
     problems: list[Problem] = []
     warnings = [] if warnings is None else warnings
+    checks = [] if checks is None else checks
     for path in _paths(directory, problems, warnings):
         try:
-            found = _read_file(path, warnings)
+            found = _read_file(path, warnings, checks)
         except WrongFileError as error:
             problems.append(error.problem)
             continue
@@ -233,7 +265,21 @@ def read_all(
             else:
                 wanted[key] = service
         problems += twice[:REPORTS_MAX]
+    problems += _drop_repeated(checks)[:REPORTS_MAX]
     return wanted, problems
+
+
+def _drop_repeated(checks: list[FileCheck]) -> list[Problem]:
+    """Keep the first check with each id; return the problems of the others."""
+    by_id: dict[str | None, FileCheck] = {}
+    problems = []
+    for each in checks:
+        first = by_id.setdefault(each.check.id, each)
+        if first is not each:
+            said = f"id: the check {each.check.id} is already in {first.file}:{first.line}"
+            problems.append(Problem(each.file, each.line, "id", said))
+    checks[:] = by_id.values()
+    return problems
 
 
 def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) -> list[Path]:
@@ -248,11 +294,11 @@ def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) 
         return []
 
 
-def _read_file(path: Path, warnings: list[str]) -> list[Service]:
+def _read_file(path: Path, warnings: list[str], checks: list[FileCheck]) -> list[Service]:
     name = printable(str(path))  # it is sent to clients, and may not be UTF-8
     try:
         _check_writers(path)
-        return read(name, read_text(path), warnings)
+        return read(name, read_text(path), warnings, checks)
     except TextFileError as error:
         raise WrongFileError(name, error.line, None, error.cause) from None
     except WrongFileError:
