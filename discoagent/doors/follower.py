@@ -247,8 +247,14 @@ class Follower:
         )
         if list(map(_identity, before)) != list(map(_identity, members)):
             self._advance(None)
+            # Answers about a service show the address and the labels of its nodes.
+            known = {it.node: (it.address, it.labels) for it in before or members}
+            moved = (it.node for it in members if known.get(it.node) != (it.address, it.labels))
+            for service in {key[0] for node in moved for key in self._held.rows.of_node(node)}:
+                self._advance(service)
 
 
-def _identity(member: Member) -> tuple[str, str, bool]:
+def _identity(member: Member) -> tuple[object, ...]:
     """Return the parts of a member whose change counts for the index."""
-    return member.node, member.address, member.state in {"alive", "suspect", "restarting"}
+    present = member.state in {"alive", "suspect", "restarting"}
+    return member.node, member.address, present, member.labels, member.checks, member.maint

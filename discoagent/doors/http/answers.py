@@ -2,25 +2,30 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Iterable
-from typing import Any, Self
+import time
+from collections.abc import AsyncIterator, Callable, Iterable
+from typing import Any, Self, TypeVar
 
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, shorten
-from discoagent.model.instance import Event, Instance
+from discoagent.model.instance import Event, Instance, packed_row
 
 JSON_TYPE = "application/json"
 STATUS = {1: 404, 2: 400, 3: 503, 4: 403, 5: 503, 6: 409, 7: 500, 124: 504}
 """The HTTP status of an error by its `code`."""
 NO = frozenset({"0", "f", "false", "no", "off"})
-MADE_AT_ONCE = 200  # texts that are encoded before other tasks get their turn
+TURN_SECONDS = 0.002  # of work on one answer, before other tasks get their turn
+
+T = TypeVar("T")
+
+_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 def dump(value: object) -> bytes:
     """Return a value as JSON."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")
+    return _encode(value).encode(errors="replace")
 
 
 def answer(value: object) -> web.Response:
@@ -83,13 +88,28 @@ class Query:
         return any(value.strip().lower() not in NO for value in self.all(name))
 
 
-class InstanceTexts:
-    """A cache of the JSON of instances."""
+async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
+    """Yield the items, and let other tasks run whenever the work on them has taken a while."""
+    end = time.perf_counter() + TURN_SECONDS
+    for item in items:
+        yield item
+        if time.perf_counter() > end:
+            await asyncio.sleep(0)
+            end = time.perf_counter() + TURN_SECONDS
 
-    def __init__(self, follower: Follower, make: Callable[[Instance], Any]) -> None:
-        """`make` returns the value to encode for an instance."""
-        self._make = make
-        self._texts: dict[tuple[str, str, str], tuple[Instance, bytes]] = {}
+
+class InstanceTexts:
+    """A cache of the JSON of instances. It holds their packed rows, which the follower has too."""
+
+    def __init__(
+        self,
+        follower: Follower,
+        make: Callable[[Instance], Any],
+        encode: Callable[[Any], bytes] = dump,
+    ) -> None:
+        """`make` returns the value to encode for an instance. An empty text is left out."""
+        self._make, self._encode = make, encode
+        self._texts: dict[tuple[str, str, str], tuple[object, bytes]] = {}
         follower.subscribe(self._forget)
 
     async def array(self, instances: Iterable[Instance], before: Iterable[bytes] = ()) -> bytes:
@@ -97,29 +117,19 @@ class InstanceTexts:
 
         `before`: the JSON of other elements, which come first.
         """
-        texts, made = list(before), 0
-        for instance in instances:
-            text = self._known(instance)
-            if text is None:
-                made += 1
-                if made % MADE_AT_ONCE == 0:
-                    await asyncio.sleep(0)
-                text = self._made(instance)
-            texts.append(text)
-        return array(texts)
+        texts = [text async for it in in_turns(instances) if (text := self._text(it))]
+        return array([*before, *texts])
 
     def clear(self) -> None:
         """Empty the cache, because other data that `make` uses has changed."""
         self._texts.clear()
 
-    def _known(self, instance: Instance) -> bytes | None:
-        held = self._texts.get((instance.service, instance.id, instance.node))
-        return held[1] if held is not None and held[0] is instance else None
-
-    def _made(self, instance: Instance) -> bytes:
-        text = dump(self._make(instance))
-        self._texts[instance.service, instance.id, instance.node] = instance, text
-        return text
+    def _text(self, instance: Instance) -> bytes:
+        key, row = (instance.service, instance.id, instance.node), packed_row(instance)
+        held = self._texts.get(key)
+        if held is None or held[0] != row:
+            held = self._texts[key] = row, self._encode(self._make(instance))
+        return held[1]
 
     def _forget(self, event: Event) -> None:
         if event.before is not None:

@@ -161,7 +161,7 @@ class _Rules:
             response.headers.update(HEADERS)
             if stale := self._follower.stale_ms:
                 response.headers[STALE_HEADER] = str(stale)
-        waited = response.prepared or "index" in request.query
+        waited = response.prepared or "index" in request.query or "hash" in request.query
         self._metrics.count(response.status, None if waited else time.perf_counter() - began)
         return response
 

@@ -5,9 +5,12 @@ catalog       the routes below `catalog/`
 health        those below `health/`
 agent         those that read below `agent/` and `status/`
 writes        those that write; `registration` reads their bodies
+missing       the answers for what discoagent does not have, such as keys and sessions
+lists         what a query selects from a list, and the caches
+service_list  the names and tags of all services
 blocking      blocking queries
 nodes         the nodes as Consul shows them
-shapes        Consul's JSON
+shapes        Consul's JSON; `checks` has that of checks and maintenance
 
 `manual/http.md` describes the routes, and what is refused.
 """

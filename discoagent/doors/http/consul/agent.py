@@ -1,83 +1,185 @@
 """The routes that read below `agent/` and `status/`."""
 
+import hashlib
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+
 from aiohttp import web
 
 from discoagent import __version__
+from discoagent.consul.names import VIA, instance_id, service_id, service_name, shown_name
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import (
-    Query,
-    array,
-    dump,
-)
-from discoagent.doors.http.consul import blocking, shapes
+from discoagent.doors.http.answers import Query, array, dump, in_turns
+from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
-from discoagent.doors.http.consul.nodes import Nodes, own
-from discoagent.model.instance import Instance, Json
+from discoagent.doors.http.consul.lists import named, row_filter, service_of
+from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.registrations import owner_of, sees_output
+from discoagent.errors import DiscoError, NoInstance, shorten
+from discoagent.model.instance import Instance, Json, Member
 
-NO_SERVICE = ""  # nothing with this name ever changes
+API_LEVEL = "1.8.0"  # clients choose features by it; Nomad places no service below it
+LEADER = "127.0.0.1:8300"  # there is none, but clients wait for one
+TEXT_TYPE = "text/plain"
+HTTP_STATUS = {shapes.PASSING: 200, shapes.WARNING: 429}  # any other: 503
 
 
 class Agent:
     """This node."""
 
-    def __init__(self, follower: Follower, nodes: Nodes, datacenter: str) -> None:
+    def __init__(self, follower: Follower, nodes: Nodes) -> None:
         self._follower = follower
         self._nodes = nodes
-        self._datacenter = datacenter
 
     def routes(self) -> dict[str, Read]:
         """Return the routes by their paths."""
         return {
             "/v1/agent/self": self._self,
-            "/v1/agent/services": self._agent_services,
-            "/v1/agent/checks": self._agent_checks,
-            "/v1/agent/members": self._agent_members,
-            "/v1/status/leader": self._leader,
-            "/v1/status/peers": self._peers,
-            "/v1/kv/{key:.*}": self._key,
+            "/v1/agent/services": self._services,
+            "/v1/agent/service/{name:.*}": self._service,
+            "/v1/agent/checks": self._checks,
+            "/v1/agent/health/service/id/{name:.*}": self._health_by_id,
+            "/v1/agent/health/service/name/{name:.*}": self._health_by_name,
+            "/v1/agent/members": self._members,
+            "/v1/status/leader": partial(self._constant, LEADER),
+            "/v1/status/peers": partial(self._constant, [LEADER]),
         }
 
     async def _self(self, _: web.Request, __: Query) -> Answer:
         self._nodes.look()
-        name = self._follower.node
-        node = self._nodes.by_name.get(name, {})
-        member = next((it for it in self._follower.members if it.node == name), None)
-        config = {
-            "Datacenter": self._datacenter,
-            "PrimaryDatacenter": self._datacenter,
-            "NodeName": name,
-            "NodeID": node.get("ID", ""),
-            "Server": False,
-            "Version": __version__,
+        name, member, datacenter = self._follower.node, self._member(), self._nodes.datacenter
+        node, own = self._nodes.by_name.get(name, {}), self._follower.own()
+        count = sum([len(checks.of_service(it)) async for it in in_turns(own)])
+        revision = f"discoagent-{__version__}"
+        return self._answer(
+            {
+                "Config": {
+                    "Datacenter": datacenter,
+                    "PrimaryDatacenter": datacenter,
+                    "NodeName": name,
+                    "NodeID": node.get("ID", ""),
+                    "Server": False,
+                    "Version": API_LEVEL,
+                    "Revision": revision,
+                },
+                "DebugConfig": {},
+                "Member": {} if member is None else shapes.member_json(member, datacenter),
+                "Stats": {
+                    "agent": {
+                        "services": str(len(own)),
+                        "checks": str(count + len(self._node_checks())),
+                    },
+                    "build": {"version": API_LEVEL, "revision": revision},
+                },
+                "Meta": node.get("Meta", {}),
+            }
+        )
+
+    async def _services(self, _: web.Request, query: Query) -> Answer:
+        fits = row_filter(query, shapes.SERVICE)
+        found = (service_of(self._follower, it) for it in _from_http_last(self._follower.own()))
+        return self._answer({it["ID"]: it async for it in in_turns(found) if not fits or fits(it)})
+
+    async def _service(self, request: web.Request, query: Query) -> Answer:
+        wanted, known = named(request, "service ID"), query.one("hash")
+        end = time.monotonic() + blocking.longest(query)
+        while True:
+            found = self._by_id(wanted)
+            if found is None:
+                raise NoInstance(f"unknown service ID: {shorten(wanted)}")
+            digest = hashlib.sha256(dump(shapes.service_json(found, 0))).hexdigest()[:16]
+            index, left = self._follower.service_index(found.service), end - time.monotonic()
+            if (
+                digest != known
+                or left <= 0
+                or await self._follower.wait_change(found.service, index, left) == index
+            ):
+                answer = self._answer({**service_of(self._follower, found), "ContentHash": digest})
+                return answer._replace(headers={"X-Consul-ContentHash": digest})
+
+    async def _checks(self, request: web.Request, query: Query) -> Answer:
+        fits = row_filter(query, shapes.CHECK)
+        found, readable = self._node_checks(), dict[str, bool]()
+        async for it in in_turns(_from_http_last(self._follower.own())):
+            if (owner := owner_of(it)) not in readable:
+                readable[owner] = sees_output(request, it)
+            found += checks.of_service(await self._with_output(it) if readable[owner] else it)
+        rows = in_turns(found)
+        return self._answer({it["CheckID"]: it async for it in rows if not fits or fits(it)})
+
+    async def _with_output(self, instance: Instance) -> Instance:
+        """Return an instance with the last output of its checks, which only the agent has."""
+        if instance.checks and not self._follower.stale_ms:
+            with suppress(DiscoError):
+                found = await self._follower.disco.get(instance.name)
+                if owner_of(found) == owner_of(instance):  # it may have changed hands meanwhile
+                    return found
+        return instance
+
+    async def _health_by_id(self, request: web.Request, query: Query) -> Answer:
+        wanted = named(request, "service ID")
+        found = self._by_id(wanted)
+        if found is None:
+            nothing = {"AggregatedStatus": shapes.CRITICAL, "Service": None, "Checks": None}
+            return self._health(request, query, nothing, None)
+        value = self._health_of(found)
+        return self._health(request, query, value, value["AggregatedStatus"])
+
+    async def _health_by_name(self, request: web.Request, query: Query) -> Answer:
+        wanted = named(request, "service name")
+        service = service_name(wanted)
+        found = (it for it in self._follower.own() if it.service == service)
+        values = [self._health_of(it) async for it in in_turns(found) if shown_name(it) == wanted]
+        status = checks.aggregated(check for it in values for check in it["Checks"])
+        return self._health(request, query, values, status if values else None)
+
+    def _health_of(self, instance: Instance) -> Json:
+        found = [*checks.of_service(instance), *checks.of_node_of(instance)]
+        return {
+            "AggregatedStatus": checks.aggregated(found),
+            "Service": service_of(self._follower, instance),
+            "Checks": found,
         }
-        value = {
-            "Config": config,
-            "DebugConfig": {},
-            "Member": {} if member is None else shapes.member_json(member, self._datacenter),
-            "Meta": node.get("Meta", {}),
-        }
-        return self._follower.index, dump(value) + b"\n"
 
-    async def _agent_services(self, _: web.Request, __: Query) -> Answer:
-        found = {shapes.service_id(it): self._agent_service(it) for it in own(self._follower)}
-        return self._follower.index, dump(found) + b"\n"
+    def _health(
+        self, request: web.Request, query: Query, value: object, status: str | None
+    ) -> Answer:
+        """Return a value, or its status alone, with the HTTP status for it. None: not found."""
+        word = status or "not found"
+        answer = self._answer(value)._replace(
+            status=404 if status is None else HTTP_STATUS.get(status, 503),
+            headers={"X-Consul-Reason": word},
+        )
+        if query.one("format") == "text" or request.headers.get("Accept", "").startswith(TEXT_TYPE):
+            return answer._replace(body=word.encode(), content_type=TEXT_TYPE)
+        return answer
 
-    async def _agent_checks(self, _: web.Request, __: Query) -> Answer:
-        found = {shapes.check_id(it): shapes.service_check(it) for it in own(self._follower)}
-        return self._follower.index, dump(found) + b"\n"
+    async def _members(self, _: web.Request, __: Query) -> Answer:
+        found = (shapes.member_json(it, self._nodes.datacenter) for it in self._follower.members)
+        return Answer(self._follower.index, array(map(dump, found)))
 
-    async def _agent_members(self, _: web.Request, __: Query) -> Answer:
-        found = (shapes.member_json(it, self._datacenter) for it in self._follower.members)
-        return self._follower.index, array(map(dump, found))
+    async def _constant(self, value: object, _: web.Request, __: Query) -> Answer:
+        return self._answer(value)
 
-    async def _leader(self, _: web.Request, __: Query) -> Answer:
-        return self._follower.index, dump("127.0.0.1:8300") + b"\n"
+    def _answer(self, value: object) -> Answer:
+        return Answer(self._follower.index, dump(value) + b"\n")
 
-    async def _peers(self, _: web.Request, __: Query) -> Answer:
-        return self._follower.index, dump(["127.0.0.1:8300"]) + b"\n"
+    def _member(self) -> Member | None:
+        return next((it for it in self._follower.members if it.node == self._follower.node), None)
 
-    async def _key(self, _: web.Request, query: Query) -> Answer:
-        return await blocking.wait(self._follower, query, NO_SERVICE), b""
+    def _node_checks(self) -> list[Json]:
+        member = self._member()
+        return [] if member is None else checks.of_node(member.node, member.checks, member.maint)
 
-    def _agent_service(self, instance: Instance) -> Json:
-        return shapes.service_json(instance, self._follower.service_index(instance.service))
+    def _by_id(self, wanted: str) -> Instance | None:
+        """Return the instance that `agent/services` shows under an id."""
+        ours = instance_id(wanted)
+        found = [it for it in self._follower.own() if it.id == ours and service_id(it) == wanted]
+        return _from_http_last(found)[-1] if found else None
+
+
+def _from_http_last(instances: Iterable[Instance]) -> list[Instance]:
+    """Sort instances for a map by id. Of two services with one id, that from HTTP stays in it."""
+    return sorted(instances, key=lambda it: VIA in it.meta)

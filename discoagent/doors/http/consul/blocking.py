@@ -1,50 +1,67 @@
-"""Blocking queries."""
+"""Blocking queries, and the answer of a reading route."""
 
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from typing import NamedTuple
 
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import (
-    Query,
-)
+from discoagent.doors.http.answers import JSON_TYPE, Query
 from discoagent.doors.http.consul import shapes
 from discoagent.errors import InvalidRequest, shorten
 
 WAIT_SECONDS, WAIT_SECONDS_MAX = 300.0, 600.0
 JITTER = 16  # a wait is longer by up to one part in so many, so that clients spread
 
-Answer = tuple[int, bytes]
+
+class Answer(NamedTuple):
+    """The answer of a reading route, with the index of its last change."""
+
+    as_of: int
+    body: bytes
+    status: int = 200
+    content_type: str = JSON_TYPE
+    headers: Mapping[str, str] = {}
+
+
 Read = Callable[[web.Request, Query], Awaitable[Answer]]
 
 
 async def wait(follower: Follower, query: Query, service: str | None = None) -> int:
-    """Wait as a blocking query does; return the index."""
-    return await follower.wait_change(service, *_blocking(query))
+    """Wait for a change of a service, or for any, if the query asks for it; return the index."""
+    after, seconds = _known_index(query), longest(query)
+    return await follower.wait_change(service, after, seconds)
 
 
-async def wait_for_list(follower: Follower, query: Query, index: Callable[[], int]) -> int:
+async def wait_for_list(
+    follower: Follower, query: Query, index: Callable[[], Awaitable[int]]
+) -> int:
     """Wait until a list is another one. Most changes of instances leave it as it is.
 
     `index` updates the list, and returns the index of its last change.
     """
-    after, seconds = _blocking(query)
-    end = time.monotonic() + seconds
-    while (found := index()) == after:
+    after, end = _known_index(query), time.monotonic() + longest(query)
+    while True:
         known = follower.index
-        if await follower.wait_change(None, known, end - time.monotonic()) == known:
-            break  # the time is over, or the door stops
-    return found
+        found = await index()
+        if found != after:
+            return found
+        left = end - time.monotonic()
+        if left <= 0 or await follower.wait_change(None, known, left) == known:
+            return found  # the time is over, or the door stops
 
 
-def _blocking(query: Query) -> tuple[int, float]:
-    """Return the index that a client knows, and the seconds for which it waits for another."""
-    index, wait = query.one("index") or "0", query.one("wait")
+def longest(query: Query) -> float:
+    """Return the seconds for which a query waits at most."""
+    given = query.one("wait")
+    seconds = min(shapes.seconds(given, "wait"), WAIT_SECONDS_MAX) if given else WAIT_SECONDS
+    return seconds + random.random() * seconds / JITTER  # noqa: S311 - no secret
+
+
+def _known_index(query: Query) -> int:
+    index = query.one("index") or "0"
     if not (index.isascii() and index.isdigit() and len(index) <= 20):
         raise InvalidRequest(f"index: must be a number, not {shorten(index)}", field="index")
-    longest = shapes.seconds(wait, "wait") if wait else WAIT_SECONDS
-    longest = min(longest, WAIT_SECONDS_MAX)
-    longest += random.uniform(0, longest / JITTER)  # noqa: S311 - no secret
-    return int(index), longest
+    return int(index)

@@ -1,101 +1,107 @@
 """The routes below `catalog/`."""
 
-from typing import NamedTuple
+from collections import OrderedDict
 
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import (
-    InstanceTexts,
-    Query,
-    array,
-    dump,
-)
+from discoagent.doors.http.answers import Query, array, dump, in_turns
 from discoagent.doors.http.consul import blocking, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
-from discoagent.doors.http.consul.nodes import Nodes, instances
+from discoagent.doors.http.consul.lists import Listing, labels_filter, named, row_filter, service_of
+from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.service_list import ServiceList
 from discoagent.model.instance import Instance, Json
 
-
-class ServiceTags(NamedTuple):
-    """The tags of all instances of a service, as of its index."""
-
-    as_of: int
-    tags: list[str]
+SELECTIONS_MAX = 8  # lists of the services for a `filter` or `node-meta` that are kept up to date
 
 
 class Catalog:
     """Services and nodes, whatever their state."""
 
-    def __init__(self, follower: Follower, nodes: Nodes, datacenter: str) -> None:
+    def __init__(self, follower: Follower, nodes: Nodes) -> None:
         self._follower = follower
         self._nodes = nodes
-        self._datacenter = datacenter
-        self._tags: dict[str, ServiceTags] = {}
-        self._listed: Answer = 0, b""  # the services with their tags, and their last change
-        self._looked = 0  # the index as of which they are
-        self._catalog = InstanceTexts(follower, self._catalog_entry)
-        nodes.caches.append(self._catalog)
+        self._instances = Listing(follower, nodes, lambda it: [self._row(it)], shapes.CATALOG)
+        self._all: ServiceList | None = None
+        self._selections: OrderedDict[tuple[str, ...], ServiceList] = OrderedDict()
 
     def routes(self) -> dict[str, Read]:
         """Return the routes by their paths."""
         return {
-            "/v1/catalog/services": self._catalog_services,
-            "/v1/catalog/service/{name}": self._catalog_service,
-            "/v1/catalog/nodes": self._catalog_nodes,
+            "/v1/catalog/services": self._services,
+            "/v1/catalog/service/{name:.*}": self._instances.of_service,
+            "/v1/catalog/nodes": self._list_nodes,
+            "/v1/catalog/node/{name:.*}": self._node,
+            "/v1/catalog/node-services/{name:.*}": self._node_services,
             "/v1/catalog/datacenters": self._datacenters,
         }
 
-    async def _catalog_services(self, _: web.Request, query: Query) -> Answer:
-        await blocking.wait_for_list(self._follower, query, self._look_at_services)
-        return self._listed
+    async def _services(self, _: web.Request, query: Query) -> Answer:
+        async def index() -> int:
+            return (await self._service_list(query)).as_of
 
-    async def _catalog_service(self, request: web.Request, query: Query) -> Answer:
-        return await service(self._follower, self._nodes, request, query, self._catalog)
+        await blocking.wait_for_list(self._follower, query, index)
+        return await self._service_list(query)
 
-    async def _catalog_nodes(self, _: web.Request, query: Query) -> Answer:
-        index = await blocking.wait_for_list(self._follower, query, self._nodes.look)
-        return index, array(map(dump, self._nodes.by_name.values()))
+    async def _service_list(self, query: Query) -> Answer:
+        key = (query.one("filter") or "", *query.all("node-meta"))
+        if key == ("",):
+            self._all = self._all or ServiceList(self._follower, lambda _: True)
+            return await self._all.answer(0)
+        if key not in self._selections:
+            self._selections[key] = self._selection(query)
+            if len(self._selections) > SELECTIONS_MAX:
+                self._selections.popitem(last=False)[1].close()
+        self._selections.move_to_end(key)
+        return await self._selections[key].answer(self._nodes.look())
+
+    def _selection(self, query: Query) -> ServiceList:
+        labelled, fits = labels_filter(query), row_filter(query, shapes.CATALOG)
+        return ServiceList(
+            self._follower,
+            lambda it: (
+                (labelled is None or labelled(self._nodes.of(it)))
+                and (fits is None or fits(self._row(it)))
+            ),
+        )
+
+    async def _list_nodes(self, _: web.Request, query: Query) -> Answer:
+        async def listed() -> int:
+            return self._nodes.look()
+
+        labelled, fits = labels_filter(query), row_filter(query, shapes.NODE)
+        index = await blocking.wait_for_list(self._follower, query, listed)
+        found = [it for it in self._nodes.by_name.values() if labelled is None or labelled(it)]
+        if near := query.one("near"):
+            distance = self._nodes.distance(near)
+            found.sort(key=lambda it: distance(it["Node"]))
+        return Answer(
+            index, array([dump(it) async for it in in_turns(found) if not fits or fits(it)])
+        )
+
+    async def _node(self, request: web.Request, query: Query) -> Answer:
+        index, node, services = await self._on_node(request, query)
+        value = node and {"Node": node, "Services": {it["ID"]: it for it in services}}
+        return Answer(index, dump(value) + b"\n")
+
+    async def _node_services(self, request: web.Request, query: Query) -> Answer:
+        index, node, services = await self._on_node(request, query)
+        return Answer(index, dump({"Node": node, "Services": node and services}) + b"\n")
+
+    async def _on_node(
+        self, request: web.Request, query: Query
+    ) -> tuple[int, Json | None, list[Json]]:
+        fits = row_filter(query, shapes.SERVICE)
+        index, name = await self._nodes.wait(query, named(request, "node name"))
+        if name is None:
+            return index, None, []
+        node = self._nodes.by_name[name]
+        found = (service_of(self._follower, it) for it in self._follower.of_node(name))
+        return index, node, [it async for it in in_turns(found) if fits is None or fits(it)]
 
     async def _datacenters(self, _: web.Request, __: Query) -> Answer:
-        return self._follower.index, dump([self._datacenter]) + b"\n"
+        return Answer(self._follower.index, dump([self._nodes.datacenter]) + b"\n")
 
-    def _look_at_services(self) -> int:
-        """Update the list of the services and their tags; return the index of its last change."""
-        if self._looked != self._follower.index:
-            self._looked = self._follower.index
-            known = self._tags
-            self._tags = {name: self._tags_of(name, known) for name in self._follower.names()}
-            text = dump({name: tags for name, (_, tags) in self._tags.items()}) + b"\n"
-            if text != self._listed[1]:
-                self._listed = self._looked, text
-        return self._listed[0]
-
-    def _tags_of(self, name: str, known: dict[str, ServiceTags]) -> ServiceTags:
-        """Return the tags of a service, which are known if it has not changed."""
-        index = self._follower.service_index(name)
-        if name in known and known[name].as_of == index:
-            return known[name]
-        tags = {tag for it in self._follower.instances(name) for tag in it.tags}
-        return ServiceTags(index, sorted(tags))
-
-    def _catalog_entry(self, instance: Instance) -> Json:
-        index = self._follower.service_index(instance.service)
-        return shapes.catalog_json(instance, self._nodes.of(instance), index)
-
-
-async def service(
-    follower: Follower, nodes: Nodes, request: web.Request, query: Query, texts: InstanceTexts
-) -> Answer:
-    """Return the instances of a service that a query selects."""
-    name = request.match_info["name"]
-    index = await blocking.wait(follower, query, name)
-    tags, passing = {tag.lower() for tag in query.all("tag")}, query.flag("passing")
-    nodes.look()
-    found = (
-        it
-        for it in instances(follower, name)
-        if (not passing or shapes.status(it) == shapes.PASSING)
-        and (not tags or tags <= {tag.lower() for tag in it.tags})
-    )
-    return index, await texts.array(found)
+    def _row(self, instance: Instance) -> Json:
+        return shapes.catalog_json(service_of(self._follower, instance), self._nodes.of(instance))

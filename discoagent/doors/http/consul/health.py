@@ -1,59 +1,83 @@
 """The routes below `health/`."""
 
+from collections.abc import Iterable
+from functools import partial
+
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import (
-    InstanceTexts,
-    Query,
-    dump,
-)
-from discoagent.doors.http.consul import blocking, shapes
+from discoagent.doors.http.answers import Query, array
+from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
-from discoagent.doors.http.consul.catalog import service
+from discoagent.doors.http.consul.lists import Listing, everything, labels_filter, named, service_of
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import Instance, Json
 
+ANY = "any"
+STATES = (ANY, shapes.PASSING, shapes.WARNING, shapes.CRITICAL)
+
 
 class Health:
-    """Instances with their checks."""
+    """Instances and nodes with their checks."""
 
-    def __init__(self, follower: Follower, nodes: Nodes, datacenter: str) -> None:
+    def __init__(self, follower: Follower, nodes: Nodes) -> None:
         self._follower = follower
         self._nodes = nodes
-        self._datacenter = datacenter
-        self._entries = InstanceTexts(follower, self._entry)
-        self._checks = InstanceTexts(follower, shapes.service_check)
-        nodes.caches.append(self._entries)
+        self._entries = Listing(follower, nodes, lambda it: [self._entry(it)], shapes.ENTRY)
+        self._checks = {
+            state: Listing(follower, nodes, partial(_checks_in, state), shapes.CHECK)
+            for state in STATES
+        }
 
     def routes(self) -> dict[str, Read]:
         """Return the routes by their paths."""
         return {
-            "/v1/health/service/{name}": self._health_service,
-            "/v1/health/checks/{name}": self._health_checks,
-            "/v1/health/state/{state}": self._health_state,
+            "/v1/health/service/{name:.*}": self._entries.of_service,
+            "/v1/health/checks/{name:.*}": self._checks[ANY].of_service,
+            "/v1/health/state/{name:.*}": self._state,
+            "/v1/health/node/{name:.*}": self._node,
         }
 
-    async def _health_service(self, request: web.Request, query: Query) -> Answer:
-        return await service(self._follower, self._nodes, request, query, self._entries)
-
-    async def _health_checks(self, request: web.Request, query: Query) -> Answer:
-        return await service(self._follower, self._nodes, request, query, self._checks)
-
-    async def _health_state(self, request: web.Request, query: Query) -> Answer:
-        index, state = await blocking.wait(self._follower, query), request.match_info["state"]
-        if state not in {"any", *shapes.WORDS}:
+    async def _state(self, request: web.Request, query: Query) -> Answer:
+        state = request.match_info["name"]
+        if state not in STATES:
             raise InvalidRequest("state: must be any, passing, warning or critical", field="state")
+        listing, labelled = self._checks[state], labels_filter(query)
+        fits = listing.filter(query)
+        index = await blocking.wait(self._follower, query)
         self._nodes.look()
-        nodes = self._nodes.by_name if state in {"any", shapes.PASSING} else ()
-        found = (it for it in self._follower.instances() if state in {"any", shapes.status(it)})
-        return index, await self._checks.array(found, map(dump, map(shapes.node_check, nodes)))
+        names = [name for name, it in self._nodes.by_name.items() if not labelled or labelled(it)]
+        of_nodes = _in(state, (it for name in names for it in self._nodes.checks(name)))
+        found: Iterable[Instance] = everything(self._follower)
+        if labelled is not None:
+            found = (it for name in names for it in self._follower.of_node(name))
+        return Answer(index, await listing.array(found, query, fits, of_nodes))
+
+    async def _node(self, request: web.Request, query: Query) -> Answer:
+        listing = self._checks[ANY]
+        fits = listing.filter(query)
+        index, name = await self._nodes.wait(query, named(request, "node name"))
+        if name is None:
+            return Answer(index, array(()))
+        found = self._follower.of_node(name)
+        return Answer(index, await listing.array(found, query, fits, self._nodes.checks(name)))
 
     def _entry(self, instance: Instance) -> Json:
-        checks = [shapes.node_check(instance.node), shapes.service_check(instance)]
-        service = self._agent_service(instance)
-        return {"Node": self._nodes.of(instance), "Service": service, "Checks": checks}
+        return {
+            "Node": self._nodes.of(instance),
+            "Service": service_of(self._follower, instance),
+            "Checks": [
+                checks.serf_health(instance.node),
+                *checks.of_node_of(instance),
+                *checks.of_service(instance),
+            ],
+        }
 
-    def _agent_service(self, instance: Instance) -> Json:
-        return shapes.service_json(instance, self._follower.service_index(instance.service))
+
+def _checks_in(state: str, instance: Instance) -> list[Json]:
+    return _in(state, checks.of_service(instance))
+
+
+def _in(state: str, found: Iterable[Json]) -> list[Json]:
+    return [it for it in found if state in {ANY, it["Status"]}]

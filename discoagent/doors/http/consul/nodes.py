@@ -1,62 +1,96 @@
-"""The nodes as Consul shows them."""
+"""The nodes as Consul shows them, and the indexes of their changes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import (
-    InstanceTexts,
-)
-from discoagent.doors.http.consul import shapes
-from discoagent.model.instance import Instance, Json, Member
+from discoagent.doors.http.answers import Query
+from discoagent.doors.http.consul import blocking, checks, shapes
+from discoagent.model.instance import Event, Instance, Json, Member
 
 
 class Nodes:
-    """The nodes that are up."""
+    """The nodes that are up. `look` updates them."""
 
     def __init__(self, follower: Follower, datacenter: str) -> None:
-        self._follower = follower
-        self._datacenter = datacenter
-        self._members: Sequence[Member] | None = None
-        self._shown: Sequence[tuple[object, ...]] = ()  # what `by_name` is made of
-        self._nodes_index = 0  # of the last change of the nodes
+        self.datacenter = datacenter
         self.by_name: dict[str, Json] = {}
-        self.caches: list[InstanceTexts] = []
+        self.on_change: list[Callable[[], None]] = []
+        """Called when `by_name` has changed, to empty the caches that contain nodes."""
+        self._follower = follower
+        self._members: Sequence[Member] | None = None
+        self._present: dict[str, Member] = {}
+        self._index = 0  # of the last change of `by_name`
+        self._changed: dict[str, int] = {}  # by node: of a later change of its instances or checks
+        follower.subscribe(self._take)
 
     def look(self) -> int:
-        """Update the nodes; return the index of their last change.
-
-        The cached instances contain them, so they are dropped on a change.
-        """
+        """Update the nodes; return the index of the last change of their list."""
         if self._members is not self._follower.members:
             self._members = self._follower.members
-            present = [it for it in self._members if it.state in shapes.SHOWN]
-            shown = [(it.node, it.address, it.labels) for it in present]
-            if shown != self._shown or not self._nodes_index:
-                self._shown, self._nodes_index = shown, self._follower.index
-                self.by_name = {it.node: self._node(it) for it in present}
-                for texts in self.caches:
-                    texts.clear()
-        return self._nodes_index
+            before = self._present
+            self._present = {it.node: it for it in self._members if it.state in shapes.SHOWN}
+            if _listed(before) != _listed(self._present) or not self._index:
+                self._index = self._follower.index
+                self._changed.clear()
+                self.by_name = {name: self._node(it) for name, it in self._present.items()}
+                for call in self.on_change:
+                    call()
+            else:
+                for name, it in self._present.items():
+                    if (it.checks, it.maint) != (before[name].checks, before[name].maint):
+                        self._changed[name] = self._follower.index
+        return self._index
+
+    async def wait(self, query: Query, name: str) -> tuple[int, str | None]:
+        """Wait for a change on a node, as a query asks; return the index, and its exact name."""
+
+        async def index() -> int:
+            listed = self.look()
+            return self._changed.get(self._spelling(name) or name, listed)
+
+        return await blocking.wait_for_list(self._follower, query, index), self._spelling(name)
+
+    def of(self, instance: Instance) -> Json:
+        """Return the node of an instance, which may be known before its node is."""
+        known = self.by_name.get(instance.node)
+        return known or shapes.node_json(instance.node, instance.address, {}, self.datacenter)
+
+    def checks(self, name: str) -> list[Json]:
+        """Return the checks of a node that is up, with `serfHealth`."""
+        member = self._present[name]
+        return [checks.serf_health(name), *checks.of_node(name, member.checks, member.maint)]
+
+    def distance(self, near: str) -> Callable[[str], tuple[bool, float]]:
+        """Return a key that sorts nodes: `near` first, then by round trip if it is this node."""
+        here = self._follower.node
+        first = here if near == "_agent" else self._spelling(near)
+        times = {it.node: it.rtt_ms for it in self._present.values() if first == here}
+
+        def key(node: str) -> tuple[bool, float]:
+            time = times.get(node)
+            return node != first, float("inf") if time is None else time
+
+        return key
+
+    def _spelling(self, name: str) -> str | None:
+        if name in self._present:
+            return name
+        return next((it for it in self._present if it.lower() == name.lower()), None)
 
     def _node(self, member: Member) -> Json:
         host = member.address.rpartition(":")[0].strip("[]")
-        return shapes.node_json(member.node, host, member.labels, self._datacenter)
+        return shapes.node_json(member.node, host, member.labels, self.datacenter)
 
-    def of(self, instance: Instance) -> Json:
-        """Return the node of an instance."""
-        known = self.by_name.get(instance.node)
-        return known or shapes.node_json(instance.node, instance.address, {}, self._datacenter)
+    def _take(self, event: Event) -> None:
+        about = event.instance or event.before
+        if about is not None and about.node in self._present:
+            self._changed[about.node] = self._follower.index
+
+
+def _listed(members: dict[str, Member]) -> list[tuple[object, ...]]:
+    return [(it.node, it.address, it.labels) for it in members.values()]
 
 
 def own(follower: Follower) -> Iterator[Instance]:
     """Yield the instances of this node."""
-    node = follower.node
-    return (it for it in follower.instances() if it.node == node)
-
-
-def instances(follower: Follower, name: str) -> list[Instance]:
-    """Return the instances of a service, also if the name has letters of another case."""
-    if found := follower.instances(name):
-        return found
-    names = (it for it in follower.names() if it.lower() == name.lower())
-    return [it for each in names for it in follower.instances(each)]
+    return iter(follower.own())

@@ -6,21 +6,18 @@ from collections.abc import Awaitable, Callable, Iterator
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import (
-    JSON_TYPE,
-    STATUS,
-    Query,
-)
+from discoagent.doors.http.answers import JSON_TYPE, STATUS, Query
 from discoagent.doors.http.consul.agent import Agent
 from discoagent.doors.http.consul.blocking import Read
 from discoagent.doors.http.consul.catalog import Catalog
 from discoagent.doors.http.consul.health import Health
+from discoagent.doors.http.consul.missing import Keys, refusals
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.writes import Write, Writes
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import DiscoError, InvalidRequest
 
-UNSUPPORTED = ("filter", "node-meta", "peer", "sg")  # they would change the answer
+UNSUPPORTED = ("peer", "sg")  # they would change the answer
 
 
 class Consul:
@@ -31,9 +28,10 @@ class Consul:
         self._datacenter = datacenter
         nodes = Nodes(follower, datacenter)
         self._subjects = (
-            Catalog(follower, nodes, datacenter),
-            Health(follower, nodes, datacenter),
-            Agent(follower, nodes, datacenter),
+            Catalog(follower, nodes),
+            Health(follower, nodes),
+            Agent(follower, nodes),
+            Keys(follower),
         )
         self.writes = Writes(follower, registrar)
 
@@ -42,21 +40,27 @@ class Consul:
         for subject in self._subjects:
             yield from (web.get(path, self._reading(it)) for path, it in subject.routes().items())
         yield from (web.put(path, self._writing(it)) for path, it in self.writes.routes().items())
+        yield from refusals()
 
     def _reading(self, read: Read) -> Callable[[web.Request], Awaitable[web.Response]]:
         async def handle(request: web.Request) -> web.Response:
             query = Query(request)
             try:
                 self._check(query)
-                index, body = await read(request, query)
+                answer = await read(request, query)
             except DiscoError as error:
                 return _failure(error)
-            if body and query.flag("pretty"):
+            body = answer.body
+            if body and answer.content_type == JSON_TYPE and query.flag("pretty"):
                 body = json.dumps(json.loads(body), indent=4, ensure_ascii=False).encode() + b"\n"
-            status = 200 if body else 404
-            return web.Response(
-                body=body, status=status, content_type=JSON_TYPE, headers=_headers(index)
-            )
+            headers = {
+                "Content-Type": answer.content_type,
+                "X-Consul-Index": str(answer.as_of),
+                "X-Consul-KnownLeader": "true",
+                "X-Consul-LastContact": "0",
+                **answer.headers,
+            }
+            return web.Response(body=body, status=answer.status, headers=headers)
 
         return handle
 
@@ -77,14 +81,6 @@ class Consul:
                 raise InvalidRequest(f"{name}: is not supported by discoagent", field=name)
         if query.one("dc") not in (None, "", self._datacenter):
             raise DiscoError("No path to datacenter")
-
-
-def _headers(index: int) -> dict[str, str]:
-    return {
-        "X-Consul-Index": str(index),
-        "X-Consul-KnownLeader": "true",
-        "X-Consul-LastContact": "0",
-    }
 
 
 def _failure(error: DiscoError) -> web.Response:

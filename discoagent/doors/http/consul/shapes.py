@@ -9,19 +9,50 @@ from collections.abc import Mapping
 
 from discoagent.api import rules
 from discoagent.client.calls import CheckReport
+from discoagent.consul.filters import MapOf
+from discoagent.consul.names import (
+    CHECK_ID,
+    DEREGISTER,
+    ID,
+    OWN_KEYS,
+    service_id,
+    shown_name,
+    summary_check_id,
+)  # noqa: F401
 from discoagent.errors import InvalidRequest
 from discoagent.model import duration
 from discoagent.model.instance import Instance, Json, Member
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
-STATUS = dict.fromkeys(("passing", "suspect", "restarting"), PASSING) | {"warning": WARNING}
 WORDS: Mapping[str, CheckReport] = {PASSING: "pass", WARNING: "warn", CRITICAL: "fail"}
 NODES = uuid.UUID("5b5e8a9c-6f0e-4d5a-9f57-3d1f0a6a7f10")  # the namespace of the UUIDs
 SHOWN = frozenset({"alive", "suspect", "restarting"})
 
-# Keys of an instance's meta that only this door reads.
-ID, CHECK_ID, DEREGISTER = "consul-id", "consul-check-id", "consul-deregister-after"
-OWN_KEYS = frozenset({"via", ID, CHECK_ID, DEREGISTER})
+_IN_CATALOG = (
+    *("ID", "Tags", "Address", "TaggedAddresses"),
+    *("Meta", "Port", "Weights", "EnableTagOverride"),
+)
+
+# What a filter may select. Keys of Connect and of Consul Enterprise are always empty.
+_TEXTS = MapOf(str)
+NODE: Json = dict.fromkeys(("ID", "Node", "Address", "Datacenter", "Partition"), str)
+NODE |= {"TaggedAddresses": _TEXTS, "Meta": _TEXTS}
+SERVICE: Json = dict.fromkeys(("ID", "Service", "Kind", "Address", "Namespace", "Partition"), str)
+SERVICE |= {
+    "Tags": [str],
+    "TaggedAddresses": MapOf({"Address": str, "Port": int}),
+    "Meta": _TEXTS,
+    "Port": int,
+    "Weights": {"Passing": int, "Warning": int},
+    "EnableTagOverride": bool,
+    "Connect": {"Native": bool},
+    "Proxy": {"DestinationServiceName": str, "DestinationServiceID": str},
+}
+CATALOG: Json = {**NODE, "NodeMeta": _TEXTS, "ServiceName": str}
+CATALOG |= {f"Service{key}": SERVICE[key] for key in (*_IN_CATALOG, "Kind", "Connect", "Proxy")}
+CHECK: Json = dict.fromkeys(("Node", "CheckID", "Name", "Status", "Notes", "Output", "Type"), str)
+CHECK |= {"ServiceID": str, "ServiceName": str, "ServiceTags": [str]}
+ENTRY: Json = {"Node": NODE, "Service": SERVICE, "Checks": [CHECK]}
 
 
 def seconds(text: object, field: str) -> float:
@@ -32,9 +63,6 @@ def seconds(text: object, field: str) -> float:
         return duration.parse(text)
     except ValueError as error:
         raise InvalidRequest(f"{field}: {error}", field=field) from None
-
-
-# -- answers ---------------------------------------------------------------------------------------
 
 
 def node_json(name: str, address: str, labels: Mapping[str, str], datacenter: str) -> Json:
@@ -51,95 +79,43 @@ def node_json(name: str, address: str, labels: Mapping[str, str], datacenter: st
     }
 
 
-def service_id(instance: Instance) -> str:
-    """Return the id of an instance for Consul's clients."""
-    return instance.meta.get(ID, instance.id)
-
-
-def check_id(instance: Instance) -> str:
-    """Return the id of an instance's check."""
-    return instance.meta.get(CHECK_ID, f"service:{service_id(instance)}")
-
-
-def status(instance: Instance) -> str:
-    """Return the state of an instance as one of Consul's three."""
-    return STATUS.get(instance.state, CRITICAL)
-
-
-def _meta(instance: Instance) -> dict[str, str]:
-    return {key: value for key, value in instance.meta.items() if key not in OWN_KEYS}
-
-
 def service_json(instance: Instance, index: int) -> Json:
     """Return an instance for the agent and health routes."""
+    weights = instance.weights or {"passing": 1, "warning": 1}
     return {
         "ID": service_id(instance),
-        "Service": instance.service,
-        "Tags": list(instance.tags),
+        "Service": shown_name(instance),
+        "Tags": instance.tags,
         "Address": instance.address,
-        "TaggedAddresses": {},
-        "Meta": _meta(instance),
+        "TaggedAddresses": {
+            name: {"Address": address, "Port": port or 0}
+            for name, (address, port, *_) in instance.tagged_addresses.items()
+        },
+        "Meta": {key: value for key, value in instance.meta.items() if key not in OWN_KEYS},
         "Port": instance.port or 0,
-        "Weights": {"Passing": 1, "Warning": 1},
-        "EnableTagOverride": False,
+        "Weights": {"Passing": weights["passing"], "Warning": weights["warning"]},
+        "EnableTagOverride": instance.tag_override,
         "CreateIndex": index,
         "ModifyIndex": index,
     }
 
 
-def catalog_json(instance: Instance, node: Json, index: int) -> Json:
-    """Return an instance for the catalog routes."""
+def catalog_json(service: Json, node: Json) -> Json:
+    """Return a service and its node as one row, for the catalog routes."""
     return {
         **node,
         "NodeMeta": node["Meta"],
         "ServiceKind": "",
-        "ServiceID": service_id(instance),
-        "ServiceName": instance.service,
-        "ServiceTags": list(instance.tags),
-        "ServiceAddress": instance.address,
-        "ServiceTaggedAddresses": {},
-        "ServiceMeta": _meta(instance),
-        "ServicePort": instance.port or 0,
-        "ServiceWeights": {"Passing": 1, "Warning": 1},
-        "ServiceEnableTagOverride": False,
-        "CreateIndex": index,
-        "ModifyIndex": index,
+        "ServiceName": service["Service"],
+        **{f"Service{key}": service[key] for key in _IN_CATALOG},
+        "CreateIndex": service["CreateIndex"],
+        "ModifyIndex": service["ModifyIndex"],
     }
 
 
-def node_check(node: str) -> Json:
-    """Return the check of a node. It always passes, because nodes that are down are not shown."""
-    return _check(node, "serfHealth", "Serf Health Status", PASSING, "Agent alive and reachable")
-
-
-def service_check(instance: Instance) -> Json:
-    """Return one check for an instance, with its overall state."""
-    output = instance.reason or instance.state
-    name = f"Service '{instance.service}' check"
-    return {
-        **_check(instance.node, check_id(instance), name, status(instance), output),
-        "ServiceID": service_id(instance),
-        "ServiceName": instance.service,
-        "ServiceTags": list(instance.tags),
-    }
-
-
-def _check(node: str, id: str, name: str, state: str, output: str) -> Json:  # noqa: A002
-    return {
-        "Node": node,
-        "CheckID": id,
-        "Name": name,
-        "Status": state,
-        "Notes": "",
-        "Output": output,
-        "ServiceID": "",
-        "ServiceName": "",
-        "ServiceTags": [],
-        "Type": "",
-        "Definition": {},
-        "CreateIndex": 1,
-        "ModifyIndex": 1,
-    }
+def check_id(instance: Instance) -> str:
+    """Return the id of an instance's summary check."""
+    return summary_check_id(instance)
 
 
 def member_json(member: Member, datacenter: str) -> Json:

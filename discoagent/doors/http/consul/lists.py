@@ -1,0 +1,138 @@
+"""Lists of instances: what a query selects from them, and the caches of their JSON."""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from aiohttp import web
+
+from discoagent.consul import filters
+from discoagent.consul.names import service_name
+from discoagent.doors.follower import Follower
+from discoagent.doors.http.answers import InstanceTexts, Query, array, dump, in_turns
+from discoagent.doors.http.consul import blocking, checks, shapes
+from discoagent.doors.http.consul.blocking import Answer
+from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.errors import InvalidRequest
+from discoagent.model.instance import Instance, Json
+
+KEPT_BYTES_MAX = 2 * 1024 * 1024  # of the whole answers of one route
+KEPT_MAX = 1_024  # their number
+
+
+def named(request: web.Request, what: str) -> str:
+    """Return the name at the end of a path. Raises InvalidRequest if there is none."""
+    if not (name := request.match_info["name"]):
+        raise InvalidRequest(f"Missing {what}", field="name")
+    return name
+
+
+def row_filter(query: Query, shape: filters.Shape) -> filters.Test | None:
+    """Return the test of a query's `filter`, if it has one. Raises InvalidRequest."""
+    expression = query.one("filter")
+    return filters.parse(expression, shape) if expression else None
+
+
+def labels_filter(query: Query) -> Callable[[Json], bool] | None:
+    """Return the test of a query's `node-meta` for a node, if it has any."""
+    wanted = [it.partition(":")[::2] for it in query.all("node-meta")]
+    if not wanted:
+        return None
+    return lambda node: all(node["Meta"].get(key) == value for key, value in wanted)
+
+
+def everything(follower: Follower) -> Iterator[Instance]:
+    """Yield all instances, one service at a time, so that a caller can work in turns."""
+    return (it for name in follower.names() for it in follower.instances(name))
+
+
+def service_of(follower: Follower, instance: Instance) -> Json:
+    """Return an instance as a service of Consul."""
+    return shapes.service_json(instance, follower.service_index(instance.service))
+
+
+class Listing:
+    """One kind of list, in which each instance has any number of rows."""
+
+    def __init__(
+        self,
+        follower: Follower,
+        nodes: Nodes,
+        rows: Callable[[Instance], Sequence[Json]],
+        shape: filters.Shape,
+    ) -> None:
+        self._follower, self._nodes, self._rows, self._shape = follower, nodes, rows, shape
+        self._texts = InstanceTexts(follower, rows, lambda found: b",\n".join(map(dump, found)))
+        self._kept: OrderedDict[str, Answer] = OrderedDict()  # by request, the oldest first
+        self._kept_bytes = 0
+        nodes.on_change.append(self._clear)
+
+    async def of_service(self, request: web.Request, query: Query) -> Answer:
+        """Answer a query for the instances of a service, whose name may have any case."""
+        # Clients repeat a request unchanged, and those that block send the same index.
+        asked = request.raw_path
+        name = service_name(named(request, "service name"))
+        fits = None if asked in self._kept else self.filter(query)  # fails before the wait
+        index = await blocking.wait(self._follower, query, name)
+        listed = self._nodes.look()
+        kept = self._kept.get(asked)
+        if kept is not None and kept.as_of == index:
+            return kept
+        found = await self._selected(name, query)
+        answer = Answer(index, await self.array(found, query, fits or self.filter(query)))
+        if listed == self._nodes.look() and not query.one("near"):  # round trips have no index
+            self._keep(asked, answer)
+        return answer
+
+    def filter(self, query: Query) -> filters.Test | None:
+        """Return the test of a query's `filter` for these rows."""
+        return row_filter(query, self._shape)
+
+    async def array(
+        self,
+        instances: Iterable[Instance],
+        query: Query,
+        fits: filters.Test | None,
+        before: Iterable[Json] = (),
+    ) -> bytes:
+        """Return the rows of instances that fit, in the order of `near`, after those `before`."""
+        if near := query.one("near"):
+            distance = self._nodes.distance(near)
+            instances = sorted(
+                [it async for it in in_turns(instances)], key=lambda it: distance(it.node)
+            )
+            before = sorted(before, key=lambda row: distance(row["Node"]))
+        first = [dump(row) async for row in in_turns(before) if fits is None or fits(row)]
+        if fits is None:
+            return await self._texts.array(instances, first)
+        found = in_turns(instances)
+        return array(
+            first + [dump(row) async for it in found for row in self._rows(it) if fits(row)]
+        )
+
+    async def _selected(self, name: str, query: Query) -> list[Instance]:
+        follower, labelled = self._follower, labels_filter(query)
+        tags, passing = {tag.lower() for tag in query.all("tag")}, query.flag("passing")
+        found = [it for each in follower.spellings(name) for it in follower.instances(each)]
+        return [
+            it
+            async for it in in_turns(found)
+            if (not passing or checks.passes(it))
+            and (not tags or tags <= {tag.lower() for tag in it.tags})
+            and (labelled is None or labelled(self._nodes.of(it)))
+        ]
+
+    def _keep(self, asked: str, answer: Answer) -> None:
+        if (former := self._kept.pop(asked, None)) is not None:
+            self._kept_bytes -= len(asked) + len(former.body)
+        if len(answer.body) > KEPT_BYTES_MAX // 2:  # it would displace all others
+            return
+        self._kept[asked] = answer
+        self._kept_bytes += len(asked) + len(answer.body)
+        while self._kept_bytes > KEPT_BYTES_MAX or len(self._kept) > KEPT_MAX:
+            oldest, dropped = self._kept.popitem(last=False)
+            self._kept_bytes -= len(oldest) + len(dropped.body)
+
+    def _clear(self) -> None:
+        self._texts.clear()
+        self._kept.clear()
+        self._kept_bytes = 0

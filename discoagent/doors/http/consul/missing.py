@@ -1,0 +1,70 @@
+"""The answers for the parts of Consul that need consensus, or a store that no node owns.
+
+Clients take 404 for "nothing there" and go on, so these get 501 with a reason.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+
+from aiohttp import web
+
+from discoagent.doors.follower import Follower
+from discoagent.doors.http.answers import Query
+from discoagent.doors.http.consul import blocking
+from discoagent.doors.http.consul.blocking import Answer, Read
+from discoagent.errors import shorten
+
+NO_SERVICE = ""  # nothing with this name ever changes
+NO_KEYS = "discoagent has no key-value store: keep settings in files, or in the meta of a service"
+_NO_MESH = "discoagent has no service mesh: find services with /v1/health/service/NAME"
+_ONLY_OWN = "discoagent has no catalog that others write to: use /v1/agent/service/{} on the host"
+REASONS = {
+    "txn": "discoagent has no transactions: register each service with /v1/agent/service/register",
+    "session": "discoagent has no sessions or locks: use a store with consensus, such as etcd",
+    "query": "discoagent has no prepared queries: use /v1/health/service/NAME with filter and near",
+    "config": "discoagent has no configuration entries: use the meta and tags of a service",
+    "snapshot": "discoagent has no snapshots: back up the service files and state of each host",
+    "operator": "discoagent has no servers and no Raft: use `discoctl members` and `discoctl doctor`",
+    "event": "discoagent has no user events: watch a service, and change its meta",
+    "catalog/register": _ONLY_OWN.format("register"),
+    "catalog/deregister": _ONLY_OWN.format("deregister/ID"),
+    **dict.fromkeys(("connect", "agent/connect", "catalog/connect", "health/connect"), _NO_MESH),
+}
+
+_log = logging.getLogger("discoagent")
+
+
+class Keys:
+    """Reading keys. There are none, but many clients read optional ones, and wait for them."""
+
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._logged = False
+
+    def routes(self) -> dict[str, Read]:
+        """Return the route by its path."""
+        return {"/v1/kv/{key:.*}": self._key}
+
+    async def _key(self, request: web.Request, query: Query) -> Answer:
+        if not self._logged:  # a template silently takes its default
+            self._logged = True
+            key = shorten(request.match_info["key"])
+            _log.warning("a client reads the key %s, and every key is missing; %s", key, NO_KEYS)
+        return Answer(await blocking.wait(self._follower, query, NO_SERVICE), b"", 404)
+
+
+def refusals() -> Iterator[web.RouteDef]:
+    """Yield the routes that only refuse."""
+    for method in ("PUT", "POST", "DELETE"):
+        yield web.route(method, "/v1/kv/{key:.*}", _refusing(501, NO_KEYS))
+    for path, reason in REASONS.items():
+        yield web.route("*", f"/v1/{path}", _refusing(501, reason))
+        yield web.route("*", f"/v1/{path}/{{rest:.*}}", _refusing(501, reason))
+    yield web.route("*", "/v1/acl/{rest:.*}", _refusing(401, "ACL support disabled"))
+
+
+def _refusing(status: int, text: str) -> Callable[[web.Request], Awaitable[web.Response]]:
+    async def refuse(_: web.Request) -> web.Response:
+        return web.Response(status=status, text=text)
+
+    return refuse
