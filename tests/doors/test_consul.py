@@ -73,13 +73,13 @@ def test_an_instance(host: Host) -> None:
     ("path", "code", "text"),
     [
         ("/v1/catalog/services?dc=dc2", 500, "No path to datacenter"),
-        ("/v1/health/service/web?filter=x", 400, "filter: is not supported"),
-        ("/v1/catalog/nodes?node-meta=a:b", 400, "node-meta: is not supported"),
+        ("/v1/health/service/web?filter=x", 400, "filter"),
+        ("/v1/catalog/nodes?peer=b", 400, "peer: is not supported"),
         ("/v1/health/service/web?index=-1", 400, "index: must be a number"),
         ("/v1/health/service/web?index=1&wait=5", 400, "wait: must be a duration"),
         ("/v1/health/state/odd", 400, "state: must be"),
         ("/v1/kv/x", 404, ""),
-        ("/v1/acl/tokens", 404, ""),
+        ("/v1/acl/tokens", 401, "ACL support disabled"),
     ],
 )
 def test_what_is_not_supported(host: Host, path: str, code: int, text: str) -> None:

@@ -24,7 +24,7 @@ REASONS = {
     "query": "discoagent has no prepared queries: use /v1/health/service/NAME with filter and near",
     "config": "discoagent has no configuration entries: use the meta and tags of a service",
     "snapshot": "discoagent has no snapshots: back up the service files and state of each host",
-    "operator": "discoagent has no servers and no Raft: use `discoctl members` and `discoctl doctor`",
+    "operator": "discoagent has no servers or Raft: use `discoctl members` and `discoctl doctor`",
     "event": "discoagent has no user events: watch a service, and change its meta",
     "catalog/register": _ONLY_OWN.format("register"),
     "catalog/deregister": _ONLY_OWN.format("deregister/ID"),
