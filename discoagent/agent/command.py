@@ -19,7 +19,6 @@ import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
 from typing import IO, Any, TypeVar
@@ -69,6 +68,8 @@ class Daemon(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
+            from difflib import get_close_matches  # only a mistake needs its memory
+
             near = get_close_matches(error.option_name, error.possibilities or (), n=1, cutoff=0.5)
             meant = f"; did you mean {near[0]}?" if near else ""
             raise WrongUse(f"no such option: {error.option_name}{meant}") from None

@@ -7,7 +7,6 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Collection, Coroutine
-from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
@@ -67,6 +66,7 @@ from discoagent.errors import Conflict
 from discoagent.mesh.curve import KeyRefusal
 from discoagent.mesh.transport import Transport
 from discoagent.store.store import Recalled, Store
+from discoagent.system.memory import return_free_memory
 from discoagent.wire.fields import WireError
 
 TICK_MIN = 0.01
@@ -431,7 +431,7 @@ class Incarnation:
         self._budget_log.log_exceeded(self.now())
         if (chunks := self._driver.received["SyncChunk"]) >= self._chunks_at_trim + TRIM_CHUNKS:
             self._chunks_at_trim = chunks
-            _return_free_memory()
+            return_free_memory()
         self._later("peers", SEND_AGAIN, self._look_after_peers)
 
     def _end_for_namesake(self, effect: NameConflict) -> None:
@@ -510,11 +510,3 @@ class Incarnation:
     def join(self, call: operations.JoinCall, answer: Callable[[JoinOutcome], None]) -> None:
         """Contact these nodes, and call `answer` with the outcome."""
         self.spawn(self._discovery.join(call, answer))
-
-
-def _return_free_memory() -> None:
-    """Return the free pages within the heap to the kernel (malloc_trim(3)); glibc holds them."""
-    with suppress(ImportError, OSError, AttributeError):  # no descriptor is left, or no glibc
-        import ctypes  # agents of small clusters do not need its memory
-
-        ctypes.CDLL(None).malloc_trim(0)

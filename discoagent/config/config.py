@@ -6,7 +6,6 @@ carries its source, so that every error names it, and all errors are reported to
 The doors read the same sources. The agent ignores their tables, and they ignore the agent's keys.
 """
 
-import difflib
 import os
 import socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -374,6 +373,8 @@ def _as_toml(text: str) -> object:
 
 
 def _nearest(key: str) -> str:
+    import difflib  # only a mistake needs its memory
+
     close = difflib.get_close_matches(key[:100].lower(), settings.KEYS, n=1, cutoff=0.7)
     return f" (did you mean {close[0]}?)" if close else ""
 

@@ -1,7 +1,9 @@
 """The doors: programs beside the agent for clients that do not speak its local API.
 
+command    the command line and the configuration of a door
 follower   what the agent shows, held in the memory of a door by one watch
-program    the parts that all doors share: configuration, service manager, signals, exit codes
+instances  the follower's instances: packed, and unpacked for the services last asked for
+program    the parts that all doors share: service manager, signals, exit codes
 dns/       `discoagent-dns`: services as names, for whatever can only look up a host
 http/      `discoagent-http`: an HTTP API, a part of Consul's, Prometheus, a page to look at
 

@@ -19,6 +19,7 @@ from discoagent.doors.instances import Instances
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, TimeoutExpired
 from discoagent.model.instance import Event, Instance, JsonView, Member
 from discoagent.model.results import ServiceSummary
+from discoagent.system.memory import return_free_memory
 
 MEMBERS_SECONDS = 1.0  # between two requests for the members
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that has never answered
@@ -230,7 +231,8 @@ class Follower:
                     self._take_members(members)
             if time.monotonic() - self._answered > MEMBERS_SECONDS + self.disco.timeout:
                 self._away = True
-            self._held.trim()
+            if self._held.trim():
+                return_free_memory()
             await asyncio.sleep(MEMBERS_SECONDS)
 
     async def refresh_own_member(self) -> Member | None:

@@ -34,6 +34,7 @@ class Instances:
         self._overlays: Mapping[str, str] = {}
         self._unpacked: OrderedDict[str, _Unpacked] = OrderedDict()  # the least recent first
         self._count = 0  # of the instances in `_unpacked`
+        self._evicted = 0
         self._asked = False  # for a service, since the last `trim`
 
     def spellings(self, name: str) -> list[str]:
@@ -87,11 +88,19 @@ class Instances:
             for key in self.rows.of_node(node):
                 self._forget(key)
 
-    def trim(self) -> None:
-        """Drop a service that is too large, unless any was asked for since the last call."""
+    def trim(self) -> bool:
+        """Drop a service that is too large, unless any was asked for since the last call.
+
+        Returns: whether much was dropped since the last time that this was true.
+        """
         asked, self._asked = self._asked, False
-        if not asked:
-            self._evict(spared=0)
+        if asked:
+            return False
+        self._evict(spared=0)
+        if self._evicted < UNPACKED_MAX:
+            return False
+        self._evicted = 0
+        return True
 
     def _one(self, key: RowKey, row: Row) -> Instance:
         held = self._held(key[0])
@@ -112,7 +121,9 @@ class Instances:
 
     def _evict(self, *, spared: int) -> None:
         while self._count > UNPACKED_MAX and len(self._unpacked) > spared:
-            self._count -= len(self._unpacked.popitem(last=False)[1].instances)
+            dropped = len(self._unpacked.popitem(last=False)[1].instances)
+            self._count -= dropped
+            self._evicted += dropped
 
     def _forget(self, key: RowKey) -> None:
         held = self._unpacked.get(key[0])

@@ -1,4 +1,4 @@
-"""The parts that both doors share: command line, configuration, signals, exit codes, systemd.
+"""The parts that both doors share: the follower, signals, exit codes, systemd.
 
 exit 0   stopped                        exit 6   the port is taken
 exit 2   configuration                  exit 7   internal
@@ -7,32 +7,26 @@ exit 4   no permission to use the agent's socket or to listen
 
 import asyncio
 import errno
+import gc
 import logging
 import os
 import resource
 import signal
-import sys
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
-from importlib import import_module
-from pathlib import Path
-from typing import Any, Never
+from typing import Any
 
-import click
-
-from discoagent import __version__, endpoints
+from discoagent import endpoints
 from discoagent.aio import AsyncDisco
-from discoagent.config import config
-from discoagent.config.config import ConfigError, DoorConfig
-from discoagent.config.settings import DOORS
+from discoagent.config.config import DoorConfig
+from discoagent.doors.command import CONFIGURATION
 from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, Refused
-from discoagent.system import logs, network, streams
-from discoagent.system.extras import missing
+from discoagent.system import network
 from discoagent.system.systemd import Manager
 
-CONFIGURATION, PERMISSION, TAKEN, INTERNAL = 2, 4, 6, 7
+PERMISSION, TAKEN, INTERNAL = 4, 6, 7
 FILES_FREE = 300  # for the agent's socket, and for connections that arrive at the same time
 CLIENTS_MAX = 10_000  # each may take 35 KB, even if it never sends a whole request
 SIGN_SECONDS = 0.25  # between two reports to the service manager
@@ -55,64 +49,6 @@ _ADVICE = {
 }
 
 
-def command(table: str, needs: str, text: str) -> click.Command:
-    """Return the program `discoagent-TABLE`, which runs `serve` of `doors/TABLE/server.py`.
-
-    `table` is the door's table of the configuration and its extra, `needs` the module that the
-    extra installs, and `text` the help.
-    """
-    name = f"discoagent-{table}"
-
-    def main(*, config_file: Path | None, **flags: str | None) -> None:
-        streams.have_all()
-        if problem := missing(needs):
-            _end(name, [problem])
-        given = {"listen": f"{table}.listen"}
-        named = {given.get(key, key): value for key, value in flags.items()}
-        try:
-            loaded = config.load_door(table, config_file, named, os.environ)
-        except ConfigError as error:
-            _end(name, error.problems)
-        logs.set_up(loaded.log_level, loaded.log_format)
-        server = import_module(f"discoagent.doors.{table}.server")
-        sys.exit(run(loaded, server.serve))
-
-    main.__doc__ = text
-    options = (
-        click.option(
-            "--config",
-            "config_file",
-            metavar="FILE",
-            type=click.Path(path_type=Path),
-            help=f"The agent's TOML file; [{table}] has the keys of this program.  "
-            f"[default: {config.DEFAULT_FILE}]",
-        ),
-        click.option(
-            "--socket", metavar="PATH", help="Path of the agent's socket.  [env: DISCO_SOCKET]"
-        ),
-        click.option(
-            "--listen",
-            metavar="HOST:PORT",
-            help=f"Address to listen on.  [default: {DOORS[table]().listen}]",
-        ),
-        click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error."),
-        click.version_option(__version__, prog_name=name, message="%(prog)s %(version)s"),
-    )
-    decorated: Any = main
-    for option in reversed(options):
-        decorated = option(decorated)
-    settings = {"help_option_names": ["-h", "--help"]}
-    made: click.Command = click.command(name, context_settings=settings)(decorated)
-    return made
-
-
-def _end(name: str, problems: list[str]) -> Never:
-    """Exit because of problems in the configuration."""
-    for problem in problems:
-        click.echo(f"{name}: {problem}", err=True)
-    sys.exit(CONFIGURATION)
-
-
 def connections_max() -> int:
     """Raise the limit of open files; return the number of clients that may connect."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -124,6 +60,8 @@ def connections_max() -> int:
 
 def run(loaded: DoorConfig, serve: Serve) -> int:
     """Run a door until SIGTERM or SIGINT; return the exit code."""
+    gc.collect()
+    gc.freeze()  # a full collection need not walk the modules
     try:
         asyncio.run(_run(loaded, serve, Manager(os.environ)))
     except DiscoError as error:

@@ -2,6 +2,7 @@
 
 extras       whether an optional library is installed, and the command that installs it
 logs         the log, as text, as JSON or in the journal
+memory       free memory, returned to the kernel
 output_files the files that a user names: replaced as a whole, with their owner and mode
 safe_paths   files and directories that no other user can replace
 streams      standard streams that are closed, or cannot be written

@@ -1,8 +1,8 @@
 """`discoagent-dns` as a program."""
 
-from discoagent.doors import program
+from discoagent.doors.command import command
 
-main = program.command(
+main = command(
     "dns",
     needs="dns",
     text="""Answer DNS queries for the services that the agent on this host knows.

@@ -1,8 +1,8 @@
 """`discoagent-http` as a program."""
 
-from discoagent.doors import program
+from discoagent.doors.command import command
 
-main = program.command(
+main = command(
     "http",
     needs="aiohttp",
     text="""Answer HTTP requests for the services that the agent on this host knows.

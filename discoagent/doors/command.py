@@ -1,0 +1,84 @@
+"""The command line and the configuration of both doors. It imports no asyncio: see `_run`."""
+
+import os
+import sys
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Never
+
+import click
+
+from discoagent import __version__
+from discoagent.config import config
+from discoagent.config.config import ConfigError, DoorConfig
+from discoagent.config.settings import DOORS
+from discoagent.system import logs, streams
+from discoagent.system.extras import missing
+
+CONFIGURATION = 2  # the exit code
+
+
+def command(table: str, needs: str, text: str) -> click.Command:
+    """Return the program `discoagent-TABLE`, which runs `serve` of `doors/TABLE/server.py`.
+
+    `table` is the door's table of the configuration and its extra, `needs` the module that the
+    extra installs, and `text` the help.
+    """
+    name = f"discoagent-{table}"
+
+    def main(*, config_file: Path | None, **flags: str | None) -> None:
+        streams.have_all()
+        if problem := missing(needs):
+            _end(name, [problem])
+        given = {"listen": f"{table}.listen"}
+        named = {given.get(key, key): value for key, value in flags.items()}
+        try:
+            loaded = config.load_door(table, config_file, named, os.environ)
+        except ConfigError as error:
+            _end(name, error.problems)
+        logs.set_up(loaded.log_level, loaded.log_format)
+        sys.exit(_run(table, loaded))
+
+    main.__doc__ = text
+    options = (
+        click.option(
+            "--config",
+            "config_file",
+            metavar="FILE",
+            type=click.Path(path_type=Path),
+            help=f"The agent's TOML file; [{table}] has the keys of this program.  "
+            f"[default: {config.DEFAULT_FILE}]",
+        ),
+        click.option(
+            "--socket", metavar="PATH", help="Path of the agent's socket.  [env: DISCO_SOCKET]"
+        ),
+        click.option(
+            "--listen",
+            metavar="HOST:PORT",
+            help=f"Address to listen on.  [default: {DOORS[table]().listen}]",
+        ),
+        click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error."),
+        click.version_option(__version__, prog_name=name, message="%(prog)s %(version)s"),
+    )
+    decorated: Any = main
+    for option in reversed(options):
+        decorated = option(decorated)
+    settings = {"help_option_names": ["-h", "--help"]}
+    made: click.Command = click.command(name, context_settings=settings)(decorated)
+    return made
+
+
+def _end(name: str, problems: list[str]) -> Never:
+    """Exit because of problems in the configuration."""
+    for problem in problems:
+        click.echo(f"{name}: {problem}", err=True)
+    sys.exit(CONFIGURATION)
+
+
+def _run(table: str, loaded: DoorConfig) -> int:
+    """Import a door and run it; return the exit code."""
+    # No door speaks TLS. asyncio and aiohttp work without `ssl`, and with it take megabytes more.
+    sys.modules.setdefault("ssl", None)  # type: ignore[arg-type]
+    from discoagent.doors.program import run
+
+    return run(loaded, import_module(f"discoagent.doors.{table}.server").serve)
