@@ -6,6 +6,7 @@ Nothing is polled: pidfds and one timer wake the event loop.
 import asyncio
 import heapq
 from collections.abc import Callable, Iterable, Sequence
+from typing import Generic, TypeVar
 
 from discoagent.agent.host.processes import Process, Processes
 from discoagent.agent.node_health import StoredNode
@@ -17,49 +18,51 @@ LATE = 0.25  # seconds; if an expired lease is found later than this, the agent 
 HEAP_SLACK = 64
 TOMBSTONES_MAX = 1_024
 
+K = TypeVar("K")
 
-class Lease:
+
+class Lease(Generic[K]):
     """One lease: its deadline, and the time at which the heap checks it next."""
 
     __slots__ = ("deadline", "key", "looked_at", "ttl")
 
-    def __init__(self, key: Key, ttl: float, deadline: float) -> None:
+    def __init__(self, key: K, ttl: float, deadline: float) -> None:
         self.key = key
         self.ttl = ttl
         self.deadline = deadline
         self.looked_at = deadline
 
-    def __lt__(self, other: "Lease") -> bool:
+    def __lt__(self, other: "Lease[K]") -> bool:
         return self.looked_at < other.looked_at
 
 
-class Leases:
+class Leases(Generic[K]):
     """All leases in one heap with one timer. A renewal changes neither: the heap checks again."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, on_expired: Callable[[Sequence[Key]], None]
+        self, loop: asyncio.AbstractEventLoop, on_expired: Callable[[Sequence[K]], None]
     ) -> None:
         self._loop = loop
         self._on_expired = on_expired
-        self._leases: dict[Key, Lease] = {}
-        self._heap: list[tuple[float, Lease]] = []
+        self._leases: dict[K, Lease[K]] = {}
+        self._heap: list[tuple[float, Lease[K]]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._postponed = False
-        self.renewed: set[Key] = set()  # renewed since they were last persisted
+        self.renewed: set[K] = set()  # renewed since they were last persisted
 
     @property
     def now(self) -> float:
         """The clock of the leases: seconds since the host's boot."""
         return self._loop.time()
 
-    def __contains__(self, key: Key) -> bool:
+    def __contains__(self, key: K) -> bool:
         return key in self._leases
 
-    def get(self, key: Key) -> Lease | None:
+    def get(self, key: K) -> Lease[K] | None:
         """Return the lease with this key."""
         return self._leases.get(key)
 
-    def grant(self, key: Key, ttl: float, left: float | None = None) -> None:
+    def grant(self, key: K, ttl: float, left: float | None = None) -> None:
         """Start or change a lease of `ttl` seconds; `left` is the remaining time, if shorter."""
         deadline = self._loop.time() + (ttl if left is None else left)
         lease = self._leases.get(key)
@@ -72,13 +75,13 @@ class Leases:
             self._rebuild()
         self._arm()
 
-    def renew(self, key: Key) -> None:
+    def renew(self, key: K) -> None:
         """Extend a lease to its whole duration."""
         lease = self._leases[key]
         lease.deadline = self._loop.time() + lease.ttl
         self.renewed.add(key)
 
-    def end(self, key: Key) -> bool:
+    def end(self, key: K) -> bool:
         """Remove a lease; return whether there was one. The heap skips it later."""
         return self._leases.pop(key, None) is not None
 
@@ -193,7 +196,7 @@ class Lifetimes:
         self._on_ended = on_ended
         self._on_process_end = on_process_end
         self.processes = Processes(loop, self._process_ended, boot)
-        self.leases = Leases(loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
+        self.leases = Leases[Key](loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
         self.tombstones = Tombstones()
         self.given = GivenAddresses()
         self._wrappers: dict[Key, Process] = {}

@@ -33,10 +33,15 @@ _report = rules.one_of(WORDS)
 
 def read(value: object, field: str) -> tuple[Check, ...]:
     """Validate a list of maps. Raises InvalidRequest."""
+    return together(read_each(value, field), field)
+
+
+def read_each(value: object, field: str) -> tuple[Check, ...]:
+    """Validate each map of a list; `together` must follow."""
     if not isinstance(value, list | tuple):
         refuse_discreetly(field, "a list of maps", value)
     _refuse_too_many(value, field)
-    return together(tuple(read_one(each, field) for each in value), field)
+    return tuple(read_one(each, field) for each in value)
 
 
 def _refuse_too_many(checks: Sequence[object], field: str) -> None:

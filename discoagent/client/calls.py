@@ -208,6 +208,11 @@ def get(name: str) -> Call[Instance]:
     return Call("get", {"id": name}, _detailed, waits=True)
 
 
+def checks() -> Call[list[Instance]]:
+    """Ask for the instances of this node that have checks, with their last results."""
+    return Call("checks", {}, _each(lambda pair: _with_details(*pair[:2])))
+
+
 def services() -> "Call[list[results.ServiceSummary]]":
     """Ask for the names of the services with counts by state."""
     return Call("services", {}, lambda _, body: summaries(body["services"]), waits=True)
@@ -288,9 +293,21 @@ def renew(name: str) -> Call[Row]:
     return Call("renew", {"id": name}, row_of)
 
 
-def ttl(name: str, word: CheckReport, note: str = "") -> Call[Row]:
+def ttl(name: str, word: CheckReport, note: str = "", check: str | None = None) -> Call[Row]:
     """Report the result of a `ttl` check: `pass`, `warn` or `fail`."""
-    return Call("ttl", {"id": name, "word": word, "note": note}, row_of)
+    named = {} if check is None else {"check": check}
+    return Call("ttl", {"id": name, "word": word, "note": note, **named}, row_of)
+
+
+def add_check(name: str, check: "Check") -> Call[Row]:
+    """Add a check to an instance, or replace the one with its id."""
+    (packed,) = packed_checks([check])
+    return Call("add-check", {"id": name, "check": packed}, row_of)
+
+
+def remove_check(name: str, check_id: str) -> Call[Row]:
+    """Remove a check from an instance."""
+    return Call("remove-check", {"id": name, "check": check_id}, row_of)
 
 
 def deregister(name: str, *, cause: str | None = None, own: bool = False) -> Call[Row]:
@@ -576,8 +593,11 @@ def _each(read: Callable[[Row], T]) -> Callable[[list[list[Row]], Any], list[T]]
 
 def _detailed(_: list[Any], body: Any) -> Instance:
     """Read an instance with the last results of its checks, which only its own node has."""
-    instance = Instance.from_row(body["row"])
-    details = body.get("checks")
+    return _with_details(body["row"], body.get("checks"))
+
+
+def _with_details(row: Row, details: Sequence[Json] | None) -> Instance:
+    instance = Instance.from_row(row)
     if not details:
         return instance
     from dataclasses import replace

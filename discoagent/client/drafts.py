@@ -78,5 +78,5 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
     check_rules.read(said.get("checks", []), "checks")
     body = Body(address, port, tags, meta, "pending", lifetime, now, now, NO_REF)
     checks = list(spec.checks) if isinstance(spec.checks, list) else spec.checks
-    spec = replace(spec, tags=tags, meta=meta, checks=checks)
+    spec = replace(spec, tags=tags, meta=meta, checks=checks, **spec.extras())
     return spec, (service, name, "", "", owner, body.pack())

@@ -27,7 +27,7 @@ from discoagent.client.overlaps import Overlaps
 from discoagent.client.server import Server, find_server
 from discoagent.client.session import Call, CallOutcome
 from discoagent.errors import AgentUnavailable, Conflict, DiscoError, InvalidRequest, NoInstance
-from discoagent.model.instance import Body
+from discoagent.model.instance import OWNER_EXTRAS, Body, Weights
 from discoagent.model.presence import MetaBody, full_ref, is_meta
 
 if TYPE_CHECKING:
@@ -142,6 +142,11 @@ class Spec(LifetimeSpec):
     checks: "Check | Iterable[Check]" = ()
     verify: bool = False
     shared: bool = field(default=False, kw_only=True)
+    keep_checks: bool = field(default=False, kw_only=True)
+    display_name: str | None = field(default=None, kw_only=True)
+    weights: Weights | None = field(default=None, kw_only=True)
+    tagged_addresses: Mapping[str, Sequence[Any]] | None = field(default=None, kw_only=True)
+    tag_override: bool = field(default=False, kw_only=True)
     _server: Server | None = field(default=None, kw_only=True, repr=False)
 
     def __post_init__(self) -> None:
@@ -200,7 +205,18 @@ class Spec(LifetimeSpec):
             arguments["checks"] = calls.packed_checks(self.checks)
         if self.verify:
             arguments["verify"] = True
-        return Call("register", arguments, row_of)
+        if self.keep_checks:
+            arguments["keep_checks"] = True
+        return Call("register", arguments | self.extras(), row_of)
+
+    def extras(self) -> dict[str, Any]:
+        """Return the extras that are set, validated here because not every value can be sent."""
+        given = {name: it for name in OWNER_EXTRAS if (it := getattr(self, name))}
+        if not given:
+            return {}
+        from discoagent.api.extras import READERS
+
+        return {name: READERS[name](it, name) for name, it in given.items()}
 
     def dry_run_call(self) -> Call[None]:
         """Return `register` as a dry run: it fails as `register` would, but registers nothing."""
@@ -220,6 +236,7 @@ class Spec(LifetimeSpec):
             tags=body.tags,
             meta=body.meta,
             replace=False,
+            keep_checks=False,  # the row has those that were kept
             checks=completed(held, calls.packed_checks(self.checks)),  # a row has no headers
         )
         return _restored(spec.register_call(), body, body.registered_ms, lapsed=lapsed)
@@ -241,6 +258,10 @@ class Spec(LifetimeSpec):
         from discoagent.model.check import whole
 
         address, checks = call.arguments.get("address"), call.arguments.get("checks")
+        if call.operation == "add-check":  # `restore_call` needs its private options
+            added = call.arguments["check"]
+            others = (it for it in calls.packed_checks(self.checks) if it.get("id") != added["id"])
+            checks = [*others, added]
         spec = replace(self, address=address) if address else self
         return spec if checks is None else replace(spec, checks=[whole(it, it) for it in checks])
 

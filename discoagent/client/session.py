@@ -26,10 +26,11 @@ _STATUSES = {it.value: it for it in Status}
 FOREVER_MS = 2**31  # longer than any agent takes to become ready
 CHANGES_NOTHING = frozenset(
     {"at", "get", "hello", "history", "keys", "list", "members", "ping", "presence", "services"}
-    | {"node-checks", "settings", "status", "topics", "why"}
+    | {"checks", "node-checks", "settings", "status", "topics", "why"}
 )
 CHANGES_INSTANCES = frozenset(
-    {"deregister", "drain", "maint", "register", "reload", "ttl", "update"}
+    {"add-check", "deregister", "drain", "maint", "register", "reload", "remove-check", "ttl"}
+    | {"update"}
 )
 ANSWER_SECONDS = 0.25  # the part of the timeout in which the agent must not wait any more
 

@@ -121,6 +121,7 @@ class CauseWord:
     REPLACED = "replaced"
     LEASE_EXPIRED = "lease-expired"
     CHECK = "check"
+    CHECK_EXPIRED = "check-expired"
     MAINT = "maint"
     DRAINED = "drained"
     RELOAD = "reload"

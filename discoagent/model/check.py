@@ -402,6 +402,17 @@ def _same_target(one: Check, other: Check) -> bool:
     return None in (one.id, other.id) and one.same_thing == other.same_thing
 
 
+def merged(wanted: Sequence[Check], before: Sequence[Check]) -> tuple[Check, ...]:
+    """Return the former checks, with each wanted one in place of its predecessor, or at the end."""
+    checks = list(before)
+    for check, at in zip(wanted, predecessors(wanted, before), strict=True):
+        if at is None:
+            checks.append(check)
+        else:
+            checks[at] = check
+    return tuple(checks)
+
+
 def continued(check: Check, former: Json | None) -> Json:
     """Return the map of a check for an entry, with the state of a former one, or its first."""
     if former is not None and former["state"] != PENDING:

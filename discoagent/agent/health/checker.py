@@ -19,7 +19,7 @@ from discoagent.agent.host.threads import Workers
 from discoagent.agent.lifetimes import LATE, Leases
 from discoagent.api.check_rules import split_host_port
 from discoagent.core.entry import Key
-from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, whole
+from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, predecessors, whole
 from discoagent.model.instance import Body
 
 LANES = {"tcp": 64, "http": 64, "exec": 8, PORT: 64}  # maximum number at a time
@@ -31,7 +31,7 @@ STARTED_PER_TURN = 32
 class ScheduledCheck:
     """One check of one entry. `cancel` ends the run in progress."""
 
-    __slots__ = ("cancel", "entry", "excused", "health", "running", "slot")
+    __slots__ = ("cancel", "critical_since", "entry", "excused", "health", "running", "slot")
 
     def __init__(self, entry: "Checked", health: Health) -> None:
         self.entry = entry
@@ -40,6 +40,7 @@ class ScheduledCheck:
         self.cancel: Callable[[], object] | None = None
         self.running: Running | None = None
         self.excused = False  # the last run failed during a pause of the agent
+        self.critical_since: float | None = None
 
     @property
     def asked(self) -> bool:
@@ -90,12 +91,13 @@ class Checker:
         barred: Callable[[int, str], str | None],
         rng: Callable[[], float] = random.random,
         adopts: bool = False,
+        expired: Callable[[Key], object] = lambda _: None,
     ) -> None:
         """`uid` is the agent's user; `environment` is added to that of commands.
 
         `barred` returns the reason why a user's network checks may not connect to an address.
         `adopts`: this process has no other children, so processes that commands leave behind can be
-        ended.
+        ended. `expired` is called for an entry when a check has reached its `deregister_after`.
         """
         self._loop = loop
         self._changed = changed
@@ -107,7 +109,9 @@ class Checker:
         self._orphans = Orphans(loop, self._guard, self._has_commands) if adopts else None
         self._commands: list[Running] = []
         self._schedule: Schedule[ScheduledCheck] = Schedule(LANES, rng, PACES)
-        self._words = Leases(loop, self._unsaid)
+        self._expired = expired
+        self._words = Leases[ScheduledCheck](loop, self._unsaid)
+        self._deadlines = Leases[ScheduledCheck](loop, self._overdue)
         self._entries: dict[Key, Checked] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._ready: list[Slot[ScheduledCheck]] = []
@@ -136,19 +140,17 @@ class Checker:
             self.release(key)
             return
         entry = Checked(key, uid, body)
-        kept = {it.health.check: it for it in before.checks} if before is not None else {}
-        if not entry.same_place(before):
-            kept = {}
-        for each, options in zip_longest(body.checks, private):
-            check = whole(each, options or {})
-            one = kept.pop(check, None) or self._new(entry, check, each, hurry)
+        formers = [] if before is None else before.checks
+        checks = [whole(each, options or {}) for each, options in zip_longest(body.checks, private)]
+        found = predecessors(checks, [it.health.check for it in formers])
+        for check, each, at in zip(checks, body.checks, found, strict=True):
+            one = None if at is None else formers[at]
+            if one is None or one.health.check != check or not entry.same_place(before):
+                one = self._new(entry, check, each, hurry, one)
             one.entry = entry
             entry.checks.append(one)
         self._entries[key] = entry
-        if all(it.health.check.kind != "ttl" for it in entry.checks):
-            self._words.end(key)
-        if before is not None:
-            self._drop(it for it in before.checks if it not in entry.checks)
+        self._drop(it for it in formers if it not in entry.checks)
         self._arm()
 
     def start_first_checks(
@@ -187,7 +189,6 @@ class Checker:
         """End the checks of an entry."""
         entry = self._entries.pop(key, None)
         if entry is not None:
-            self._words.end(key)
             self._drop(entry.checks)
 
     def details(self, key: Key) -> list[Json]:
@@ -207,25 +208,35 @@ class Checker:
         if self._orphans is not None:
             self._orphans.close()
         self._words.close()
+        self._deadlines.close()
         self.ports.close()
         for workers in (self._own_workers, *self._workers.values()):
             workers.close()
         self._guard.close()
 
-    def report_ttl(self, key: Key, state: str, note: str) -> bool | None:
+    def report_ttl(self, key: Key, state: str, note: str, check: str | None = None) -> bool | None:
         """Process an owner's report for a `ttl` check; return whether the state changed.
 
-        Returns None if the entry has no such check.
+        `check`: its id; None means the only one, or the one without an id. Returns None if the
+        entry has no such check.
         """
         entry = self._entries.get(key)
-        for one in entry.checks if entry else ():
-            if one.health.check.kind == "ttl":
-                self._words.grant(key, one.health.check.interval_ms / 1000)
-                outcome = CheckOutcome(state, note, f"its owner reported {state}")
-                return one.health.take(outcome, self._loop.time())
-        return None
+        found = [it for it in entry.checks if it.health.check.kind == "ttl"] if entry else []
+        if check is not None or len(found) > 1:
+            found = [it for it in found if it.health.check.id == check]
+        if not found:
+            return None
+        self._words.grant(found[0], found[0].health.check.interval_ms / 1000)
+        return self._record(found[0], CheckOutcome(state, note, f"its owner reported {state}"))
 
-    def _new(self, entry: Checked, check: Check, before: Json, hurry: Hurry) -> ScheduledCheck:
+    def _new(
+        self,
+        entry: Checked,
+        check: Check,
+        before: Json,
+        hurry: Hurry,
+        former: ScheduledCheck | None,
+    ) -> ScheduledCheck:
         now = self._loop.time()
         one = ScheduledCheck(
             entry,
@@ -237,15 +248,20 @@ class Checker:
                 reason=str(before.get("reason", "")),
             ),
         )
+        if former is not None:
+            one.critical_since, one.health.output = former.critical_since, former.health.output
+        self._keep_deadline(one)
         interval = check.interval_ms / 1000
         if check.kind == "ttl":
-            self._words.grant(entry.key, interval)
+            self._words.grant(one, interval)
         elif check.kind != PORT or one.health.state != PASSING:
             one.slot = self._schedule.add(one, check.kind, entry.uid, interval, now, hurry=hurry)
         return one
 
     def _drop(self, checks: Iterable[ScheduledCheck]) -> None:
         for one in list(checks):
+            self._words.end(one)
+            self._deadlines.end(one)
             if one.slot is None:
                 continue
             self._schedule.drop(one.slot)
@@ -365,7 +381,7 @@ class Checker:
         if one.excused:
             outcome = CheckOutcome(UNKNOWN, "the agent was paused during this check")
             one.slot.rest(now)  # a killed command needs a moment to end
-        changed = one.health.take(outcome, now, took)
+        changed = self._record(one, outcome, took)
         if one.health.check.kind == PORT and outcome.state == PASSING:
             self._schedule.drop(one.slot)  # a process that listens once is not checked again
         self._finished(one)
@@ -383,15 +399,37 @@ class Checker:
         self._pump()
         self._arm()
 
-    def _unsaid(self, keys: Sequence[Key]) -> None:
+    def _unsaid(self, checks: Sequence[ScheduledCheck]) -> None:
         """Fail the `ttl` checks without a report in time."""
-        now = self._loop.time()
-        for key in keys:
-            for one in self._entries[key].checks:
-                check = one.health.check
-                unsaid = CheckOutcome.failed(f"no report for {check.interval_ms / 1000:g} s")
-                if check.kind == "ttl" and one.health.take(unsaid, now):
-                    self._changed(key)
+        for one in checks:
+            unsaid = CheckOutcome.failed(f"no report for {one.health.check.interval_ms / 1000:g} s")
+            if self._record(one, unsaid):
+                self._changed(one.entry.key)
+
+    def _record(self, one: ScheduledCheck, outcome: CheckOutcome, took: float = 0.0) -> bool:
+        """Count an outcome; return whether the entry must be updated."""
+        changed = one.health.take(outcome, self._loop.time(), took)
+        self._keep_deadline(one)
+        return changed
+
+    def _keep_deadline(self, one: ScheduledCheck) -> None:
+        """Start or stop the time for `deregister_after`.
+
+        It is not stored: while the agent was away, nobody could see or report a recovery.
+        """
+        if one.health.found != CRITICAL:  # a flapping check is only shown as critical
+            one.critical_since = None
+            self._deadlines.end(one)
+            return
+        now, after_ms = self._loop.time(), one.health.check.deregister_after_ms
+        if one.critical_since is None:
+            one.critical_since = now
+        if after_ms is not None and one not in self._deadlines:
+            self._deadlines.grant(one, one.critical_since + after_ms / 1000 - now)
+
+    def _overdue(self, checks: Sequence[ScheduledCheck]) -> None:
+        for one in checks:
+            self._expired(one.entry.key)
 
 
 def _nothing() -> None:

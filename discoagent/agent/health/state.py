@@ -1,17 +1,18 @@
 """The state of one check, computed from its outcomes, and flap detection. Pure; time is passed in.
 
 `fall` worse outcomes in a row worsen the state, and `rise` better ones improve it. A check stays
-pending until it passes for the first time, because a warning would count as usable. Each change for
-the worse adds one to a *penalty*, which halves with time. Above `HOLD` the check is *flapping*: its
-state can get worse, but not better, until the penalty is below `RELEASE`. So a service that fails
-again and again causes a few events and then none.
+pending until it passes for the first time, because a warning would count as usable; one with an
+`initial` state is never pending. Each change for the worse adds one to a *penalty*, which halves
+with time. Above `HOLD` the check is *flapping*: its state can get worse, but not better, until the
+penalty is below `RELEASE`. So a service that fails again and again causes a few events and then
+none.
 """
 
 import os
 from errno import EAGAIN, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from typing import NamedTuple
 
-from discoagent.model.check import CRITICAL, PASSING, PENDING, RANK, Check
+from discoagent.model.check import CRITICAL, NO_RESULT, PASSING, PENDING, RANK, Check
 
 HOLD = 3.5
 RELEASE = 1.5
@@ -119,7 +120,7 @@ class Health:
         self._penalty_at = now
 
     def take(self, outcome: CheckOutcome, now: float, took: float = 0.0) -> bool:
-        """Process an outcome; return whether `state` has changed."""
+        """Process an outcome; return whether `state` has changed, or has got its first reason."""
         self.output, self.at, self.took = shown(outcome.output), now, took
         if outcome.state == UNKNOWN:
             return False
@@ -135,7 +136,8 @@ class Health:
             self.flapping = True
         if not self.flapping or RANK[self.found] > RANK[self.state]:
             self.state = self.found
-        if self.state == before:
+        confirmed = self.reason == NO_RESULT and outcome.state == before
+        if self.state == before and not confirmed:
             return False
         self.reason = "" if self.state == PASSING else self._explain(outcome)
         return True

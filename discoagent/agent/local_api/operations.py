@@ -8,7 +8,7 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from discoagent import __version__
-from discoagent.api import check_rules, rules
+from discoagent.api import check_rules, extras, rules
 from discoagent.api.protocol import WATCH_CREDIT_MAX
 from discoagent.api.rules import LifetimeRequest, MetaName, Target
 from discoagent.api.token import Token, read
@@ -91,6 +91,11 @@ class RegisterCall(NamedTuple):
     registered_ms: int | None = None
     updated_ms: int | None = None
     shared: bool = False
+    keep_checks: bool = False
+    display_name: str | None = None
+    weights: Mapping[str, int] | None = None
+    tagged_addresses: Mapping[str, list[Any]] | None = None
+    tag_override: bool = False
 
 
 class UpdateCall(NamedTuple):
@@ -120,6 +125,25 @@ class TtlCall(NamedTuple):
     id: Target
     word: str
     note: str = ""
+    check: str | None = None
+
+
+class AddCheckCall(NamedTuple):
+    """Add a check to an instance, or replace the one with its id."""
+
+    id: Target
+    check: HealthCheck
+
+
+class RemoveCheckCall(NamedTuple):
+    """Remove the check with this id from an instance."""
+
+    id: Target
+    check: str
+
+
+class ChecksCall(NamedTuple):
+    """List the instances of this node that have checks, with their last results."""
 
 
 class MaintCall(NamedTuple):
@@ -427,13 +451,15 @@ OPERATIONS: Mapping[str, Operation] = {
             "lifetime": rules.lifetime,
             "replace": rules.flag,
             "wrapper": rules.or_none(rules.pid),
-            "checks": check_rules.read,
+            "checks": check_rules.read_each,
             "verify": rules.flag,
             "dry_run": rules.flag,
             "ref": rules.or_none(rules.ref),
             "registered_ms": rules.or_none(rules.number),
             "updated_ms": rules.or_none(rules.number),
             "shared": rules.flag,
+            "keep_checks": rules.flag,
+            **extras.READERS,
         },
     ),
     "update": Operation(
@@ -452,7 +478,18 @@ OPERATIONS: Mapping[str, Operation] = {
         },
     ),
     "renew": Operation(RenewCall, _ID),
-    "ttl": Operation(TtlCall, {**_ID, "word": check_rules.word, "note": check_rules.note}),
+    "ttl": Operation(
+        TtlCall,
+        {
+            **_ID,
+            "word": check_rules.word,
+            "note": check_rules.note,
+            "check": rules.or_none(check_rules.check_id),
+        },
+    ),
+    "add-check": Operation(AddCheckCall, {**_ID, "check": check_rules.read_named}),
+    "remove-check": Operation(RemoveCheckCall, {**_ID, "check": check_rules.check_id}),
+    "checks": Operation(ChecksCall, {}),
     "maint": Operation(
         MaintCall,
         {

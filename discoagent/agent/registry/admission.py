@@ -7,6 +7,7 @@ from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RegisterCall
 from discoagent.agent.registry.entries import Ownership
+from discoagent.api import check_rules
 from discoagent.core.entry import Entry
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
@@ -25,6 +26,7 @@ class Admission:
 
     def admit(self, call: RegisterCall, ownership: Ownership, asker: ClientCredentials) -> None:
         """Raise an exception if a registration is not permitted. Its port is checked later."""
+        check_rules.together(call.checks, "checks")
         self._privileges.check_register(asker, call.service)
         self.check_checks(
             call.checks, unpack_owner(ownership.owner).uid, call.port, here=ownership.here

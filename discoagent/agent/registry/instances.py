@@ -4,8 +4,9 @@ Each change is a step of this node's chain.
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from itertools import zip_longest
 from sys import intern
 
 from discoagent.agent.health.checker import Checker
@@ -28,10 +29,21 @@ from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_e
 from discoagent.api import rules
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
+from discoagent.core.limits import BODY_BYTES_MAX
 from discoagent.core.replica import Shown
-from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused
-from discoagent.model.check import PASSING, PORT, Json, carried, of, private_of
-from discoagent.model.instance import DRAINING, Body, unpack_owner
+from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused, shorten
+from discoagent.model.check import (
+    PASSING,
+    PORT,
+    Check,
+    Json,
+    carried,
+    merged,
+    of,
+    private_of,
+    whole,
+)
+from discoagent.model.instance import DRAINING, NO_META, OWNER_EXTRAS, Body, JsonView, unpack_owner
 
 _OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on
 _NO_OPTIONS = RegisterCall("")[_OPTIONS]
@@ -102,7 +114,7 @@ class Instances:
         else:
             if not self._admission.verifies(call):
                 return None
-            _, ownership, before = self._admitted(call, asker)
+            *_, ownership, before = self._admitted(call, asker)
             known = before and _is_verified(call, ownership, Body.unpack(body_of(before)))
             pid = None if known else ownership.lifetime.pid
         if pid is None:
@@ -117,7 +129,7 @@ class Instances:
 
         `port_check` is the completed result of `start_port_check`.
         """
-        key, ownership, before = self._admitted(call, asker)
+        call, key, ownership, before = self._admitted(call, asker)
         ownership = ownership._replace(port_check=port_check)
         if before is None:
             return self._add(call, key, ownership)
@@ -137,12 +149,15 @@ class Instances:
 
     def _admitted(
         self, call: RegisterCall, asker: ClientCredentials
-    ) -> tuple[Key, Ownership, Entry | None]:
-        """Validate a registration; return its key, its owner, and the present entry of the key."""
+    ) -> tuple[RegisterCall, Key, Ownership, Entry | None]:
+        """Validate a registration; return it completed, its key, its owner, the present entry."""
         ownership = self._entries.ownership(call.lifetime, call.wrapper, asker, shared=call.shared)
-        self._admission.admit(call, ownership, asker)
         # Services are few and their names occur often, so they are interned.
         key = (Kind.SERVICE, intern(call.service), call.id or _default_id(call, ownership))
+        before = self._entries.get(key)
+        if before is not None and (call.keep_checks or call.ref):
+            call = call._replace(checks=self._wanted_checks(call, before, ownership))
+        self._admission.admit(call, ownership, asker)
         ref = call.ref
         if ref and ref[0] != self._entries.incarnation and self._entries.tombstones.has(key, ref):
             name = f"{key[1]}/{key[2]}"
@@ -150,11 +165,27 @@ class Instances:
                 f"ref: {name} was deregistered; `discoctl why {name}` shows by which process",
                 field="ref",
             )
-        before = self._entries.get(key)
         ours = before is None or ownership.owns(before)
         if before is not None and not ours and self._entries.owner_is_running(before):
             self._admission.check_replace(call, before, self._entries.kind(before), asker)
-        return key, ownership, before
+        return call, key, ownership, before
+
+    def _wanted_checks(
+        self, call: RegisterCall, before: Entry, ownership: Ownership
+    ) -> tuple[Check, ...]:
+        """Return the checks that a registration of a present instance asks for."""
+        if ownership.owns(before) and _is_restated(call, Body.unpack(body_of(before))):
+            return ()  # `_change` keeps the present ones
+        same_user = unpack_owner(before.owner).uid == unpack_owner(ownership.owner).uid
+        if call.keep_checks and same_user and self._entries.owner_is_running(before):
+            return merged(call.checks, self.checks_of(before))
+        return call.checks
+
+    def checks_of(self, entry: Entry) -> tuple[Check, ...]:
+        """Return the checks that an instance was given, with their private options."""
+        held = Body.unpack(body_of(entry))
+        pairs = zip_longest(given_checks(held), self._entries.private.get(entry.key))
+        return tuple(whole(each, options or {}) for each, options in pairs if each is not None)
 
     def declare(
         self,
@@ -218,10 +249,11 @@ class Instances:
             return False
         ownership = self._entries.ownership(call.lifetime, call.wrapper, asker, shared=call.shared)
         ownership = ownership._replace(port_check=port_check)
-        self._admission.admit(call, ownership, asker)
         key = (Kind.SERVICE, intern(call.service), call.id)
-        is_new = self._entries.get(key) is None
-        return is_new and self._start_first_checks(call, key, ownership, on_checked)
+        if self._entries.get(key) is not None:
+            return False
+        self._admission.admit(call, ownership, asker)
+        return self._start_first_checks(call, key, ownership, on_checked)
 
     def _start_first_checks(
         self, call: RegisterCall, key: Key, ownership: Ownership, then: Callable[[], object]
@@ -279,6 +311,7 @@ class Instances:
             registered_ms=stamp.registered_ms,
             updated_ms=stamp.updated_ms,
             ref=stamp.ref,
+            extras=_extras(call, NO_META),
         )
         checks = self._port_checks(call, ownership)
         if call.checks:
@@ -294,9 +327,9 @@ class Instances:
         if missed_change:
             body = held._replace(lifetime=ownership.lifetime)
         private = private_of(call.checks)
-        restated = call.ref == held.ref and 0 < (call.updated_ms or 0) <= held.updated_ms
-        if restated and body.checks == held.checks:
-            private = self._entries.private.get(before.key)  # another client may have set them
+        if _is_restated(call, held):  # the client may not know all options that others have set
+            body = body._replace(checks=given_checks(held) + _port_checks(body), extras=held.extras)
+            body, private = self._node.stamp(body), self._entries.private.get(before.key)
         if self._is_as(before, body, private) and (
             ownership.process is None or ownership.owner == before.owner
         ):
@@ -376,6 +409,7 @@ class Instances:
             meta=call.meta,
             lifetime=ownership.lifetime,
             checks=carried(call.checks, held.checks) + port_checks,
+            extras=_extras(call, held.extras),
         )
         return self._node.stamp(body)
 
@@ -436,7 +470,7 @@ class Instances:
 
     def _port_anew(self, body: Body, port_check: Look | None) -> tuple[Json, ...]:
         """Return the checks of an instance after a change of its port."""
-        others = tuple(check for check in body.checks if check["kind"] != PORT)
+        others = given_checks(body)
         if body.port is None or body.lifetime.pid is None:
             return others
         return (*others, self._admission.port_check(body.lifetime.pid, body.port, port_check))
@@ -446,7 +480,7 @@ class Instances:
         if private is None:
             private = self._entries.private.get(entry.key)
         body = self._node.stamp(body._replace(updated_ms=max(cause.at, body.registered_ms)))
-        row = self._entries.alter(entry, body.pack(), cause)
+        row = self._entries.alter(entry, _fitted(body), cause)
         self._bind(entry.key, entry.owner, body, private)
         return row
 
@@ -473,6 +507,13 @@ class Instances:
         body = Body.unpack(body_of(entry))._replace(checks=self._checking.current(key))
         return self.alter(entry, body, Cause(CauseWord.CHECK, actor, self._entries.wall_ms()))
 
+    def expire(self, key: Key) -> None:
+        """Deregister an instance, because a check of it has been critical for too long."""
+        entry = self._entries.get(key)
+        if entry is not None and entry.kind is Kind.SERVICE:
+            self._entries.tombstones.add(key, Body.unpack(body_of(entry)).ref)
+            self._entries.remove(entry, CauseWord.CHECK_EXPIRED, b"")
+
     def renew(self, call: RenewCall, asker: ClientCredentials) -> Row:
         """Extend a lease to its whole duration. Nothing visible changes, so there is no event."""
         entry = self.own(call.id, asker)
@@ -487,10 +528,10 @@ class Instances:
     def ttl(self, call: TtlCall, asker: ClientCredentials) -> Row:
         """Process an owner's report for its `ttl` check."""
         entry = self.own(call.id, asker)
-        changed = self._checking.report_ttl(entry.key, call.word, call.note)
+        changed = self._checking.report_ttl(entry.key, call.word, call.note, call.check)
         if changed is None:
             name = name_of(self._entries.node, entry)
-            raise InvalidRequest(f"id: {name} has no ttl check", field="id")
+            raise no_ttl_check(name, self.checks_of(entry), call.check)
         row = self.checked(entry.key, self._entries.actor(asker)) if changed else None
         return row or self._entries.row(entry)
 
@@ -521,6 +562,47 @@ class Instances:
             entry = shown.entry
         self._entries.check_may_change(asker, entry, name_of(node, entry))
         return entry
+
+
+def _fitted(body: Body) -> bytes:
+    """Pack a body; without the reasons of its checks if peers would refuse it for its size."""
+    packed = body.pack()
+    if len(packed) <= BODY_BYTES_MAX:
+        return packed
+    checks = ({key: it for key, it in each.items() if key != "reason"} for each in body.checks)
+    return body._replace(checks=tuple(checks)).pack()
+
+
+def _extras(call: RegisterCall, held: JsonView) -> JsonView:
+    """Return the extras that a registration asks for, beside those that are not the owner's."""
+    wanted = {name: it for name in OWNER_EXTRAS if (it := getattr(call, name))}
+    kept = {name: it for name, it in held.items() if name in wanted or name not in OWNER_EXTRAS}
+    return kept | wanted
+
+
+def _is_restated(call: RegisterCall, held: Body) -> bool:
+    """Return whether a client repeats, after a restart of the agent, what the agent still has."""
+    return call.ref == held.ref and 0 < (call.updated_ms or 0) <= held.updated_ms
+
+
+def no_ttl_check(name: str, checks: Iterable[Check], wanted: str | None) -> InvalidRequest:
+    """Return the error for a report that names none of these checks."""
+    ids = ", ".join(shorten(it.id) for it in checks if it.kind == "ttl" and it.id)
+    if wanted is not None:
+        known = f", only {ids}" if ids else ""
+        return InvalidRequest(
+            f"check: {name} has no ttl check {shorten(wanted)}{known}", field="check"
+        )
+    if ids:
+        return InvalidRequest(
+            f"check: {name} has several ttl checks, name one: {ids}", field="check"
+        )
+    return InvalidRequest(f"id: {name} has no ttl check", field="id")
+
+
+def given_checks(body: Body) -> tuple[Json, ...]:
+    """Return the checks of a body without the one that the agent has added, which is the last."""
+    return tuple(check for check in body.checks if check["kind"] != PORT)
 
 
 def _is_child(ownership: Ownership, entry: Entry) -> bool:

@@ -26,6 +26,7 @@ from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.maintenance import Maintenance
+from discoagent.agent.registry.named_checks import NamedChecks
 from discoagent.agent.registry.node_checks import NodeChecks
 from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
@@ -74,6 +75,7 @@ class LocalRegistry:
             environment=environment,
             barred=partial(targets.barred, privileges),
             adopts=adopts,
+            expired=self._expired,
         )
         address = parse(replica.endpoint).host
         self._entries = Entries(
@@ -102,6 +104,13 @@ class LocalRegistry:
             privileges=privileges,
             address=address,
         )
+        self._named_checks = NamedChecks(
+            entries=self._entries,
+            instances=self.instances,
+            checking=self.checking,
+            admission=admission,
+            privileges=privileges,
+        )
         self.tracked = TrackedMetas(self._entries)
         self.services = ServiceFiles(
             directory=services_dir,
@@ -114,8 +123,8 @@ class LocalRegistry:
         )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
-        """Return the handlers of the operations for the node and for service files."""
-        parts = (self.maintenance, self._node_checks, self.services)
+        """Return the handlers of the operations for checks, for the node and for service files."""
+        parts = (self.maintenance, self._node_checks, self._named_checks, self.services)
         return {call: it for part in parts for call, it in part.handlers(replies).items()}
 
     def revive_node(self) -> None:
@@ -144,6 +153,9 @@ class LocalRegistry:
             self._node_checks.checked(key)
         else:
             self.instances.checked(key)
+
+    def _expired(self, key: Key) -> None:
+        self.instances.expire(key)
 
     def close(self) -> None:
         """Stop all checks and timers. No entry ends because of this."""

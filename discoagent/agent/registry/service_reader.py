@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from discoagent.agent.local_api.operations import RegisterCall
-from discoagent.api import check_notation, check_rules, rules
+from discoagent.api import check_notation, check_rules, extras, rules
 from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX
@@ -225,6 +225,7 @@ _READERS: Mapping[str, Callable[[object, str], Any]] = {
     "meta": rules.meta,
     "check": _checks,
     "user": _user,
+    **extras.READERS,
 }
 
 

@@ -317,12 +317,13 @@ class AsyncRegistration(AsyncClosing):
         await self._requests.change(self._held.newest(), calls.renew(self.name))
         return self.instance
 
-    async def ttl(self, word: CheckReport, note: str = "") -> Instance:
+    async def ttl(self, word: CheckReport, note: str = "", *, check: str | None = None) -> Instance:
         """Report the result of the instance's `ttl` check.
 
         Args:
             word: "pass", "warn" or "fail".
             note: a text that `get` shows with the check.
+            check: the id of the check, if the instance has several `ttl` checks.
 
         Returns: the instance afterwards.
 
@@ -335,7 +336,7 @@ class AsyncRegistration(AsyncClosing):
             backup = await disco.register("backup", check=Check.ttl("1h"))
             await backup.ttl("pass", "12 GB in 3 minutes")
         """
-        await self._requests.change(self._held.newest(), calls.ttl(self.name, word, note))
+        await self._requests.change(self._held.newest(), calls.ttl(self.name, word, note, check))
         return self.instance
 
     async def close(self) -> None:

@@ -1,6 +1,6 @@
 """The methods of a client that change this node: its registrations, their state, its presence."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from threading import Lock
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
@@ -10,7 +10,7 @@ from discoagent.client._async.connection import AsyncConnectionPool
 from discoagent.client._sync.connection import this_process
 from discoagent.client.calls import CheckReport
 from discoagent.errors import DiscoError
-from discoagent.model.instance import NO_META, Instance
+from discoagent.model.instance import NO_META, Instance, Weights
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
     from discoagent.client._async.handles import (
@@ -86,6 +86,11 @@ class AsyncRegistrationMethods:
         wait_seen: str | int | None = None,
         wait_timeout: str | float | None = None,
         shared: bool = False,
+        keep_checks: bool = False,
+        display_name: str | None = None,
+        weights: Weights | None = None,
+        tagged_addresses: Mapping[str, Sequence[Any]] | None = None,
+        tag_override: bool = False,
     ) -> "AsyncRegistration":
         """Register an instance of a service, by default for as long as this process runs.
 
@@ -116,6 +121,12 @@ class AsyncRegistrationMethods:
             shared: the instance belongs to the server, such as gunicorn, and each of its workers
                 may make this call. `close` leaves it. The server is the parent process if it has
                 the caller's socket for `port`, else the caller.
+            keep_checks: if this user has the instance already, its checks stay with their states;
+                those of `check` are added, or replace the ones with their ids.
+            display_name: the service's name for Consul's clients, which may have any characters.
+            weights: {"passing": 10, "warning": 1}, for SRV records and Consul's clients.
+            tagged_addresses: further addresses, such as {"wan": ["192.0.2.1", 80]}.
+            tag_override: shown to Consul's clients as `EnableTagOverride`; it has no effect.
 
         Returns: the registration, with methods to change and to end it.
 
@@ -147,6 +158,11 @@ class AsyncRegistrationMethods:
             static=static,
             wrapper=wrapper,
             shared=shared,
+            keep_checks=keep_checks,
+            display_name=display_name,
+            weights=weights,
+            tagged_addresses=tagged_addresses,
+            tag_override=tag_override,
         )
         seen = None if wait_seen is None else calls.seen(wait_seen, wait_timeout)
         requests = self._requests
@@ -319,13 +335,77 @@ class AsyncRegistrationMethods:
 
     # -- the state of instances --------------------------------------------------------------------
 
-    async def ttl(self, id: str, word: CheckReport, note: str = "") -> Instance:  # noqa: A002
+    async def add_check(self, id: str, check: "Check") -> Instance:  # noqa: A002
+        """Add a health check to an instance of this node, or replace the one with its id.
+
+        Args:
+            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node.
+            check: the check; it must have an `id`. One that replaces another gets its state.
+
+        Returns: the instance afterwards.
+
+        Raises:
+            InvalidRequest: the check breaks a rule, or does not fit; nothing was changed.
+            NoInstance: there is no such instance.
+            Refused: it belongs to another user or another node.
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            await disco.add_check("web/web-8080", Check.ttl("30s", id="warm", initial="passing"))
+        """
+        return Instance.from_row(await self._requests.change_by_name(calls.add_check(id, check)))
+
+    async def remove_check(self, id: str, check_id: str) -> Instance:  # noqa: A002
+        """Remove a health check from an instance of this node.
+
+        Args:
+            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node.
+            check_id: the id of the check.
+
+        Returns: the instance afterwards.
+
+        Raises:
+            InvalidRequest: it has no such check.
+            NoInstance: there is no such instance.
+            Refused: it belongs to another user or another node.
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            await disco.add_check("web/web-8080", Check.tcp(id="open"))
+            await disco.remove_check("web/web-8080", "open")
+        """
+        call = calls.remove_check(id, check_id)
+        return Instance.from_row(await self._requests.change_by_name(call))
+
+    async def checks(self) -> list[Instance]:
+        """Return the instances of this node that have checks, each as `get` returns it.
+
+        Returns: the instances, sorted. The `output` of a check is None unless the caller is its
+            owner or an operator.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            outputs = [check["output"] for it in await disco.checks() for check in it.checks]
+        """
+        return await self._pool.ask(calls.checks())
+
+    async def ttl(
+        self,
+        id: str,  # noqa: A002
+        word: CheckReport,
+        note: str = "",
+        *,
+        check: str | None = None,
+    ) -> Instance:
         """Report the result of an instance's `ttl` check.
 
         Args:
             id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node.
             word: "pass", "warn" or "fail".
             note: a text that `get` shows with the check.
+            check: the id of the check, if the instance has several `ttl` checks.
 
         Returns: the instance afterwards.
 
@@ -338,7 +418,7 @@ class AsyncRegistrationMethods:
         Example:
             await disco.ttl("backup", "warn", "disk 91 % full")
         """
-        return Instance.from_row(await self._pool.ask(calls.ttl(id, word, note)))
+        return Instance.from_row(await self._pool.ask(calls.ttl(id, word, note, check)))
 
     async def maint(
         self,

@@ -313,12 +313,13 @@ class Registration(Closing):
         self._requests.change(self._held.newest(), calls.renew(self.name))
         return self.instance
 
-    def ttl(self, word: CheckReport, note: str = "") -> Instance:
+    def ttl(self, word: CheckReport, note: str = "", *, check: str | None = None) -> Instance:
         """Report the result of the instance's `ttl` check.
 
         Args:
             word: "pass", "warn" or "fail".
             note: a text that `get` shows with the check.
+            check: the id of the check, if the instance has several `ttl` checks.
 
         Returns: the instance afterwards.
 
@@ -331,7 +332,7 @@ class Registration(Closing):
             backup = disco.register("backup", check=Check.ttl("1h"))
             backup.ttl("pass", "12 GB in 3 minutes")
         """
-        self._requests.change(self._held.newest(), calls.ttl(self.name, word, note))
+        self._requests.change(self._held.newest(), calls.ttl(self.name, word, note, check))
         return self.instance
 
     def close(self) -> None:
