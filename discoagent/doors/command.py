@@ -12,10 +12,9 @@ from discoagent import __version__
 from discoagent.config import config
 from discoagent.config.config import ConfigError, DoorConfig
 from discoagent.config.settings import DOORS
+from discoagent.errors import InvalidRequest
 from discoagent.system import logs, streams
 from discoagent.system.extras import missing
-
-CONFIGURATION = 2  # the exit code
 
 
 def command(table: str, needs: str, text: str) -> click.Command:
@@ -72,7 +71,7 @@ def _end(name: str, problems: list[str]) -> Never:
     """Exit because of problems in the configuration."""
     for problem in problems:
         click.echo(f"{name}: {problem}", err=True)
-    sys.exit(CONFIGURATION)
+    sys.exit(InvalidRequest.code)
 
 
 def _run(table: str, loaded: DoorConfig) -> int:

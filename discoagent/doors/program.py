@@ -20,13 +20,12 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import DoorConfig
-from discoagent.doors.command import CONFIGURATION
 from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, Refused
 from discoagent.system import network
 from discoagent.system.systemd import Manager
 
-PERMISSION, TAKEN, INTERNAL = 4, 6, 7
+CONFIGURATION, PERMISSION, TAKEN, INTERNAL = 2, 4, 6, 7
 FILES_FREE = 300  # for the agent's socket, and for connections that arrive at the same time
 CLIENTS_MAX = 10_000  # each may take 35 KB, even if it never sends a whole request
 SIGN_SECONDS = 0.25  # between two reports to the service manager
