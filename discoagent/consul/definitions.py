@@ -47,9 +47,10 @@ class ServiceDefinition(NamedTuple):
     tags: tuple[str, ...]
     meta: dict[str, str]
     checks: tuple[Check, ...]
-    display_name: str | None
+    display_name: str
+    """Always set: by it the door knows that the instance has no checks but its own."""
     weights: dict[str, int] | None
-    tagged_addresses: dict[str, tuple[str, int]]
+    tagged_addresses: dict[str, tuple[str, int | None]]
     tag_override: bool
     warnings: list[str]
     """For the log: the values that have no effect, because they are invalid."""
@@ -92,7 +93,7 @@ def read_service(value: object, *, allow_exec: bool) -> ServiceDefinition:
         tags=rules.tags(tags, "Tags"),
         meta=meta,
         checks=_checks_of(fields, name, given, warnings, allow_exec=allow_exec),
-        display_name=None if service == name else name,
+        display_name=name,
         weights=_weights(fields.get("Weights")),
         tagged_addresses=_tagged_addresses(fields.get("TaggedAddresses"), warnings),
         tag_override=fields.get("EnableTagOverride") is True,
@@ -132,7 +133,7 @@ def _weights(value: object) -> dict[str, int] | None:
     return None if set(weights.values()) == {1} else weights
 
 
-def _tagged_addresses(value: object, warnings: list[str]) -> dict[str, tuple[str, int]]:
+def _tagged_addresses(value: object, warnings: list[str]) -> dict[str, tuple[str, int | None]]:
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -143,7 +144,7 @@ def _tagged_addresses(value: object, warnings: list[str]) -> dict[str, tuple[str
         what = f"TaggedAddresses: {shorten(name)}"
         try:
             fields = Fields(each, ("address", "port"), what)
-            port = rules.integer(fields.count("Port"), what, 0, 65_535, "a port")
+            port = rules.port(fields.get("Port"), what)
             found[rules.name(name, what)] = rules.address(fields.text("Address"), what), port
         except InvalidRequest as error:
             warnings.append(error.message)

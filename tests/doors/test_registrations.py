@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from discoagent.client import Disco
-from discoagent.doors.http.registrations import uid_of_peer
+from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.model.check import Check
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
 from tests.agent.users import OWNER, STRANGER, as_user

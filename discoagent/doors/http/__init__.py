@@ -7,6 +7,7 @@ api            discoagent's own API, and events as Server-Sent Events
 presence       topics and their metas, also over WebSockets
 consul         the part of Consul's API that its clients use
 registrations  registers, changes and deregisters instances for the users that send requests
+socket_owner   the user of a connection
 answers        what all routes share: query, JSON, errors
 metrics        the metrics of the agent and of the door
 targets        targets for Prometheus, endpoints for Envoy

@@ -10,29 +10,34 @@ no owner would stop it. It therefore acts for these two users alone.
 
 import asyncio
 import os
-import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from struct import Struct
+from functools import partial
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from aiohttp import web
 
 from discoagent.client import calls
-from discoagent.client.calls import CheckReport
+from discoagent.consul.names import VIA
 from discoagent.doors.follower import Follower
+from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.endpoints import parse_ip
-from discoagent.errors import AgentUnavailable, NoInstance, Refused
+from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
-from discoagent.model.instance import Instance, Json
+from discoagent.model.instance import Event, Instance, Json
 
-VIA = "via"  # the key of the meta with the requester
 SHOWN_SECONDS = 0.25  # for a change to arrive from the agent
 RESTART_MS_MAX = 5_000  # since the agent's last answer; then a change is refused
 RETRY_SECONDS = 0.1
 ROOT = "http/0"
 TOKEN = "http/token"  # noqa: S105 - a name
+
+Key = tuple[str, str]  # service and id
+Change = Callable[[str], Awaitable[Instance]]
+"""A request to the agent about the instance with this full name; it returns the instance."""
+
+_users = WeakKeyDictionary[asyncio.BaseTransport, str]()  # of open connections
 
 
 class Registrar:
@@ -41,7 +46,11 @@ class Registrar:
     def __init__(self, follower: Follower, *, write: bool) -> None:
         self._follower = follower
         self._write = write
-        self._turns = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
+        self._turns = WeakValueDictionary[Key, asyncio.Lock]()
+        self._seen: dict[Key, list[Instance | None]] = {}  # the events during a change
+        # The follower has all changes of this door if these are equal.
+        self._unconfirmed = self._caught_up = 0
+        follower.subscribe(self._take)
 
     def requester(self, request: web.BaseRequest) -> str:
         """Return the user that makes a request, as `meta.via` has it.
@@ -73,50 +82,20 @@ class Registrar:
             return os.stat(str(self._follower.status["socket"])).st_uid == os.geteuid()
         return True
 
-    async def _check_owner(self, requester: str, service: str, instance_id: str) -> str:
-        """Return the full name of an instance of this node that the requester may change.
-
-        Raises NoInstance, or Refused if it belongs to another user.
-        """
-        name = f"{service}/{instance_id}@{self._follower.node}"
-        owner = owner_of(await self._get(name))
-        if requester not in {owner, ROOT}:
-            raise Refused(
-                f"{name} belongs to {owner}: only that user and root may change it", kind="owner"
-            )
-        return name
-
-    def _turn(self, service: str, instance_id: str) -> asyncio.Lock:
-        """Return the lock of an instance. A change holds it from the check of the owner on."""
-        return self._turns.setdefault((service, instance_id), asyncio.Lock())
-
-    async def _get(self, name: str) -> Instance:
-        """Return an instance. If the agent restarts, this waits for it.
-
-        Otherwise a client that starts or ends meanwhile would fail, or leave its instance behind.
-        """
-        while True:
-            try:
-                return await self._follower.disco.get(name)
-            except AgentUnavailable:
-                if self._follower.stale_ms > RESTART_MS_MAX:
-                    raise
-            await asyncio.sleep(RETRY_SECONDS)
-
     async def register(
         self,
         requester: str,
         service: str,
         instance_id: str,
         *,
-        port: int | None = None,
-        address: str | None = None,
-        tags: Iterable[str] = (),
         meta: Mapping[str, str],
         ttl: str | float | None,
         checks: Iterable[Check] = (),
+        **options: Any,
     ) -> Instance:
         """Register an instance, or replace it; without `ttl` until it is deregistered.
+
+        `options` are further arguments of `AsyncDisco.register`.
 
         Raises: what `AsyncDisco.register` raises; Refused if it belongs to another user.
         """
@@ -127,104 +106,168 @@ class Registrar:
                 "discoagent-http; register with `discoctl`",
                 kind="check",
             )
-        async with self._turn(service, instance_id):
-            with suppress(NoInstance):
-                await self._check_owner(requester, service, instance_id)
+
+        async def register(*, replace: bool) -> Instance:
             made = await self._follower.disco.register(
                 service,
                 id=instance_id,
-                port=port,
-                address=address,
-                tags=tags,
                 meta={**calls.text_map(meta, "meta"), VIA: requester},
                 ttl=ttl,
                 static=ttl is None,
-                replace=True,  # a lease by a static instance, or the other way round
+                replace=replace,
                 check=checks,
                 hold=False,
+                **options,
             )
-            return await self._shown(made.instance)
+            return made.instance
+
+        key = service, instance_id
+
+        async def work() -> Instance:
+            if self._follower_has_all():
+                shown = self._follower.instance(*key, self._follower.node)
+                if shown is None or requester in {owner_of(shown), ROOT}:
+                    with suppress(Conflict):  # another program's, or with another lifetime
+                        return await self._confirmed(key, register(replace=False))
+            with suppress(NoInstance):
+                await self._ask_owner(requester, key)
+            return await self._confirmed(key, register(replace=True))
+
+        return await self._in_turn(key, work)
 
     async def renew(self, requester: str, service: str, instance_id: str) -> Instance:
         """Renew the lease of an instance."""
-        async with self._turn(service, instance_id):
-            name = await self._check_owner(requester, service, instance_id)
-            return await self._shown(await self._follower.disco.renew(name))
-
-    async def report(
-        self,
-        requester: str,
-        service: str,
-        instance_id: str,
-        word: CheckReport,
-        note: str,
-    ) -> Instance:
-        """Report `pass`, `warn` or `fail` to the `ttl` check of an instance."""
-        async with self._turn(service, instance_id):
-            name = await self._check_owner(requester, service, instance_id)
-            return await self._shown(await self._follower.disco.ttl(name, word, note))
+        return await self.change(requester, service, instance_id, self._follower.disco.renew)
 
     async def deregister(self, requester: str, service: str, instance_id: str) -> Instance:
-        """Deregister an instance."""
-        async with self._turn(service, instance_id):
-            name = await self._check_owner(requester, service, instance_id)
-            before = await self._follower.disco.deregister(name)
-            await self._until(before, lambda shown: shown is None)
-            return before
+        """Deregister an instance, and return it as it was."""
+        deregister = self._follower.disco.deregister
+        return await self.change(requester, service, instance_id, deregister, ends=True)
 
-    async def node_maint(self, requester: str, *, on: bool, reason: str | None = None) -> None:
-        """Set or end the maintenance of this node. Instances keep their own."""
-        _check_root(requester, "the maintenance of the node")
-        await self._follower.disco.maint(on=on, reason=reason or None, node_only=True)
-        await self._node_shown()
+    async def change(
+        self, requester: str, service: str, instance_id: str, change: Change, *, ends: bool = False
+    ) -> Instance:
+        """Make a change of an instance of this node, which `ends` it or not.
 
-    async def _node_shown(self) -> None:
-        """Wait until the follower has a change of the node, so that the client can read it."""
-        if (me := await self._follower.refresh_own_member()) is None:
+        Raises NoInstance, or Refused if it belongs to another user.
+        """
+        key = service, instance_id
+
+        async def work() -> Instance:
+            shown = self._follower.instance(*key, self._follower.node)
+            if not (shown and self._follower_has_all() and is_registered_by(shown, requester)):
+                await self._ask_owner(requester, key)
+            return await self._confirmed(key, change(self._name(key)), ends=ends)
+
+        return await self._in_turn(key, work)
+
+    async def change_node(
+        self, requester: str, what: str, change: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Change `what` of this node: its maintenance or a check. Raises Refused."""
+        check_root(requester, f"{what} takes out the instances of all users")
+        follower = self._follower
+        await change()
+        if (me := await follower.refresh_own_member()) is None:
             return
         wanted = _health(me.maint, me.checks)
 
-        def same(shown: Instance | None) -> bool:
+        def has_it(key: Key) -> bool:
+            shown = follower.instance(*key, follower.node)
             return shown is None or _health(shown.node_maint, shown.node_checks) == wanted
 
-        with suppress(TimeoutError):
-            async with asyncio.timeout(SHOWN_SECONDS):
-                for instance in self._follower.own():
-                    await self._until(instance, same)
+        for it in follower.own():
+            if not await self._until(it.service, partial(has_it, (it.service, it.id))):
+                break
 
-    async def _shown(self, made: Instance) -> Instance:
-        """Wait until the follower has a change, so that the client can read it."""
+    def _name(self, key: Key) -> str:
+        return f"{key[0]}/{key[1]}@{self._follower.node}"
 
-        def same(shown: Instance | None) -> bool:
-            state = None if shown is None else (shown.updated_at, shown.state)
-            return state == (made.updated_at, made.state)
+    async def _in_turn(self, key: Key, work: Callable[[], Awaitable[Instance]]) -> Instance:
+        """Do work under the lock of an instance. If the agent restarts, this waits for it.
 
-        await self._until(made, same)
+        Otherwise a client that starts or ends meanwhile would fail, or leave its instance behind.
+        """
+        async with self._turns.setdefault(key, asyncio.Lock()):
+            while True:
+                try:
+                    return await work()
+                except AgentUnavailable:
+                    if self._follower.stale_ms > RESTART_MS_MAX:
+                        raise
+                await asyncio.sleep(RETRY_SECONDS)
+
+    def _follower_has_all(self) -> bool:
+        """Return whether the follower knows the owners, which saves a request to the agent."""
+        return self._caught_up == self._unconfirmed and not self._follower.stale_ms
+
+    async def _ask_owner(self, requester: str, key: Key) -> None:
+        """Raise NoInstance, or Refused if the agent says that another user has the instance."""
+        name = self._name(key)
+        owner = owner_of(await self._follower.disco.get(name))
+        if requester not in {owner, ROOT}:
+            raise Refused(
+                f"{name} belongs to {owner}: only that user and root may change it", kind="owner"
+            )
+
+    async def _confirmed(
+        self, key: Key, request: Awaitable[Instance], *, ends: bool = False
+    ) -> Instance:
+        """Make a request, and wait until the follower has its result, so that clients read it."""
+        follower = self._follower
+        seen = self._seen[key] = []
+        earlier, known = self._unconfirmed, False
+        try:
+            made = await request
+            wanted = None if ends else made
+            known = await self._until(
+                key[0], lambda: wanted in seen or wanted == follower.instance(*key, follower.node)
+            )
+            if wanted in seen:  # events are in order, so those of all earlier changes have come
+                self._caught_up = max(self._caught_up, earlier)
+        except (Conflict, InvalidRequest, NoInstance, Refused):
+            known = True  # nothing has changed
+            raise
+        finally:  # also if the client has left, or the agent does not answer
+            self._unconfirmed += not known
+            del self._seen[key]
         return made
 
-    async def _until(self, about: Instance, holds: Callable[[Instance | None], bool]) -> None:
+    async def _until(self, service: str, holds: Callable[[], bool]) -> bool:
+        """Wait a moment for changes of a service; return whether a condition then holds."""
         loop = asyncio.get_running_loop()
         end = loop.time() + SHOWN_SECONDS
-        while not holds(self._follower.instance(about.service, about.id, about.node)):
-            left = end - loop.time()
-            if left <= 0:
-                return
-            index = self._follower.service_index(about.service)
-            await self._follower.wait_change(about.service, index, left)
+        while not holds():
+            if (left := end - loop.time()) <= 0:
+                return False
+            await self._follower.wait_change(service, self._follower.service_index(service), left)
+        return True
+
+    def _take(self, event: Event) -> None:
+        about = event.instance or event.before
+        if about is not None and about.node == self._follower.node:
+            seen = self._seen.get((about.service, about.id))
+            if seen is not None:
+                seen.append(None if event.kind == "removed" else about)
 
 
 def _health(maint: object, checks: Iterable[Json]) -> object:
     return maint, [(it["id"], it["state"]) for it in checks]
 
 
-def _check_root(requester: str, what: str) -> None:
+def check_root(requester: str, why: str) -> None:
     """Raise Refused unless this is root, or the door's own user, who could ask the agent itself."""
     if requester not in {ROOT, f"http/{os.geteuid()}"}:
         raise Refused(
-            f"{what} takes out the instances of all users, so over HTTP only root may change it, "
-            f"not {requester}; operators can use `discoctl`",
+            f"{why}, so over HTTP it is for root only, not for {requester}; operators can use "
+            "`discoctl`",
             kind="owner",
         )
+
+
+def is_registered_by(instance: Instance, requester: str) -> bool:
+    """Return whether a user has registered an instance through this door."""
+    return VIA in instance.meta and owner_of(instance) == requester
 
 
 def sees_output(request: web.BaseRequest, instance: Instance) -> bool:
@@ -250,8 +293,12 @@ def _user_of(request: web.BaseRequest) -> str | None:
         return None
     if not parse_ip(peer[0]).is_loopback:
         return TOKEN
-    uid = uid_of_peer(transport.get_extra_info("sockname"), peer)
-    return None if uid is None else f"http/{uid}"
+    if transport not in _users:
+        uid = uid_of_peer(transport.get_extra_info("sockname"), peer)
+        if uid is None:
+            return None
+        _users[transport] = f"http/{uid}"
+    return _users[transport]
 
 
 def owner_of(instance: Instance) -> str:
@@ -259,49 +306,3 @@ def owner_of(instance: Instance) -> str:
     if instance.owner.uid == os.geteuid():
         return instance.meta.get(VIA, f"http/{instance.owner.uid}")
     return f"http/{instance.owner.uid}"
-
-
-# -- the user of a connection ----------------------------------------------------------------------
-
-# <linux/netlink.h>, <linux/sock_diag.h>, <linux/inet_diag.h>
-NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
-ANY_STATE = NO_COOKIE = 0xFFFF_FFFF
-_HEADER = Struct("=IHHII")  # nlmsghdr: length, type, flags, number, port
-_REQUEST = Struct("=4BI")  # inet_diag_req_v2: family, protocol, extensions, padding, states
-_ADDRESSES = Struct("!HH16s16s")  # inet_diag_sockid: ports and addresses of both ends
-_REST = Struct("=III")  # its interface, and the cookie
-_OWNER = Struct("=II")  # at the end of inet_diag_msg: uid, inode
-_ADDRESSES_AT = _HEADER.size + 4
-_OWNER_AT = _ADDRESSES_AT + _ADDRESSES.size + _REST.size + 12
-ANSWER_BYTES = 4_096
-
-SocketAddress = tuple[Any, ...]
-
-
-def uid_of_peer(own: SocketAddress, peer: SocketAddress) -> int | None:
-    """Return the uid that owns the other end of a TCP connection on this host, or None.
-
-    `own` and `peer` are the addresses of the two ends, as `getsockname` and `getpeername` return
-    them. The kernel reports the owner of a socket by sock_diag(7). A socket that its process has
-    closed has no owner any more, and the kernel reports root: so a socket without an inode counts
-    as unknown.
-    """
-    source, target = parse_ip(peer[0]).packed, parse_ip(own[0]).packed
-    family = socket.AF_INET if len(source) == 4 else socket.AF_INET6
-    request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, ANY_STATE)
-    request += _ADDRESSES.pack(peer[1], own[1], source, target) + _REST.pack(
-        0, NO_COOKIE, NO_COOKIE
-    )
-    header = _HEADER.pack(_HEADER.size + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, 1, 0)
-    try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as kernel:
-            kernel.send(header + request)
-            answer = kernel.recv(ANSWER_BYTES)
-    except OSError:  # a sandbox without AF_NETLINK
-        return None
-    if _HEADER.unpack_from(answer)[1] != SOCK_DIAG_BY_FAMILY or len(answer) < _OWNER_AT + 8:
-        return None
-    ports = _ADDRESSES.unpack_from(answer, _ADDRESSES_AT)[:2]
-    uid, inode = _OWNER.unpack_from(answer, _OWNER_AT)
-    # Where no connection fits, the kernel looks for a socket that listens on the port.
-    return int(uid) if inode and ports == (peer[1], own[1]) else None

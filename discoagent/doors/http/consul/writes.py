@@ -61,7 +61,12 @@ class Writes:
         )
         if wanted.ttl is not None and wanted.status:
             word = shapes.WORDS[wanted.status]
-            await self._registrar.report(requester, wanted.service, wanted.id, word, "")
+            await self._registrar.change(
+                requester,
+                wanted.service,
+                wanted.id,
+                lambda name: self._follower.disco.ttl(name, word),
+            )
         for it in former:  # in Consul an id is unique on its agent, over all services
             if it.service != wanted.service:
                 await self._registrar.deregister(requester, it.service, it.id)
@@ -88,7 +93,12 @@ class Writes:
             raise NoInstance(f"Unknown check ID {shorten(wanted)}")
         if found.lifetime.kind == "lease":
             await self._registrar.renew(requester, found.service, found.id)
-        await self._registrar.report(requester, found.service, found.id, word, note[:4_096])
+        await self._registrar.change(
+            requester,
+            found.service,
+            found.id,
+            lambda name: self._follower.disco.ttl(name, word, note[:4_096]),
+        )
 
     def _named(self, requester: str, fits: Callable[[Instance], bool]) -> Instance | None:
         """Return the instance of this node that a requester means by an id, if there is one.
