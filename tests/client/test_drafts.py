@@ -103,3 +103,13 @@ def test_wait_and_watches_wait_for_the_agent(tmp_path, socket, connect):
             assert next(it.instance.port for it in watch if it.instance) == 1
             assert links == [False, True]
             disco.close()
+
+
+def test_a_shared_instance_outlasts_its_client(tmp_path, socket, connect):
+    with connect(socket, require=False) as disco:
+        disco.register("web", port=80, shared=True)
+        with start_agent(tmp_path), Disco(socket) as other:
+            other.wait("web", timeout=DEADLINE)
+            disco.close()
+
+            assert [it.owner.pid for it in other.list("web")] == [os.getpid()]

@@ -1,0 +1,40 @@
+"""An event log from which only the events of metas were dropped."""
+
+import pytest
+
+from discoagent import Disco
+from discoagent.store.rows import EVENTS_LEAST
+from tests.agent.harness import DEADLINE
+from tests.releases.known import RELEASES
+from tests.releases.running import TODAY, Site
+
+pytestmark = pytest.mark.releases
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+def test_a_rollback_and_the_next_upgrade(code_of, release):
+    with Site() as site:
+        with (site.directory / "agent.toml").open("a") as config:
+            config.write(f"[history]\nrows = {EVENTS_LEAST}\n")
+        host = site.host("a").start(TODAY)
+        with Disco(host.socket, timeout=DEADLINE) as disco:
+            disco.register("kept", static=True)
+            disco.register("svc", port=80).close()
+            with disco.watch_presence("room") as watch:
+                token = next(watch).token
+            for number in range(2 * EVENTS_LEAST):
+                disco.track("room", f"user-{number}").close()
+        host.stop()
+
+        assert "svc/svc-80@a" in TODAY.discoctl(host.start(TODAY), "why", "svc")
+        with Disco(host.socket) as disco, disco.watch_presence("room", from_token=token) as watch:
+            assert next(watch).kind == "reset"
+        host.stop()
+
+        for code in code_of(release), TODAY:
+            host.start(code)
+            assert host.names() == {"kept/kept@a"}
+            assert "kept" in code.discoctl(host, "at", "-0s", "list")
+            assert "svc/svc-80@a" in code.discoctl(host, "history")
+            host.stop()
+            assert not list(host.state.glob("*broken*"))
