@@ -51,6 +51,7 @@ class Chain:
         "_ring",
         "_tail",
         "clock",
+        "counts",
         "index",
         "record",
         "replica",
@@ -63,6 +64,7 @@ class Chain:
         self._hash = 0
         self._hashed = 0  # the clock up to which entries are part of the hash
         self.index: dict[Group, dict[str, int]] = {}
+        self.counts = dict.fromkeys(Kind, 0)  # of the live entries
         self.record: MemberRecord | None = None
         self._dots: list[int] = []
         self._born: list[Entry | None] = []
@@ -324,7 +326,7 @@ class Chain:
 
     def _add(self, segment: Segment, new: Additions) -> int:
         """Add entries to the chain and to a segment; return their weight with their causes."""
-        dots, index = self._dots, self.index
+        dots, index, counts = self._dots, self.index, self.counts
         size = actors = 0
         for dot, addition in new:
             assert not dots or dot > dots[-1], "dots ascend"
@@ -338,6 +340,7 @@ class Chain:
             if not ids:
                 ids = index[group] = {}
             ids[entry.id] = dot
+            counts[entry.kind] += 1
             dots.append(dot)
             self._born.append(entry)
             size += weight_of(entry)
@@ -356,6 +359,7 @@ class Chain:
         self._dead += 1
         group = self.index[entry.kind, entry.name]
         del group[entry.id]
+        self.counts[entry.kind] -= 1
         if not group:
             del self.index[entry.kind, entry.name]
         if dot <= self._hashed:

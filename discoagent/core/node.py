@@ -159,7 +159,7 @@ class Node:
         """Return the number of visible entries of this kind."""
         if self.hidden:
             return 0
-        number = sum(len(ids) for group, ids in self.chain.index.items() if group[0] is kind)
+        number = self.chain.counts[kind]
         if self.held:
             number += sum(len(ids) for group, ids in self.held.items() if group[0] is kind)
         return number

@@ -372,12 +372,6 @@ class Instance:
             raise AttributeError(f"an instance has no {name!r}", name=name, obj=self)
 
 
-def packed_row(instance: Instance) -> Sequence[Any]:
-    """Return the row that an instance was read from, to compare instances without unpacking."""
-    row: Sequence[Any] = vars(instance)["_row"]
-    return row
-
-
 def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | None = None) -> Json:
     """Return all attributes of an instance except its name.
 

@@ -164,3 +164,19 @@ def test_answers_that_are_older_than_max_stale() -> None:
         assert door.ask("/v1/services").status == 200
         assert agent.stop() == 0
         wait_until(lambda: door.ask("/v1/services").status == 503)
+
+
+def test_the_instances_of_a_node() -> None:
+    """Those of this node, of another one, and the names that differ only by case."""
+    with Cluster("a", "b") as cluster:
+
+        async def scenario(follower: Follower, disco: AsyncDisco) -> None:
+            await disco.register("Web", port=2)
+            await until(lambda: len(follower.instances()) == 2, follower)
+            assert [it.service for it in follower.own()] == ["Web"]
+            assert [it.service for it in follower.of_node("b")] == ["web"]
+            assert follower.spellings("WEB") == ["Web", "web"]
+
+        with cluster["b"].raw() as raw:
+            raw.register("web", port=1, lifetime=["static"])
+        follow(cluster["a"].socket, scenario)

@@ -4,13 +4,13 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
+from itertools import count
 from typing import Any, Self, TypeVar
 
 from aiohttp import web
 
-from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, shorten
-from discoagent.model.instance import Event, Instance, packed_row
+from discoagent.model.instance import Instance
 
 JSON_TYPE = "application/json"
 STATUS = {1: 404, 2: 400, 3: 503, 4: 403, 5: 503, 6: 409, 7: 500, 124: 504}
@@ -21,6 +21,7 @@ TURN_SECONDS = 0.002  # of work on one answer, before other tasks get their turn
 T = TypeVar("T")
 
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+_caches = count()
 
 
 def dump(value: object) -> bytes:
@@ -99,39 +100,37 @@ async def in_turns(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 class InstanceTexts:
-    """A cache of the JSON of instances. It holds their packed rows, which the follower has too."""
+    """A cache of the JSON of instances.
+
+    Each text is kept in its instance, so it ends when that changes or leaves the follower's cache.
+    """
 
     def __init__(
-        self,
-        follower: Follower,
-        make: Callable[[Instance], Any],
-        encode: Callable[[Any], bytes] = dump,
+        self, make: Callable[[Instance], Any], encode: Callable[[Any], bytes] = dump
     ) -> None:
         """`make` returns the value to encode for an instance. An empty text is left out."""
         self._make, self._encode = make, encode
-        self._texts: dict[tuple[str, str, str], tuple[object, bytes]] = {}
-        follower.subscribe(self._forget)
+        self._key = f"_json{next(_caches)}"
+        self._version = 0
 
     async def array(self, instances: Iterable[Instance], before: Iterable[bytes] = ()) -> bytes:
         """Return the instances as a JSON array; thousands do not block the event loop.
 
         `before`: the JSON of other elements, which come first.
         """
-        texts = [text async for it in in_turns(instances) if (text := self._text(it))]
-        return array([*before, *texts])
+        texts, key = list(before), self._key
+        end = time.perf_counter() + TURN_SECONDS
+        for instance in instances:
+            held = instance.__dict__.get(key)
+            if held is None or held[0] != self._version:
+                if time.perf_counter() > end:
+                    await asyncio.sleep(0)
+                    end = time.perf_counter() + TURN_SECONDS
+                held = instance.__dict__[key] = self._version, self._encode(self._make(instance))
+            if held[1]:
+                texts.append(held[1])
+        return array(texts)
 
     def clear(self) -> None:
-        """Empty the cache, because other data that `make` uses has changed."""
-        self._texts.clear()
-
-    def _text(self, instance: Instance) -> bytes:
-        key, row = (instance.service, instance.id, instance.node), packed_row(instance)
-        held = self._texts.get(key)
-        if held is None or held[0] != row:
-            held = self._texts[key] = row, self._encode(self._make(instance))
-        return held[1]
-
-    def _forget(self, event: Event) -> None:
-        if event.before is not None:
-            it = event.before
-            self._texts.pop((it.service, it.id, it.node), None)
+        """Outdate all texts, because other data that `make` uses has changed."""
+        self._version += 1

@@ -53,7 +53,7 @@ class Api:
     def __init__(self, follower: Follower, registrar: Registrar) -> None:
         self._follower = follower
         self._registrar = registrar
-        self._texts = InstanceTexts(follower, Instance.to_json)
+        self._texts = InstanceTexts(Instance.to_json)
 
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""

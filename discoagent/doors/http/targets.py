@@ -31,9 +31,7 @@ class TargetDiscovery:
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
         self._labels: dict[str, Mapping[str, str]] = {}  # of the nodes
-        self._targets = InstanceTexts(
-            follower, lambda it: target(it, self._labels.get(it.node, NO_META))
-        )
+        self._targets = InstanceTexts(lambda it: target(it, self._labels.get(it.node, NO_META)))
 
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""

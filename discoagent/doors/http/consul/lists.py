@@ -61,7 +61,7 @@ class Listing:
         shape: filters.Shape,
     ) -> None:
         self._follower, self._nodes, self._rows, self._shape = follower, nodes, rows, shape
-        self._texts = InstanceTexts(follower, rows, lambda found: b",\n".join(map(dump, found)))
+        self._texts = InstanceTexts(rows, lambda found: b",\n".join(map(dump, found)))
         self._kept: OrderedDict[str, Answer] = OrderedDict()  # by request, the oldest first
         self._kept_bytes = 0
         nodes.on_change.append(self._clear)
@@ -113,6 +113,8 @@ class Listing:
         follower, labelled = self._follower, labels_filter(query)
         tags, passing = {tag.lower() for tag in query.all("tag")}, query.flag("passing")
         found = [it for each in follower.spellings(name) for it in follower.instances(each)]
+        if not (passing or tags or labelled):
+            return found
         return [
             it
             async for it in in_turns(found)

@@ -2,24 +2,13 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
-from functools import lru_cache
+from collections.abc import Callable, Iterator
 
 from discoagent.consul.names import shown_name
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import dump, in_turns
 from discoagent.doors.http.consul.blocking import Answer
-from discoagent.doors.http.consul.lists import everything
 from discoagent.model.instance import Event, Instance
-
-Share = tuple[str, tuple[str, ...]]
-"""What an instance adds to the list: a name and tags."""
-
-
-@lru_cache(maxsize=1_024)
-def _share(name: str, tags: tuple[str, ...]) -> Share:
-    """Return one object for all instances with the same share."""
-    return name, tags
 
 
 class ServiceList:
@@ -27,7 +16,7 @@ class ServiceList:
 
     def __init__(self, follower: Follower, fits: Callable[[Instance], bool]) -> None:
         self._follower, self._fits = follower, fits
-        self._shares: dict[tuple[str, str, str], Share] = {}
+        self._unread: set[str] = set()
         self._counts: dict[str, Counter[str | None]] = {}  # of each tag; under None, of instances
         self._changed = True  # since `_answer`
         self._answer = Answer(0, b"")
@@ -40,8 +29,8 @@ class ServiceList:
         """Return the list. It is read anew if `basis`, on which the test depends, has changed."""
         async with self._reading:
             if self._read_for != basis:
-                async for it in in_turns(everything(self._follower)):
-                    self._put(it, self._follower.instance(it.service, it.id, it.node))
+                self._read_for = None  # until the end, because the request may be cancelled
+                await self._read()
                 self._read_for = basis
         if self._changed:
             self._changed = False
@@ -50,23 +39,33 @@ class ServiceList:
                 self._answer = Answer(self._follower.index, body)
         return self._answer
 
+    async def _read(self) -> None:
+        """Count all instances in turns. Changes count from the moment that a service is taken."""
+        self._counts.clear()
+        self._changed = True
+        names = self._follower.names()
+        self._unread = set(names)
+
+        def taken() -> Iterator[Instance]:
+            for name in names:
+                self._unread.remove(name)
+                yield from self._follower.instances(name)
+
+        async for it in in_turns(taken()):
+            self._count(it, 1)
+        self._unread = set()  # an emptied set keeps its memory
+
     def _take(self, event: Event) -> None:
-        if (about := event.instance or event.before) is not None:
-            self._put(about, event.instance)
+        for it, step in ((event.instance, 1), (event.before, -1)):
+            if it is not None and it.service not in self._unread:
+                self._count(it, step)
 
-    def _put(self, about: Instance, now: Instance | None) -> None:
-        key = about.service, about.id, about.node
-        former = self._shares.pop(key, None)
-        if now is not None and self._fits(now):
-            share = self._shares[key] = _share(shown_name(now), now.tags)
-            self._count(share, 1)
-        if former is not None:
-            self._count(former, -1)
-
-    def _count(self, share: Share, step: int) -> None:
-        name, tags = share
+    def _count(self, instance: Instance, step: int) -> None:
+        if not self._fits(instance):
+            return
+        name = shown_name(instance)
         counts = self._counts.setdefault(name, Counter())
-        for tag in (None, *tags):
+        for tag in (None, *instance.tags):
             self._changed |= tag not in counts
             counts[tag] += step
             if not counts[tag]:
