@@ -35,7 +35,8 @@ if TYPE_CHECKING:
     from discoagent.model.check import Check
 
 
-def _check(text: str) -> "Check":
+def read_check(text: str) -> "Check":
+    """Parse and validate the text of a `--check`."""
     from discoagent.api import check_notation, check_rules
 
     return check_rules.read_one(check_notation.parse(text).packed(), "check")
@@ -49,7 +50,7 @@ def _node_count(text: str) -> str | int:
     return int(text)
 
 
-CHECK = ValueType("check", _check)
+CHECK = ValueType("check", read_check)
 NOT_HERE = {
     1: "there is no such instance",
     2: "ID is not enough, because it matches several instances; the error lists them",
@@ -127,6 +128,11 @@ def instance_options(function: F) -> F:
     "--static",
     is_flag=True,
     help="Stay registered until `discoctl deregister`, also over restarts.",
+)
+@click.option(
+    "--keep-checks",
+    is_flag=True,
+    help="Keep the checks that the instance has; --check adds to them, or replaces by id.",
 )
 @click.option(
     "--wait-seen",
@@ -281,7 +287,7 @@ def deregister(options: GlobalOptions, id: str) -> int:  # noqa: A002
     "ttl",
     example="discoctl ttl pass backup --note '3 GB in 40 s'\n"
     "while sleep 20; do discoctl ttl pass queue -q; done    # registered with --check ttl:1m",
-    exits={**NOT_HERE, 2: "ID matches several instances, or one without a ttl check"},
+    exits={**NOT_HERE, 2: "ID matches several instances, or one without that ttl check"},
     formats=output.INSTANCE,
 )
 @click.argument(
@@ -293,7 +299,8 @@ def deregister(options: GlobalOptions, id: str) -> int:  # noqa: A002
 @click.option(
     "--note", default="", metavar="TEXT", help="Remark that `discoctl get` shows on this node."
 )
-def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str) -> int:  # noqa: A002
+@click.option("--check", metavar="C", help="Id of the check, if there are several ttl checks.")
+def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str, check: str | None) -> int:  # noqa: A002
     """Report the result of an instance's ttl check.
 
     The instance was registered on this node with --check ttl:TIME. It becomes critical if nothing
@@ -301,7 +308,7 @@ def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str) -> int:
     """
     printer = options.printer()
     with options.disco() as disco:
-        printer.changed([disco.ttl(id, word, note)])
+        printer.changed([disco.ttl(id, word, note, check=check)])
         return 0
 
 

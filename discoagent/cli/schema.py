@@ -49,6 +49,7 @@ OUTPUTS = (
     JsonOutput("register --wait-seen", "seen"),
     JsonOutput("update", "instance"),
     JsonOutput("renew", "instance"),
+    JsonOutput("check", "instance"),
     JsonOutput("ttl", "instance"),
     JsonOutput("maint ID", "instance"),
     JsonOutput("maint", "instance", ARRAY),

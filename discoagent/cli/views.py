@@ -320,6 +320,8 @@ def check_line(it: JsonView) -> str:
     from discoagent.model.check import of
 
     line = f"{of(it)} every {span(it['interval_ms'])}: {it['state']}"
+    if "id" in it:
+        line = f"[{it['id']}] {line}"
     if it.get("flapping"):
         line += ", flapping" + (f" (penalty {it['penalty']:g})" if "penalty" in it else "")
     if it.get("ago_ms") is not None:
@@ -328,6 +330,13 @@ def check_line(it: JsonView) -> str:
         line += f", failed {it['failures']} times in a row"
     details = it.get("output") or it.get("reason")
     return line + (f": {details}" if details else "")
+
+
+def _about_check(it: JsonView) -> str:
+    """Return the name, the notes and the `deregister_after` of a check, as far as it has them."""
+    after_ms = it.get("deregister_after_ms")
+    end = after_ms and f"deregisters after {span(after_ms)} of being critical"
+    return "; ".join(filter(None, (it.get("name"), it.get("notes"), end)))
 
 
 def node_check_line(it: JsonView) -> str:
@@ -344,8 +353,16 @@ def instance_lines(it: Instance, when: When) -> Iterator[tuple[str, str]]:
     yield "Owner", owner(it.owner)
     yield "Tags", words(it.tags)
     yield "Meta", pairs(it.meta)
+    if it.display_name is not None:
+        yield "Shown as", plain(it.display_name)
+    if it.weights is not None:
+        yield "Weights", f"passing {it.weights['passing']}, warning {it.weights['warning']}"
+    for name, (address, port, *_) in it.tagged_addresses.items():
+        yield "Also at", plain(f"{endpoint(address, port)} ({name})")
     for check in it.checks:
         yield "Check", plain(check_line(check))
+        if about := _about_check(check):
+            yield "About it", plain(about)
     for check in it.node_checks:
         yield "Node check", plain(node_check_line(check))
     if it.node_maint and it.own_maint:

@@ -47,6 +47,12 @@ CASES: list[tuple[str, str, str, int]] = [
     ("update web/web-80@a --tag x", "instance", ONE, 0),
     ("renew leased", "instance", ONE, 0),
     ("ttl pass checked", "instance", ONE, 0),
+    (
+        "check add checked ttl:1h,id=a,name=A,notes=n,initial=passing,deregister_after=1h",
+        "instance",
+        ONE,
+        0,
+    ),
     ("drain checked --dry-run", "drain-plan", ARRAY, 1),
     ("drain checked --wait", "instance", ONE, 0),
     ("maint on checked --reason disk --for 1h", "instance", ONE, 0),

@@ -1,0 +1,44 @@
+"""The command `check`, which adds and removes single health checks."""
+
+import click
+
+from discoagent.cli import output
+from discoagent.cli.command import GlobalOptions, completes, subcommand, usage
+from discoagent.cli.register import NOT_HERE, read_check
+
+
+@subcommand(
+    "check",
+    example="discoctl check add web ttl:30s,id=warm,initial=passing\n"
+    "discoctl check add web 'exec:pg_isready -q' --check-id db\n"
+    "discoctl check remove web warm",
+    exits={**NOT_HERE, 2: "ID matches several instances, or the check is invalid or unknown"},
+    formats=output.INSTANCE,
+)
+@click.argument(
+    "action", metavar="add|remove", type=click.Choice(["add", "remove"], case_sensitive=False)
+)
+@click.argument("id", metavar="ID", shell_complete=completes("own instances"))
+@click.argument("what", metavar="CHECK")
+@click.option("--check-id", metavar="C", help="Id of the check to add, in place of its option id.")
+def check(options: GlobalOptions, action: str, id: str, what: str, check_id: str | None) -> int:  # noqa: A002
+    """Add a health check to an instance of this node, or remove one.
+
+    \b
+    add     CHECK is written as after --check; it replaces the check with its id
+    remove  CHECK is the id of the check
+
+    The other checks of the instance stay as they are.
+    """
+    printer = options.printer()
+    if action == "remove" and check_id is not None:
+        usage("--check-id is for add; usage: discoctl check remove ID CHECK", "check")
+    added = read_check(what) if action == "add" else None
+    if added is not None and check_id is not None:
+        added = added._replace(id=check_id)
+    if added is not None and added.id is None:
+        usage("the check needs an id, by which it is replaced or removed: give --check-id", "check")
+    with options.disco() as disco:
+        changed = disco.remove_check(id, what) if added is None else disco.add_check(id, added)
+        printer.changed([changed])
+        return 0
