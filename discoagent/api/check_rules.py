@@ -154,9 +154,7 @@ def of_node(value: object, field: str) -> Check:
         raise InvalidRequest(
             f"{field}: a node has no port: give {check} a whole URL, or HOST:PORT", field=field
         )
-    if check.deregister_after_ms is not None:
-        raise InvalidRequest(f"{field}: deregister_after is not for a node's check", field=field)
-    return check
+    return check._replace(deregister_after_ms=None)  # Consul ignores it there, too
 
 
 def check_id(value: object, field: str) -> str:

@@ -38,6 +38,7 @@ LIMITS = {
     "HCL: characters of a number": "NUMBER_LENGTH_MAX",
     "`policy.register`: patterns with wildcards": "WILDCARD_PATTERNS_MAX",
     "deregistered instances that an agent remembers": "TOMBSTONES_MAX",
+    "checks of a node": "NODE_CHECKS_MAX",
     "checks of an instance": "CHECKS_MAX",
     "`interval`": "INTERVAL_MS_MIN INTERVAL_MS_MAX",
     "`timeout`": "TIMEOUT_MS_MIN TIMEOUT_MS_MAX",

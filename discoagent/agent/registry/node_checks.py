@@ -23,7 +23,7 @@ from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.node_state import NodeState
 from discoagent.core.entry import Cause, CauseWord, Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX, NODE_CHECKS_MAX
-from discoagent.errors import Conflict, InvalidRequest, NoInstance, shorten
+from discoagent.errors import Conflict, InvalidRequest, shorten
 from discoagent.model.check import PASSING, Check, Json, carried, private_of
 from discoagent.model.instance import Body, Lifetime
 
@@ -142,7 +142,7 @@ class NodeChecks:
     def _find(self, check_id: str) -> NodeCheck:
         if check_id not in self._stored.checks:
             has = f"; it has {', '.join(self._stored.checks)}" if self._stored.checks else ""
-            raise NoInstance(
+            raise InvalidRequest(
                 f"check: the node has no check {shorten(check_id)}{has}", field="check"
             )
         return self._stored.checks[check_id]

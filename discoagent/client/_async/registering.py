@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from threading import Lock
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 from weakref import WeakSet
 
 from discoagent.client import calls
@@ -10,7 +10,7 @@ from discoagent.client._async.connection import AsyncConnectionPool
 from discoagent.client._sync.connection import this_process
 from discoagent.client.calls import CheckReport
 from discoagent.errors import DiscoError
-from discoagent.model.instance import NO_META, Instance, Weights
+from discoagent.model.instance import NO_META, Instance, Json, Weights
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
     from discoagent.client._async.handles import (
@@ -335,14 +335,21 @@ class AsyncRegistrationMethods:
 
     # -- the state of instances --------------------------------------------------------------------
 
-    async def add_check(self, id: str, check: "Check") -> Instance:  # noqa: A002
-        """Add a health check to an instance of this node, or replace the one with its id.
+    @overload
+    async def add_check(self, id: str, check: "Check") -> Instance: ...
+
+    @overload
+    async def add_check(self, id: None, check: "Check") -> list[Json]: ...
+
+    async def add_check(self, id: str | None, check: "Check") -> Instance | list[Json]:  # noqa: A002
+        """Add a health check to an instance or to this node, or replace the one with its id.
 
         Args:
-            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node.
+            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node; None:
+                the node, for which only operators have the permission.
             check: the check; it must have an `id`. One that replaces another gets its state.
 
-        Returns: the instance afterwards.
+        Returns: the instance afterwards, or the checks of the node.
 
         Raises:
             InvalidRequest: the check breaks a rule, or does not fit; nothing was changed.
@@ -353,16 +360,26 @@ class AsyncRegistrationMethods:
         Example:
             await disco.add_check("web/web-8080", Check.ttl("30s", id="warm", initial="passing"))
         """
+        if id is None:
+            (packed,) = calls.packed_checks([check])
+            return await self._pool.ask(calls.node_checks("add-node-check", check=packed))
         return Instance.from_row(await self._requests.change_by_name(calls.add_check(id, check)))
 
-    async def remove_check(self, id: str, check_id: str) -> Instance:  # noqa: A002
-        """Remove a health check from an instance of this node.
+    @overload
+    async def remove_check(self, id: str, check_id: str) -> Instance: ...
+
+    @overload
+    async def remove_check(self, id: None, check_id: str) -> list[Json]: ...
+
+    async def remove_check(self, id: str | None, check_id: str) -> Instance | list[Json]:  # noqa: A002
+        """Remove a health check from an instance of this node, or from the node.
 
         Args:
-            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node.
+            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node; None:
+                the node, for which only operators have the permission.
             check_id: the id of the check.
 
-        Returns: the instance afterwards.
+        Returns: the instance afterwards, or the checks of the node.
 
         Raises:
             InvalidRequest: it has no such check.
@@ -374,6 +391,8 @@ class AsyncRegistrationMethods:
             await disco.add_check("web/web-8080", Check.tcp(id="open"))
             await disco.remove_check("web/web-8080", "open")
         """
+        if id is None:
+            return await self._pool.ask(calls.node_checks("remove-node-check", check=check_id))
         call = calls.remove_check(id, check_id)
         return Instance.from_row(await self._requests.change_by_name(call))
 
@@ -391,23 +410,34 @@ class AsyncRegistrationMethods:
         """
         return await self._pool.ask(calls.checks())
 
+    @overload
+    async def ttl(
+        self, id: str, word: CheckReport, note: str = "", *, check: str | None = None
+    ) -> Instance: ...
+
+    @overload
+    async def ttl(
+        self, id: None, word: CheckReport, note: str = "", *, check: str | None = None
+    ) -> list[Json]: ...
+
     async def ttl(
         self,
-        id: str,  # noqa: A002
+        id: str | None,  # noqa: A002
         word: CheckReport,
         note: str = "",
         *,
         check: str | None = None,
-    ) -> Instance:
-        """Report the result of an instance's `ttl` check.
+    ) -> Instance | list[Json]:
+        """Report the result of a `ttl` check of an instance, or of the node.
 
         Args:
-            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node.
+            id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node; None:
+                the node, for which only operators have the permission.
             word: "pass", "warn" or "fail".
             note: a text that `get` shows with the check.
             check: the id of the check, if the instance has several `ttl` checks.
 
-        Returns: the instance afterwards.
+        Returns: the instance afterwards, or the checks of the node.
 
         Raises:
             InvalidRequest: it has no `ttl` check, or the word is invalid.
@@ -418,6 +448,9 @@ class AsyncRegistrationMethods:
         Example:
             await disco.ttl("backup", "warn", "disk 91 % full")
         """
+        if id is None:
+            call = calls.node_checks("node-ttl", word=word, note=note, check=check)
+            return await self._pool.ask(call)
         return Instance.from_row(await self._pool.ask(calls.ttl(id, word, note, check)))
 
     async def maint(
@@ -456,7 +489,7 @@ class AsyncRegistrationMethods:
         call = calls.maint(id, on=on, reason=reason, duration=duration, node_only=node_only)
         return await self._pool.ask(call)
 
-    async def node_checks(self) -> list[dict[str, Any]]:
+    async def node_checks(self) -> list[Json]:
         """Return the checks of this node, with the details that `get` has for an instance's.
 
         Raises:
