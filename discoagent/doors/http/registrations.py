@@ -270,11 +270,12 @@ def is_registered_by(instance: Instance, requester: str) -> bool:
     return VIA in instance.meta and owner_of(instance) == requester
 
 
-def sees_output(request: web.BaseRequest, instance: Instance) -> bool:
-    """Return whether the user of a request may read the output of an instance's checks."""
+def sees_output(request: web.BaseRequest, instance: Instance | None) -> bool:
+    """Return whether a request may read the output of an instance's checks; None: the node's."""
     if _is_a_check(request):
         return False
-    return _user_of(request) in {owner_of(instance), ROOT, f"http/{os.geteuid()}"}
+    owner = ROOT if instance is None else owner_of(instance)
+    return _user_of(request) in {owner, ROOT, f"http/{os.geteuid()}"}
 
 
 def _is_a_check(request: web.BaseRequest) -> bool:

@@ -24,6 +24,7 @@ from discoagent.doors.http.api import (
 )
 from discoagent.doors.http.body import BODY_BYTES_MAX
 from discoagent.doors.http.connections import Connections
+from discoagent.doors.http.consul.missing import refusal
 from discoagent.doors.http.consul.routes import Consul
 from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
@@ -150,9 +151,11 @@ class _Rules:
             response = failure(InvalidRequest(limit, field="body"))
             response.set_status(error.status)
         except web.HTTPException as error:  # no such route, another method
-            response = web.Response(status=error.status)
-            if "Allow" in error.headers:
-                response.headers["Allow"] = error.headers["Allow"]
+            allow = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else None
+            refused = refusal(request.path)
+            response = (
+                web.Response(status=error.status, headers=allow) if refused is None else refused
+            )
         except Exception:  # noqa: BLE001 - the client gets an error, not a closed connection
             _log.exception("internal error at %s %s", request.method, request.path)
             internal = DiscoError("internal error; the log of discoagent-http has more")

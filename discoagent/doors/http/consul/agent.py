@@ -38,9 +38,9 @@ class Agent:
         return {
             "/v1/agent/self": self._self,
             "/v1/agent/services": self._services,
-            "/v1/agent/service/{name:.*}": self._service,
+            "/v1/agent/service/{id:.*}": self._service,
             "/v1/agent/checks": self._checks,
-            "/v1/agent/health/service/id/{name:.*}": self._health_by_id,
+            "/v1/agent/health/service/id/{id:.*}": self._health_by_id,
             "/v1/agent/health/service/name/{name:.*}": self._health_by_name,
             "/v1/agent/members": self._members,
             "/v1/status/leader": partial(self._constant, LEADER),
@@ -102,6 +102,10 @@ class Agent:
     async def _checks(self, request: web.Request, query: Query) -> Answer:
         fits = row_filter(query, shapes.CHECK)
         found, readable = self._node_checks(), dict[str, bool]()
+        if found and not self._follower.stale_ms and sees_output(request, None):
+            with suppress(DiscoError):
+                held = await self._follower.disco.node_checks()
+                found += checks.of_node(self._follower.node, held, None)  # these replace the others
         async for it in in_turns(_from_http_last(self._follower.own())):
             if (owner := owner_of(it)) not in readable:
                 readable[owner] = sees_output(request, it)

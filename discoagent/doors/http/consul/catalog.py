@@ -32,8 +32,8 @@ class Catalog:
             "/v1/catalog/services": self._services,
             "/v1/catalog/service/{name:.*}": self._instances.of_service,
             "/v1/catalog/nodes": self._list_nodes,
-            "/v1/catalog/node/{name:.*}": self._node,
-            "/v1/catalog/node-services/{name:.*}": self._node_services,
+            "/v1/catalog/node/{node:.*}": self._node,
+            "/v1/catalog/node-services/{node:.*}": self._node_services,
             "/v1/catalog/datacenters": self._datacenters,
         }
 

@@ -35,12 +35,12 @@ class Health:
         return {
             "/v1/health/service/{name:.*}": self._entries.of_service,
             "/v1/health/checks/{name:.*}": self._checks[ANY].of_service,
-            "/v1/health/state/{name:.*}": self._state,
-            "/v1/health/node/{name:.*}": self._node,
+            "/v1/health/state/{state}": self._state,
+            "/v1/health/node/{node:.*}": self._node,
         }
 
     async def _state(self, request: web.Request, query: Query) -> Answer:
-        state = request.match_info["name"]
+        state = request.match_info["state"]
         if state not in STATES:
             raise InvalidRequest("state: must be any, passing, warning or critical", field="state")
         listing, labelled = self._checks[state], labels_filter(query)

@@ -21,7 +21,8 @@ KEPT_MAX = 1_024  # their number
 
 def named(request: web.Request, what: str) -> str:
     """Return the name at the end of a path. Raises InvalidRequest if there is none."""
-    if not (name := request.match_info["name"]):
+    (name,) = request.match_info.values()
+    if not name:
         raise InvalidRequest(f"Missing {what}", field="name")
     return name
 

@@ -4,7 +4,6 @@ Clients take 404 for "nothing there" and go on, so these get 501 with a reason.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
 
 from aiohttp import web
 
@@ -19,6 +18,7 @@ NO_KEYS = "discoagent has no key-value store: keep settings in files, or in the 
 _NO_MESH = "discoagent has no service mesh: find services with /v1/health/service/NAME"
 _ONLY_OWN = "discoagent has no catalog that others write to: use /v1/agent/service/{} on the host"
 REASONS = {
+    "kv": NO_KEYS,
     "txn": "discoagent has no transactions: register each service with /v1/agent/service/register",
     "session": "discoagent has no sessions or locks: use a store with consensus, such as etcd",
     "query": "discoagent has no prepared queries: use /v1/health/service/NAME with filter and near",
@@ -53,18 +53,11 @@ class Keys:
         return Answer(await blocking.wait(self._follower, query, NO_SERVICE), b"", 404)
 
 
-def refusals() -> Iterator[web.RouteDef]:
-    """Yield the routes that only refuse."""
-    for method in ("PUT", "POST", "DELETE"):
-        yield web.route(method, "/v1/kv/{key:.*}", _refusing(501, NO_KEYS))
-    for path, reason in REASONS.items():
-        yield web.route("*", f"/v1/{path}", _refusing(501, reason))
-        yield web.route("*", f"/v1/{path}/{{rest:.*}}", _refusing(501, reason))
-    yield web.route("*", "/v1/acl/{rest:.*}", _refusing(401, "ACL support disabled"))
-
-
-def _refusing(status: int, text: str) -> Callable[[web.Request], Awaitable[web.Response]]:
-    async def refuse(_: web.Request) -> web.Response:
-        return web.Response(status=status, text=text)
-
-    return refuse
+def refusal(path: str) -> web.Response | None:
+    """Return the answer to a request that no route takes, if its path is one of Consul's."""
+    if path.startswith("/v1/acl/"):
+        return web.Response(status=401, text="ACL support disabled")
+    for part, reason in REASONS.items():
+        if f"{path}/".startswith(f"/v1/{part}/"):
+            return web.Response(status=501, text=reason)
+    return None

@@ -11,7 +11,7 @@ from discoagent.doors.http.consul.agent import Agent
 from discoagent.doors.http.consul.blocking import Read
 from discoagent.doors.http.consul.catalog import Catalog
 from discoagent.doors.http.consul.health import Health
-from discoagent.doors.http.consul.missing import Keys, refusals
+from discoagent.doors.http.consul.missing import Keys
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.writes import Write, Writes
 from discoagent.doors.http.registrations import Registrar
@@ -40,7 +40,6 @@ class Consul:
         for subject in self._subjects:
             yield from (web.get(path, self._reading(it)) for path, it in subject.routes().items())
         yield from (web.put(path, self._writing(it)) for path, it in self.writes.routes().items())
-        yield from refusals()
 
     def _reading(self, read: Read) -> Callable[[web.Request], Awaitable[web.Response]]:
         async def handle(request: web.Request) -> web.Response:

@@ -1,0 +1,159 @@
+"""The work for Consul's queries beside many other instances, counted in calls, never in time."""
+
+import asyncio
+import sys
+from contextlib import contextmanager
+from itertools import count, pairwise
+from types import SimpleNamespace
+
+import pytest
+from aiohttp.test_utils import make_mocked_request
+
+from discoagent.doors.follower import Follower
+from discoagent.doors.http import answers
+from discoagent.doors.http.answers import Query
+from discoagent.doors.http.consul import lists, shapes
+from discoagent.doors.http.consul.agent import Agent
+from discoagent.doors.http.consul.catalog import Catalog
+from discoagent.doors.http.consul.health import Health
+from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.model.instance import Body, Event, Instance, Lifetime, Member, Owner, pack_owner
+
+OWNER = pack_owner(Owner(0), None, ())
+
+
+class Door:
+    """The routes of the node `a` with a follower that the test fills; `b` has the others."""
+
+    def __init__(self, others):
+        self.follower = follower = Follower(None, max_stale=1)
+        follower.status = {"node": "a"}
+        follower.members = [
+            Member(it, 1, "127.0.0.1:1", "alive", 0, 0, 1, "", {"k": "v"}) for it in "ab"
+        ]
+        for number in range(others):
+            self.put(f"other-{number % (others // 20)}", str(number), "b")
+        self.put("web", "web", "a")
+        nodes = Nodes(follower, "dc1")
+        subjects = (kind(follower, nodes) for kind in (Agent, Catalog, Health))
+        self._routes = {
+            path.partition("/{")[0]: read for it in subjects for path, read in it.routes().items()
+        }
+
+    def put(self, service, instance_id, node, port=1):
+        body = Body("127.0.0.1", port, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
+        row = self.follower._held.rows.put((service, instance_id, node, "", OWNER, body.pack()))
+        self.follower._take(Event("added", "", Instance.from_row(row)))
+
+    def query(self, asked):
+        """Return the coroutine that answers `ROUTE NAME?QUERY`."""
+        route, _, name = asked.partition("?")[0].partition(" ")
+        key = "state" if route.endswith("state") else "name"
+        request = make_mocked_request(
+            "GET", f"/v1/{asked.replace(' ', '/')}", match_info={key: name}
+        )
+        read = self._routes[f"/v1/{route}"]
+        return read(request, Query(request))
+
+
+@contextmanager
+def counting():
+    """Count the lines of the product that run."""
+    lines = count()
+
+    def trace(frame, *_):
+        if not frame.f_globals["__name__"].startswith("discoagent."):
+            return None
+        next(lines)
+        return trace
+
+    former = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        yield lines
+    finally:
+        sys.settrace(former)
+
+
+def assert_no_growth(work):
+    few, many = (asyncio.run(work(Door(others))) for others in (200, 2_000))
+    assert 0 < many <= 1.3 * few
+
+
+@pytest.mark.parametrize(
+    "asked",
+    [
+        *("agent/services", "agent/self", "agent/service web", "agent/health/service/name web"),
+        *("health/service none", "health/service WEB?passing&near=_agent", "health/checks web"),
+        *("catalog/service web?node-meta=k:v", "catalog/node a", "health/node a", "agent/checks"),
+    ],
+)
+def test_one_service_or_node(asked, monkeypatch):
+    monkeypatch.setattr("discoagent.doors.http.consul.agent.sees_output", lambda *_: False)
+
+    async def work(door):
+        answer = door.query(asked)
+        with counting() as lines:
+            await answer
+        return next(lines)
+
+    assert_no_growth(work)
+
+
+@pytest.mark.parametrize("selection", ["", "node-meta=k:v", "filter=ServicePort!=0"])
+def test_a_change_while_a_client_waits_for_the_services(selection):
+    async def work(door):
+        first = await door.query(f"catalog/services?{selection}")
+        waiting = asyncio.create_task(
+            door.query(f"catalog/services?{selection}&index={first.as_of}")
+        )
+        await asyncio.sleep(0)
+        with counting() as lines:
+            door.put("other-1", "1", "b", port=2)
+            door.put("other-1", "new", "b")
+            for _ in range(5):
+                await asyncio.sleep(0)
+        assert not waiting.done()
+        door.put("new", "new", "b")
+        assert b'"new"' in (await waiting).body
+        return next(lines)
+
+    assert_no_growth(work)
+
+
+@pytest.mark.parametrize("asked", ["health/state any", "health/service many", "catalog/services"])
+def test_a_filter_lets_other_tasks_run(asked, monkeypatch):
+    """With a clock that each reading advances, no turn has more than a few of the rows."""
+    ticks, rows, seen = count(), [], [0]
+    clock = SimpleNamespace(perf_counter=lambda: next(ticks) * answers.TURN_SECONDS / 10)
+    monkeypatch.setattr(answers, "time", clock)
+    monkeypatch.setattr(lists.filters, "parse", lambda *_: rows.append)
+
+    async def run():
+        door = Door(0)
+        for number in range(500):
+            door.put("many", str(number), "b")
+        answer = asyncio.create_task(door.query(f"{asked}?filter=any"))
+        while not answer.done():
+            await asyncio.sleep(0)
+            seen.append(len(rows))
+
+    asyncio.run(run())
+    assert len(rows) >= 500
+    assert max(after - before for before, after in pairwise(seen)) < 50
+
+
+def test_an_instance_is_encoded_once_until_it_changes(monkeypatch):
+    made, make = [], shapes.service_json
+    monkeypatch.setattr(shapes, "service_json", lambda it, at: made.append(it.id) or make(it, at))
+
+    async def run():
+        door = Door(40)
+        first = await door.query("health/service other-0")
+        assert await door.query("health/service other-0") is first
+        made.clear()
+        door.put("other-0", "2", "b", port=7)
+        assert b'"Port":7' in (await door.query("health/service other-0")).body
+
+    asyncio.run(run())
+    assert made == ["2"]
