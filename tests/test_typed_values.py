@@ -11,8 +11,8 @@ from discoagent.api import check_notation, check_rules
 from discoagent.cli.command import real_number, whole_number
 from discoagent.client.calls import moment_ms
 from discoagent.config import config
+from discoagent.consul.definitions import CHECK_KEYS, SERVICE_KEYS, read_service
 from discoagent.doors.http.body import BODY_BYTES_MAX, RequestBody
-from discoagent.doors.http.consul import registration as bodies
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
 
@@ -35,7 +35,7 @@ def registration(raw):
     """Read the body of a registration as Consul's route does."""
     body = RequestBody(raw)
     with body.locating():
-        return bodies.read_registration(body.value)
+        return read_service(body.value, allow_exec=False)
 
 
 DURATIONS = texts("5", "1.5", "s", "ms", "m", "h", "d", "µs", "M")
@@ -57,7 +57,7 @@ PARSERS = {
         texts("[", "]", "::", "fd77", "%", "tcp://", "10.0.0.1", "a", ":7800", "*"),
     ),
 }
-KEYS = st.sampled_from(sorted(bodies.SERVICE_FIELDS | bodies.CHECK_FIELDS))
+KEYS = st.sampled_from(sorted(SERVICE_KEYS | CHECK_KEYS))
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | DURATIONS | CHECKS,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(KEYS, inner, max_size=4),

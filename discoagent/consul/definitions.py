@@ -175,13 +175,13 @@ def _check(fields: Fields, given_id: str, default_name: str, warnings: list[str]
         initial = read_status(fields.get("Status") or initial)
     except InvalidRequest as error:
         warnings.append(error.message)
-    name = _CONTROL.sub(" ", str(fields.get("Name") or default_name))
+    name = one_line(str(fields.get("Name") or default_name), check_rules.LABEL_BYTES_MAX)
     notes = _CONTROL_IN_NOTES.sub(" ", str(fields.get("Notes") or ""))
     after = fields.seconds("DeregisterCriticalServiceAfter")
     after_ms = min(round(max(after, GRACE) * 1000), check_rules.DEREGISTER_AFTER_MS_MAX)
     check = _probe(fields)._replace(
         id=names.check_id(given_id),
-        name=shortened(name, check_rules.LABEL_BYTES_MAX) or None,
+        name=name or None,
         notes=shortened(notes, check_rules.NOTES_BYTES_MAX) or None,
         initial=initial,
         deregister_after_ms=after_ms if after else None,
@@ -233,6 +233,11 @@ def _header(value: object) -> dict[str, Any]:
 
 def _within(seconds: float, least_ms: int, most_ms: int) -> float:
     return min(max(seconds, least_ms / 1000), most_ms / 1000)
+
+
+def one_line(text: str, bytes_max: int) -> str:
+    """Return a text with spaces for its control characters, `shortened`."""
+    return shortened(_CONTROL.sub(" ", text), bytes_max)
 
 
 def shortened(text: str, bytes_max: int) -> str:

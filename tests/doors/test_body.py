@@ -6,7 +6,6 @@ import json
 import pytest
 
 from discoagent.doors.http.body import BODY_BYTES_MAX
-from discoagent.doors.http.consul import registration
 
 OWN, CONSUL = "/v1/instances/typed/typed", "/v1/agent/service/register"
 ROUTES = [
@@ -84,9 +83,9 @@ def test_invalid_json(host, method, path):
         (OWN, '{"port": 1,\n "ttl": "1ms"}', "a ttl must be from"),
         (OWN, '{"ttl": "9s", "meta": {"port": "a"},\n "port": "80"}', "port: must be"),
         (OWN, '{"ttl": "9s",\n "checks": ["TCP"]}', "check: must be"),
-        (OWN, json.dumps({"ttl": "9s", "checks": ["?"] * 9}).replace(",", ",\n", 1), "at most 8"),
+        (OWN, json.dumps({"ttl": "9s", "checks": ["?"] * 65}).replace(",", ",\n", 1), "at most 64"),
         (OWN, '{"ttl": "9s",\n "prot": 80}', "'prot': unknown field"),
-        (CONSUL, '{\n "Name": " web"}', "Name: must be"),
+        (CONSUL, '{\n "Name": "a\\nb"}', "Name: must be"),
     ],
 )
 def test_an_invalid_field(host, path, body, cause):
@@ -115,10 +114,3 @@ def test_a_body_of_20_mb(host, method, path):
     answer = host.door.ask(path, method, b" " * 20_000_000)
     assert answer.status == 413
     assert f"at most {BODY_BYTES_MAX} bytes" in answer.json["error"]["message"]
-
-
-def test_a_long_time_until_deregistration():
-    """It is stored without an exponent, which the doors of earlier releases cannot read."""
-    check = {"TCP": "a:1", "DeregisterCriticalServiceAfter": "720h"}
-    found = registration.read_registration({"Name": "x", "Check": check})
-    assert found.meta[registration.DEREGISTER] == "2592000s"

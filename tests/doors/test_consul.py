@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from discoagent import Check
-from discoagent.doors.http.consul import registration, shapes
+from discoagent.consul import names
 from tests.agent.harness import wait_until
 from tests.doors.door import Answer, Host
 from tests.processes import DEADLINE
@@ -94,7 +94,7 @@ def test_what_is_not_supported(host: Host, path: str, code: int, text: str) -> N
     [
         ({"Name": "made", "Port": 1}, "static", []),
         ({"name": "made", "checks": None, "connect": None, "tags": [""]}, "static", []),
-        ({"Name": "made", "Check": {"TTL": "30s"}}, "lease", ["ttl"]),
+        ({"Name": "made", "Check": {"TTL": "30s"}}, "static", ["ttl"]),
         (
             {"Name": "made", "Checks": [{"HTTP": "http://127.0.0.1:1/x", "Interval": "1s"}]},
             "static",
@@ -104,8 +104,7 @@ def test_what_is_not_supported(host: Host, path: str, code: int, text: str) -> N
     ],
 )
 def test_registrations(host: Host, fields: Any, lifetime: str, checks: list[str]) -> None:
-    """The letters of the keys may have any case. A TTL makes a lease, also of what was static."""
-    assert register(host, Name="made", ID="any id/1", Check={"TTL": "30s"}).status == 200
+    """The letters of the keys may have any case. A TTL makes no lease."""
     assert register(host, **fields, ID="any id/1").status == 200
     (made,) = host.disco.list("made", all=True)
     assert (made.lifetime.kind, [it["kind"] for it in made.checks]) == (lifetime, checks)
@@ -118,12 +117,10 @@ def test_registrations(host: Host, fields: Any, lifetime: str, checks: list[str]
     ("fields", "text"),
     [
         ({}, "Name: must be given"),
-        ({"Name": "My App"}, "Name: must be 1 to 128 of the characters"),
         ({"Name": "x", "Connect": {"Native": True}}, "Connect: is not supported"),
         ({"Name": "x", "Proxy": {"a": 1}}, "Proxy: is not supported"),
         ({"Name": "x", "Check": {"Args": ["true"]}}, "Args: is not supported"),
-        ({"Name": "x", "Check": {"GRPC": ":1"}}, "GRPC: is not supported"),
-        ({"Name": "x", "Check": {"Interval": "1s"}}, "Check: must have TTL, HTTP or TCP"),
+        ({"Name": "x", "Check": {"Interval": "1s"}}, "Check: must have TTL, HTTP, TCP or GRPC"),
         ({"Name": "x", "Check": {"TTL": "soon"}}, "TTL: must be a duration"),
         ({"Name": "x", "\ud800": 1}, "?: is not supported"),
     ],
@@ -147,7 +144,9 @@ def test_reports(host: Host) -> None:
     for how, word in {"pass": "passing", "warn": "warning", "fail": "critical"}.items():
         assert host.door.ask(f"/v1/agent/check/{how}/beat?note=n", "PUT").status == 200
         assert status(host, "told") == word
-        assert [it for it in shapes.WORDS if "beat" in checks(host, it)] == [word]
+        assert [it for it in ("passing", "warning", "critical") if "beat" in checks(host, it)] == [
+            word
+        ]
         assert {"beat", "serfHealth"} <= checks(host, "any")
         assert [it["Status"] for it in host.door.ask("/v1/health/checks/told").json] == [word]
         assert host.door.ask("/v1/agent/checks").json["beat"]["Status"] == word
@@ -168,7 +167,7 @@ def test_the_ends_of_instances_with_a_ttl(host: Host) -> None:
     def report(how: str, name: str) -> int:
         return host.door.ask(f"/v1/agent/check/{how}/service:{name}", "PUT").status
 
-    fields = {"ttl": "2s", "checks": ["ttl:1s"], "meta": {shapes.DEREGISTER: "1s"}}
+    fields = {"ttl": "2s", "checks": ["ttl:1s"], "meta": {names.DEREGISTER: "1s"}}
     first = {"warned": "pass", "fell": "pass", "never-passed": "fail", "silent": "pass"}
     for name, how in first.items():
         assert host.door.ask(f"/v1/instances/{name}/{name}", "PUT", fields).status == 200
@@ -187,6 +186,7 @@ def test_the_ends_of_instances_with_a_ttl(host: Host) -> None:
     assert list(dict.fromkeys(silent)) == ["passing", "critical", None]
 
 
+UP = {"TTL": "1h", "Status": "passing"}
 TTL, TCP = {"TTL": "30s"}, {"TCP": "127.0.0.1:1", "Interval": "10s"}
 
 
@@ -226,10 +226,10 @@ def test_the_id_of_an_instance_of_another_program(host: Host) -> None:
 
 def test_an_id_moves_to_another_service(host: Host) -> None:
     """The former instance ends, but not if the new registration is refused."""
-    assert register(host, Name="former", ID="moving", Port=1).status == 200
+    assert register(host, Name="former", ID="moving", Check=UP).status == 200
     assert register(host, Name="latter", ID="moving", Port=70_000).status == 400
     assert status(host, "former") == "passing"
-    assert register(host, Name="latter", ID="moving", Port=1).status == 200
+    assert register(host, Name="latter", ID="moving", Check=UP).status == 200
     assert (status(host, "former"), status(host, "latter")) == (None, "passing")
 
 
@@ -279,29 +279,9 @@ def test_critical_instances_end(host: Host) -> None:
 
     Another program's odd value for that does not matter.
     """
-    host.disco.register("odd", meta={shapes.DEREGISTER: "soon"}, check=Check.tcp("127.0.0.1:1"))
+    host.disco.register("odd", meta={names.DEREGISTER: "soon"}, check=Check.tcp("127.0.0.1:1"))
     wait_until(lambda: status(host, "odd") == "critical")
-    brief, check = {shapes.DEREGISTER: "1s"}, Check.tcp("127.0.0.1:1")
+    brief, check = {names.DEREGISTER: "1s"}, Check.tcp("127.0.0.1:1")
     host.disco.register("failing", port=1, static=True, meta=brief, check=check)
     wait_until(lambda: status(host, "failing") == "critical")
     wait_until(lambda: status(host, "failing") is None)
-
-
-def test_a_critical_instance_has_a_minute(host: Host) -> None:
-    """Consul gives it to every service; many clients ask for less, and start more slowly."""
-    ends = {"DeregisterCriticalServiceAfter": "5s"}
-    assert register(host, Name="slow", ID="lease", Check={**TTL, **ends}).status == 200
-    assert register(host, Name="slow", ID="static", Check={**TCP, **ends}).status == 200
-    lease, static = host.disco.list("slow", all=True)
-    assert lease.lifetime.ttl_ms == 90_000
-    assert lease.meta[shapes.DEREGISTER] == static.meta[shapes.DEREGISTER] == "60s"
-    never = {**TCP, "DeregisterCriticalServiceAfter": "0s"}
-    assert register(host, Name="slow", ID="static", Check=never).status == 200
-    assert shapes.DEREGISTER not in host.disco.list("slow", all=True)[1].meta
-
-
-def test_ids_of_any_form() -> None:
-    """They stay different, and become short enough for the agent."""
-    found = {registration.instance_id(text) for text in ("a:1", "a/1", "a_1", "é" * 300, "é" * 301)}
-    assert len(found) == 5
-    assert all(len(it) <= 128 for it in found)

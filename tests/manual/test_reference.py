@@ -126,7 +126,7 @@ SENTENCES = [
     ("dns", r"by UDP has at most (\S+ bytes)", "UDP_BYTES"),
     ("dns", r"offers, up to (\S+ bytes)", "EDNS_BYTES"),
     ("dns", r"by TCP has at most (\S+ bytes)", "TCP_BYTES"),
-    ("http", r"time below (\S+ s) counts", "doors/http/GRACE_SECONDS"),
+    ("http", r"for so long, at least (\S+ s)", "consul/GRACE"),
 ]
 
 

@@ -4,7 +4,8 @@ routes        puts the routes together; what all answers share
 catalog       the routes below `catalog/`
 health        those below `health/`
 agent         those that read below `agent/` and `status/`
-writes        those that write; `registration` reads their bodies
+writes        those that write; `released` has what agents and doors up to 0.2.0 need
+own_index     this node's instances by Consul's ids
 missing       the answers for what discoagent does not have, such as keys and sessions
 lists         what a query selects from a list, and the caches
 service_list  the names and tags of all services

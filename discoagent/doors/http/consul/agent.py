@@ -9,13 +9,14 @@ from functools import partial
 from aiohttp import web
 
 from discoagent import __version__
-from discoagent.consul.names import VIA, instance_id, service_id, service_name, shown_name
+from discoagent.consul.names import VIA, service_name, shown_name
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, array, dump, in_turns
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.lists import named, row_filter, service_of
 from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.registrations import owner_of, sees_output
 from discoagent.errors import DiscoError, NoInstance, shorten
 from discoagent.model.instance import Instance, Json, Member
@@ -29,9 +30,10 @@ HTTP_STATUS = {shapes.PASSING: 200, shapes.WARNING: 429}  # any other: 503
 class Agent:
     """This node."""
 
-    def __init__(self, follower: Follower, nodes: Nodes) -> None:
+    def __init__(self, follower: Follower, nodes: Nodes, index: OwnIndex) -> None:
         self._follower = follower
         self._nodes = nodes
+        self._index = index
 
     def routes(self) -> dict[str, Read]:
         """Return the routes by their paths."""
@@ -179,8 +181,7 @@ class Agent:
 
     def _by_id(self, wanted: str) -> Instance | None:
         """Return the instance that `agent/services` shows under an id."""
-        ours = instance_id(wanted)
-        found = [it for it in self._follower.own() if it.id == ours and service_id(it) == wanted]
+        found = self._index.with_service_id(wanted)
         return _from_http_last(found)[-1] if found else None
 
 

@@ -8,6 +8,7 @@ from discoagent.model.check import worst
 from discoagent.model.instance import DRAINING, Instance, Json, MaintenanceShown
 
 MAINTENANCE = "maintenance"  # the type of such a check, and the status of what has one
+NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"  # of ids
 _RANK = (PASSING, WARNING, CRITICAL, MAINTENANCE)
 _TYPES = {"exec": "script"}
 _NO_REASON = "no reason given"
@@ -17,7 +18,7 @@ def of_node(node: str, held: Iterable[Json], maint: MaintenanceShown | None) -> 
     """Return the checks of a node that its agent has: all but `serf_health`."""
     found = [_named(node, it, it["id"]) for it in held]
     if maint is not None:
-        found.append(_maintenance(node, "_node_maintenance", "Node", maint["reason"]))
+        found.append(_maintenance(node, NODE_MAINTENANCE, "Node", maint["reason"]))
     return found
 
 
@@ -44,7 +45,7 @@ def of_service(instance: Instance) -> list[Json]:
             found.insert(0, summary)
     if instance.own_maint is not None or instance.state == DRAINING:
         reason = instance.reason if instance.own_maint is None else instance.own_maint["reason"]
-        found.append(_maintenance(node, f"_service_maintenance:{id_}", "Service", reason))
+        found.append(_maintenance(node, SERVICE_MAINTENANCE + id_, "Service", reason))
     for it in found:
         it.update(ServiceID=id_, ServiceName=name, ServiceTags=instance.tags)
     return found

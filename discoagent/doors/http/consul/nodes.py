@@ -1,6 +1,6 @@
 """The nodes as Consul shows them, and the indexes of their changes."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query
@@ -89,8 +89,3 @@ class Nodes:
 
 def _listed(members: dict[str, Member]) -> list[tuple[object, ...]]:
     return [(it.node, it.address, it.labels) for it in members.values()]
-
-
-def own(follower: Follower) -> Iterator[Instance]:
-    """Yield the instances of this node."""
-    return iter(follower.own())

@@ -13,6 +13,7 @@ from discoagent.doors.http.consul.catalog import Catalog
 from discoagent.doors.http.consul.health import Health
 from discoagent.doors.http.consul.missing import Keys
 from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.consul.writes import Write, Writes
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import DiscoError, InvalidRequest
@@ -26,14 +27,14 @@ class Consul:
     def __init__(self, follower: Follower, registrar: Registrar, datacenter: str) -> None:
         self._registrar = registrar
         self._datacenter = datacenter
-        nodes = Nodes(follower, datacenter)
+        nodes, index = Nodes(follower, datacenter), OwnIndex(follower)
         self._subjects = (
             Catalog(follower, nodes),
             Health(follower, nodes),
-            Agent(follower, nodes),
+            Agent(follower, nodes, index),
             Keys(follower),
         )
-        self.writes = Writes(follower, registrar)
+        self.writes = Writes(follower, registrar, index)
 
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""

@@ -8,8 +8,6 @@ import uuid
 from collections.abc import Mapping
 
 from discoagent.api import rules
-from discoagent.client.calls import CheckReport
-from discoagent.consul import names
 from discoagent.consul.filters import MapOf
 from discoagent.consul.names import OWN_KEYS, service_id, shown_name, summary_check_id
 from discoagent.errors import InvalidRequest
@@ -17,11 +15,9 @@ from discoagent.model import duration
 from discoagent.model.instance import Instance, Json, Member
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
-WORDS: Mapping[str, CheckReport] = {PASSING: "pass", WARNING: "warn", CRITICAL: "fail"}
 NODES = uuid.UUID("5b5e8a9c-6f0e-4d5a-9f57-3d1f0a6a7f10")  # the namespace of the UUIDs
 SHOWN = frozenset({"alive", "suspect", "restarting"})
 
-ID, CHECK_ID, DEREGISTER = names.ID, names.CHECK_ID, names.DEREGISTER
 _IN_CATALOG = (
     *("ID", "Tags", "Address", "TaggedAddresses"),
     *("Meta", "Port", "Weights", "EnableTagOverride"),

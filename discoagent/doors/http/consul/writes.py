@@ -1,53 +1,114 @@
-"""The routes that write."""
+"""The routes that write: services, checks, maintenance, reload.
 
-import asyncio
-import time
-from collections.abc import Awaitable, Callable
+In Consul an id is unique on its agent. Here that holds for each user, so that no user's
+registration ends another's.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 
+from discoagent.api import check_rules, rules
+from discoagent.consul import definitions, names
+from discoagent.consul.definitions import ServiceDefinition
 from discoagent.doors.follower import Follower
+from discoagent.doors.http.answers import Query
 from discoagent.doors.http.body import body_of
-from discoagent.doors.http.consul import registration, shapes
-from discoagent.doors.http.consul.nodes import own
-from discoagent.doors.http.registrations import ROOT, VIA, Registrar, owner_of
-from discoagent.errors import DiscoError, NoInstance, shorten
+from discoagent.doors.http.consul import released
+from discoagent.doors.http.consul.checks import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from discoagent.doors.http.consul.own_index import OwnIndex
+from discoagent.doors.http.registrations import (
+    Change,
+    Registrar,
+    check_root,
+    is_registered_by,
+    owner_of,
+)
+from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model.instance import Instance
 
-LOOK_SECONDS = 1.0  # between two looks for instances that have been critical for too long
+ENABLE = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
+NODE_CHECK = "a check of the node"
 
 Write = Callable[[web.Request, str], Awaitable[None]]
 
+_log = logging.getLogger("discoagent")
+
 
 class Writes:
-    """Registrations, and reports for their checks."""
+    """Each route takes the request, and the user that makes it."""
 
-    def __init__(self, follower: Follower, registrar: Registrar) -> None:
+    def __init__(self, follower: Follower, registrar: Registrar, index: OwnIndex) -> None:
         self._follower = follower
+        self._disco = follower.disco
         self._registrar = registrar
+        self._index = index
 
     def routes(self) -> dict[str, Write]:
         """Return the routes by their paths. Each is a PUT."""
-        return {
+        routes: dict[str, Write] = {
             "/v1/agent/service/register": self._register,
             "/v1/agent/service/deregister/{id:.+}": self._deregister,
+            "/v1/agent/service/maintenance/{id:.+}": self._service_maintenance,
+            "/v1/agent/maintenance": self._node_maintenance,
+            "/v1/agent/check/register": self._register_check,
+            "/v1/agent/check/deregister/{id:.+}": self._deregister_check,
             "/v1/agent/check/{word:pass|warn|fail|update}/{id:.+}": self._report,
+            "/v1/agent/reload": self._reload,
         }
+        return {path: partial(self._naming_old_agent, it) for path, it in routes.items()}
+
+    async def end_critical(self) -> None:
+        """Carry out `DeregisterCriticalServiceAfter` where the agent does not, until cancelled."""
+        await released.end_critical(self._follower, self._registrar, self._index)
+
+    async def _naming_old_agent(self, write: Write, request: web.Request, requester: str) -> None:
+        try:
+            await write(request, requester)
+        except InvalidRequest as error:
+            if not released.is_released(version := self._follower.status.get("version")):
+                raise
+            hint = f"the agent has version {version}, and takes less than one of this door's"
+            raise InvalidRequest(f"{error.message}; {hint}") from None
+
+    # -- services ----------------------------------------------------------------------------------
 
     async def _register(self, request: web.Request, requester: str) -> None:
-        body = await body_of(request)
+        body, replace = await body_of(request), Query(request).flag("replace-existing-checks")
         with body.locating():
-            await self._replace(registration.read_registration(body.value), requester)
+            wanted = definitions.read_service(body.value, allow_exec=False)
+            try:
+                await self._put(requester, wanted, keep_checks=not replace)
+            except InvalidRequest:
+                # Not the follower's status, which may be that of the previous agent.
+                if not released.is_released((await self._disco.status())["version"]):
+                    raise
+                await released.register(self._follower, self._registrar, requester, wanted)
+        _warn(f"service {shorten(wanted.service_id)}", wanted.warnings)
+        key = wanted.service, wanted.id
+        for it in self._index.with_service_id(wanted.service_id):
+            if (it.service, it.id) != key and is_registered_by(it, requester):
+                with suppress(NoInstance):  # another request was quicker
+                    await self._registrar.deregister(requester, it.service, it.id)
+        for check in wanted.checks:
+            await self._take_check_id(requester, str(check.id), key)
 
-    async def _replace(self, wanted: registration.ConsulRegistration, requester: str) -> None:
-        id_ = wanted.meta.get(shapes.ID, wanted.id)
-        former = [
-            it
-            for it in own(self._follower)
-            if shapes.service_id(it) == id_ and VIA in it.meta and owner_of(it) == requester
-        ]
+    async def _put(self, requester: str, wanted: ServiceDefinition, *, keep_checks: bool) -> None:
+        former = self._follower.instance(wanted.service, wanted.id, self._follower.node)
+        meta, ttl = wanted.meta | released.check_id_in_meta(wanted), None
+        if former is not None and keep_checks:
+            unnamed = any("id" not in it for it in former.checks)  # as a released door made them
+            if wanted.checks:
+                keep_checks = not unnamed  # no client could replace or remove them later
+            else:
+                kept = (names.CHECK_ID, names.DEREGISTER) if former.checks else ()
+                meta |= {key: former.meta[key] for key in kept if key in former.meta}
+                if unnamed and former.lifetime.ttl_ms:
+                    ttl = former.lifetime.ttl_ms / 1000
         await self._registrar.register(
             requester,
             wanted.service,
@@ -55,79 +116,177 @@ class Writes:
             port=wanted.port,
             address=wanted.address,
             tags=wanted.tags,
-            meta=wanted.meta,
-            ttl=wanted.ttl,
+            meta=meta,
+            ttl=ttl,
             checks=wanted.checks,
+            keep_checks=keep_checks,
+            display_name=wanted.display_name,
+            weights=wanted.weights,
+            tagged_addresses=wanted.tagged_addresses or None,
+            tag_override=wanted.tag_override,
         )
-        if wanted.ttl is not None and wanted.status:
-            word = shapes.WORDS[wanted.status]
-            await self._registrar.change(
-                requester,
-                wanted.service,
-                wanted.id,
-                lambda name: self._follower.disco.ttl(name, word),
-            )
-        for it in former:  # in Consul an id is unique on its agent, over all services
-            if it.service != wanted.service:
-                await self._registrar.deregister(requester, it.service, it.id)
 
     async def _deregister(self, request: web.Request, requester: str) -> None:
-        wanted = request.match_info["id"]
-        found = self._named(requester, lambda it: shapes.service_id(it) == wanted)
-        if found is None:
-            raise NoInstance(f"Unknown service ID {shorten(wanted)}: it must be an id, not a name")
+        found = self._service(requester, request.match_info["id"])
         await self._registrar.deregister(requester, found.service, found.id)
 
+    def _service(self, requester: str, service_id: str) -> Instance:
+        found = _meant(requester, self._index.with_service_id(service_id))
+        if found is None:
+            raise NoInstance(
+                f"Unknown service ID {shorten(service_id)}: it must be an id, not a name"
+            )
+        return found
+
+    async def _change(self, requester: str, instance: Instance, change: Change) -> None:
+        await self._registrar.change(requester, instance.service, instance.id, change)
+
+    # -- checks ------------------------------------------------------------------------------------
+
+    async def _register_check(self, request: web.Request, requester: str) -> None:
+        body = await body_of(request)
+        with body.locating():
+            if not body.fields().get("name"):
+                raise InvalidRequest("Name: must be given", field="body")
+            check, service_id, warnings = definitions.read_check(body.value, allow_exec=False)
+        add, key = partial(self._disco.add_check, check=check), None
+        if service_id is None:
+            await self._registrar.change_node(requester, NODE_CHECK, partial(add, None))
+        elif found := _meant(requester, self._index.with_service_id(service_id)):
+            await self._change(requester, found, add)
+            key = found.service, found.id
+        else:
+            raise DiscoError(f"ServiceID {shorten(service_id)} does not exist")
+        _warn(f"check {shorten(check.id)}", warnings)
+        await self._take_check_id(requester, str(check.id), key)
+
+    async def _take_check_id(self, requester: str, check_id: str, key: object) -> None:
+        """Remove a check from all instances of a user but one, which has just got it."""
+        for it in self._index.with_check_id(check_id):
+            elsewhere = (it.service, it.id) != key and _has(it, check_id)
+            if elsewhere and is_registered_by(it, requester):
+                remove = partial(self._disco.remove_check, check_id=check_id)
+                with suppress(NoInstance):
+                    await self._change(requester, it, remove)
+
+    async def _deregister_check(self, request: web.Request, requester: str) -> None:
+        given = request.match_info["id"]
+        if given == NODE_MAINTENANCE:
+            await self._set_node_maintenance(requester, on=False)
+            return
+        if given.startswith(SERVICE_MAINTENANCE):
+            same = self._index.with_service_id(given.removeprefix(SERVICE_MAINTENANCE))
+            if found := _meant(requester, same):
+                await self._set_maintenance(requester, found, on=False)
+            return
+        check_id = names.check_id(given)
+        remove = partial(self._disco.remove_check, check_id=check_id)
+        try:
+            found = await self._holder(requester, check_id)
+        except NoInstance:
+            return  # as in Consul
+        if found is None:
+            await self._registrar.change_node(requester, NODE_CHECK, partial(remove, None))
+        elif _has(found, check_id):
+            await self._change(requester, found, remove)
+        else:
+            raise InvalidRequest(
+                f"{shorten(given)} stands for the checks without an id of {found.name}: register "
+                "the service again, with ?replace-existing-checks"
+            )
+
     async def _report(self, request: web.Request, requester: str) -> None:
-        wanted = request.match_info["id"]
+        check_id = names.check_id(request.match_info["id"])
         word: Any = request.match_info["word"]  # one of those in the route
         note = request.query.get("note", "")
         if word == "update":
             body = await body_of(request)
             fields = body.fields()
             with body.locating():
-                word = shapes.WORDS[registration.read_status(fields.get("status"))]
+                word = released.REPORTS[definitions.read_status(fields.get("status"))]
             note = str(fields.get("output") or "")
-        found = self._named(requester, lambda it: shapes.check_id(it) == wanted)
+        note = definitions.shortened(note, check_rules.NOTE_MAX)
+        report = partial(self._disco.ttl, word=word, note=note, check=check_id)
+        found = await self._holder(requester, check_id)
         if found is None:
-            raise NoInstance(f"Unknown check ID {shorten(wanted)}")
+            await self._registrar.change_node(requester, NODE_CHECK, partial(report, None))
+            return
         if found.lifetime.kind == "lease":
             await self._registrar.renew(requester, found.service, found.id)
-        await self._registrar.change(
-            requester,
-            found.service,
-            found.id,
-            lambda name: self._follower.disco.ttl(name, word, note[:4_096]),
+        await self._change(
+            requester, found, report if _has(found, check_id) else partial(report, check=None)
         )
 
-    def _named(self, requester: str, fits: Callable[[Instance], bool]) -> Instance | None:
-        """Return the instance of this node that a requester means by an id, if there is one.
+    async def _holder(self, requester: str, check_id: str) -> Instance | None:
+        """Return the instance that has a check, or None for the node. Raises NoInstance."""
+        found = _meant(requester, self._index.with_check_id(check_id))
+        if found is not None and owner_of(found) == requester:
+            return found
+        if not self._node_has(check_id) and found is None:
+            await self._follower.refresh_own_member()  # another program may have just added it
+        if self._node_has(check_id):
+            return None
+        if found is None:
+            raise NoInstance(f"Unknown check ID {shorten(check_id)}")
+        return found
 
-        Other users and other programs may use the same id.
-        """
-        return min(
-            filter(fits, own(self._follower)),
-            key=lambda it: (owner_of(it) != requester, VIA not in it.meta),
-            default=None,
-        )
+    def _node_has(self, check_id: str) -> bool:
+        own = (it for it in self._follower.members if it.node == self._follower.node)
+        return any(check["id"] == check_id for it in own for check in it.checks)
 
-    async def end_critical(self) -> None:
-        """Deregister instances that are critical for `DeregisterCriticalServiceAfter`."""
-        looked, due = 0, {}
-        since: dict[str, float] = {}
-        while True:
-            now = time.monotonic()
-            if looked != self._follower.index:
-                looked = self._follower.index
-                due = {
-                    it.name: (it, after)
-                    for it, after in registration.critical_with_end(own(self._follower))
-                }
-                since = {name: since.get(name, now) for name in due}
-            for name, (it, after) in due.items():
-                shown = self._follower.instance(it.service, it.id, it.node)
-                # It may have recovered during the previous call, or while the agent is away.
-                if now - since[name] >= after and shown is it and not self._follower.stale_ms:
-                    with suppress(DiscoError):
-                        await self._registrar.deregister(ROOT, it.service, it.id)
-            await asyncio.sleep(LOOK_SECONDS)
+    # -- maintenance, reload -----------------------------------------------------------------------
+
+    async def _service_maintenance(self, request: web.Request, requester: str) -> None:
+        on, reason = _maintenance(Query(request))
+        found = self._service(requester, request.match_info["id"])
+        await self._set_maintenance(requester, found, on=on, reason=reason)
+
+    async def _set_maintenance(
+        self, requester: str, instance: Instance, *, on: bool, reason: str | None = None
+    ) -> None:
+        async def change(name: str) -> Instance:
+            return (await self._disco.maint(name, on=on, reason=reason))[0]
+
+        await self._change(requester, instance, change)
+
+    async def _node_maintenance(self, request: web.Request, requester: str) -> None:
+        on, reason = _maintenance(Query(request))
+        await self._set_node_maintenance(requester, on=on, reason=reason)
+
+    async def _set_node_maintenance(
+        self, requester: str, *, on: bool, reason: str | None = None
+    ) -> None:
+        change = partial(self._disco.maint, on=on, reason=reason, node_only=True)
+        await self._registrar.change_node(requester, "the maintenance of the node", change)
+
+    async def _reload(self, _: web.Request, requester: str) -> None:
+        check_root(requester, "a reload changes the whole node")
+        if problems := (await self._disco.reload())["problems"]:
+            raise DiscoError("\n".join(f"{it['file']}: {it['message']}" for it in problems))
+
+
+def _meant(requester: str, instances: Iterable[Instance]) -> Instance | None:
+    """Return the instance that a user means among those with the same id: rather its own."""
+    return min(
+        instances,
+        key=lambda it: (owner_of(it) != requester, names.VIA not in it.meta),
+        default=None,
+    )
+
+
+def _has(instance: Instance, check_id: str) -> bool:
+    return any(it.get("id") == check_id for it in instance.checks)
+
+
+def _maintenance(query: Query) -> tuple[bool, str | None]:
+    """Return `enable` and `reason`. No reason is refused, lest a script goes on undrained."""
+    enable = query.one("enable") or ""
+    if (on := ENABLE.get(enable.lower())) is None:
+        rules.refuse("enable", "true or false", enable)
+    reason = definitions.one_line(query.one("reason") or "", rules.LINE_BYTES_MAX)
+    return on, (reason or None) if on else None
+
+
+def _warn(what: str, warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        _log.warning("%s: ignored: %s", what, warning)

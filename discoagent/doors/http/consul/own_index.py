@@ -1,0 +1,66 @@
+"""This node's instances by the ids that Consul's clients know."""
+
+from discoagent.consul import names
+from discoagent.doors.follower import Follower
+from discoagent.doors.http.registrations import Key
+from discoagent.model.instance import Event, Instance
+
+Term = tuple[str, str]  # a kind of id, and the id
+SERVICE, CHECK, META = "service", "check", "meta"
+
+
+class OwnIndex:
+    """Finds instances without a walk. Several users and programs may use the same id."""
+
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._node: str | None = None  # whose instances are indexed
+        self._terms: dict[Key, set[Term]] = {}
+        self._keys: dict[Term, set[Key]] = {}
+        follower.subscribe(self._take)
+
+    def with_service_id(self, service_id: str) -> list[Instance]:
+        """Return the instances with an id, sorted by service."""
+        return self._find((SERVICE, service_id))
+
+    def with_check_id(self, check_id: str) -> list[Instance]:
+        """Return the instances with a check, or whose checks without ids are shown as this one."""
+        return self._find((CHECK, check_id))
+
+    def with_deadline_in_meta(self) -> list[Instance]:
+        """Return the instances whose `DeregisterCriticalServiceAfter` the door carries out."""
+        return self._find((META, names.DEREGISTER))
+
+    def _find(self, term: Term) -> list[Instance]:
+        node = self._follower.node
+        if node != self._node:  # the name may come later than the instances
+            self._node, self._terms, self._keys = node, {}, {}
+            for it in self._follower.own():
+                self._set((it.service, it.id), _terms_of(it))
+        found = (self._follower.instance(*key, node) for key in sorted(self._keys.get(term, ())))
+        return [it for it in found if it is not None]
+
+    def _take(self, event: Event) -> None:
+        about = event.instance or event.before
+        if about is not None and about.node == self._node:
+            terms = set() if event.kind == "removed" else _terms_of(about)
+            self._set((about.service, about.id), terms)
+
+    def _set(self, key: Key, terms: set[Term]) -> None:
+        for term in self._terms.pop(key, set()) - terms:
+            self._keys[term].remove(key)
+            if not self._keys[term]:
+                del self._keys[term]
+        for term in terms:
+            self._keys.setdefault(term, set()).add(key)
+        if terms:
+            self._terms[key] = terms
+
+
+def _terms_of(instance: Instance) -> set[Term]:
+    terms = {(SERVICE, names.service_id(instance))}
+    for check in instance.checks:
+        terms.add((CHECK, check.get("id") or names.check_id(names.summary_check_id(instance))))
+    if names.DEREGISTER in instance.meta:
+        terms.add((META, names.DEREGISTER))
+    return terms
