@@ -1,7 +1,8 @@
 """What one small service costs at the doors beside 40,000 other instances, and their memory.
 
 The floor is the same beside 4,000, in a second cluster that is asked by turns. Each has two agents
-with a key: one with both doors, and one with the other instances, in services of 20.
+with a key: one with both doors, and one with the other instances, in services of 20,
+each with an address of its own.
 """
 
 import time
@@ -71,17 +72,19 @@ def _site(size: int) -> Iterator[Site]:
         load.Bare(cluster["b"].socket) as elsewhere,
     ):
         for place in range(0, len(services), EACH):
-            frames = [
-                frame
-                for at, name in enumerate(services[place : place + EACH], place)
-                for frame in load.registrations(EACH, at * EACH, name)
-            ]
+            numbers = range(place * EACH, min((place + EACH) * EACH, size))
+            frames = [load.request(it, "register", **_record(it)) for it in numbers]
             for answer in elsewhere.pipeline(frames):
                 load.done(answer)
         last = partial(host.http.get, f"health/service/{services[-1]}")
         wait_until(lambda: last().count(b'"Service":{') == EACH)
         wait_until(lambda: _looked_up(host, services[-1]))
         yield Site(host, services, elsewhere)
+
+
+def _record(number: int) -> dict[str, object]:
+    address = f"10.1.{number // 256 % 256}.{number % 256}"
+    return load.record(number, f"service-{number // EACH}") | {"address": address}
 
 
 def _looked_up(host: Host, service: str) -> bool:

@@ -15,6 +15,7 @@ its cluster.
 import hmac
 import re
 from collections.abc import Callable, Collection
+from functools import lru_cache
 
 from aiohttp import web
 
@@ -59,12 +60,13 @@ class Access:
         self.token = token
         self._hosts = frozenset(hosts)
         self._node = node
+        self._is_ours = lru_cache(maxsize=16)(self._names_this_host)  # clients repeat a `Host`
 
     def check(self, request: web.BaseRequest) -> None:
         """Raise Refused if the request may not be answered."""
         host = request.headers.get("Host", "")
         browser = request.method != "POST" or "Origin" in request.headers
-        if host and browser and not self._is_ours(host):
+        if host and browser and not self._is_ours(host, self._node()):
             raise Refused(
                 f"Host {host!r} is not a name of this host; add it to `hosts` in [http]",
                 kind="host",
@@ -77,8 +79,8 @@ class Access:
                 kind="token",
             )
 
-    def _is_ours(self, host: str) -> bool:
-        name, node = _name(host), self._node().lower()
+    def _names_this_host(self, host: str, node: str) -> bool:
+        name, node = _name(host), node.lower()
         if fixed := _FIXED.fullmatch(name):
             return fixed["node"] in (None, node)
         return (

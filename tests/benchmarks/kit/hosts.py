@@ -120,7 +120,10 @@ def _consul_agent(directory: Path, settings: dict[str, Any]) -> Iterator[int]:
     file.write_text(json.dumps(settings | own | {"data_dir": str(directory / "data")}))
     command = ["consul", "agent", "-config-file", str(file)]
     environment = os.environ | {"CHECKPOINT_DISABLE": "1"}
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=environment) as process:
+    with (
+        (directory / "log").open("wb") as log,
+        subprocess.Popen(command, stdout=log, stderr=log, env=environment) as process,
+    ):
         try:
             yield process.pid
         finally:
