@@ -206,7 +206,7 @@ class Spec(LifetimeSpec):
         if self.verify:
             arguments["verify"] = True
         if self.keep_checks:
-            arguments["keep_checks"] = True
+            arguments["keep_checks"] = self.keep_checks
         return Call("register", arguments | self.extras(), row_of)
 
     def extras(self) -> dict[str, Any]:

@@ -81,9 +81,8 @@ def steps_after(node: Node, clock: int) -> list[EntryEvent] | None:
 
 def _ends(cause: Cause) -> bool:
     """Return whether a step with this cause ended the entry, rather than changed it."""
-    return cause.word in (CauseWord.DEREGISTERED, CauseWord.LEASE_EXPIRED) or cause.word.startswith(
-        CauseWord.EXIT
-    )
+    endings = (CauseWord.DEREGISTERED, CauseWord.LEASE_EXPIRED, CauseWord.CHECK_EXPIRED)
+    return cause.word in endings or cause.word.startswith(CauseWord.EXIT)
 
 
 def _changed(dot: int, entry: Entry, before: Entry, cause: Cause, taken: Removal) -> list[_Step]:

@@ -320,6 +320,25 @@ def test_only_a_check_of_the_same_target_inherits_its_state(
     assert all(it["state"] == ("critical" if it["flapping"] else "pending") for it in after)
 
 
+@pytest.mark.parametrize(
+    ("text", "check"),
+    [
+        ("tcp,id=a,initial=passing", Check.tcp(id="a", initial="passing")),
+        ("ttl:1m,deregister_after=1h", Check.ttl("1m", deregister_after=3600)),
+        ("grpc:h:1/a.B,tls,id=a", Check.grpc("h:1/a.B", tls=True, id="a")),
+        ("http:/h,name=Is it up,notes=n", Check.http("/h", name="Is it up", notes="n")),
+        ("http:/h,header=A:b,id=a", Check.http("/h", header={"A": "b"}, id="a")),
+        ("http:/h?q=1,id=5", Check.http("/h?q=1,id=5")),
+        ("http:/h?q=1,id=5,fall=3,id=a", Check.http("/h?q=1,id=5", fall=3, id="a")),
+        ("exec:pg_isready,id=db", Check.exec(["pg_isready"], id="db")),
+        ("exec:mount -o ro,name=x", Check.exec(["mount", "-o", "ro,name=x"])),
+        ("exec:a b,name=x,fall=3,id=a", Check.exec(["a", "b,name=x"], fall=3, id="a")),
+    ],
+)
+def test_the_options_of_every_kind_leave_arguments_and_parameters_alone(text, check):
+    assert check_notation.parse(text) == check
+
+
 def test_the_worst_counts() -> None:
     """An instance without checks passes."""
     tcp = Check.tcp()

@@ -62,6 +62,25 @@ def test_invalid_registrations(
     assert host.disco.list("x", all=True) == []
 
 
+def test_checks_by_their_ids(host):
+    path, weights = "/v1/instances/named/one", {"passing": 2, "warning": 1}
+    check = f"{path}/checks/a%2Fb"
+    host.door.ask(path, "PUT", {"ttl": "1h"})
+
+    assert host.door.ask(check, "PUT", {"check": "ttl:1h"}).json["state"] == "pending"
+    assert host.door.ask(f"{check}/pass?note=fine", "PUT").json["state"] == "passing"
+    again = host.door.ask(path, "PUT", {"ttl": "1h", "keep_checks": True, "weights": weights})
+    assert again.json["weights"] == weights
+    assert [(it["id"], it["output"]) for it in host.door.ask(path).json["checks"]] == [
+        ("a/b", "fine")
+    ]
+    assert host.door.ask(check, "PUT", {"check": "exec:true"}).status == 403
+    assert host.door.ask(check, "PUT", {}).status == 400
+    assert host.door.ask(f"{check}/fine", "PUT").status == 400
+    assert host.door.ask(check, "DELETE").json["checks"] == []
+    assert host.door.ask(path, "DELETE").status == 200
+
+
 def test_changes_during_a_restart_of_the_agent() -> None:
     """They wait for it: a client that starts or ends at this moment would not repeat them."""
     changes = {

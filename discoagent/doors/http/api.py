@@ -7,10 +7,11 @@ checks.
 import asyncio
 import random
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 from aiohttp import web
 
@@ -28,7 +29,7 @@ from discoagent.doors.http.answers import (
 )
 from discoagent.doors.http.body import body_of
 from discoagent.doors.http.connections import reset
-from discoagent.doors.http.registrations import Registrar, sees_output
+from discoagent.doors.http.registrations import Registrar, refuse_commands, sees_output
 from discoagent.errors import (
     AgentUnavailable,
     DiscoError,
@@ -40,9 +41,11 @@ from discoagent.errors import (
 )
 from discoagent.model import filters
 from discoagent.model.check import Check
-from discoagent.model.instance import Event, Instance
+from discoagent.model.instance import OWNER_EXTRAS, Event, Instance
 
-FIELDS = ("port", "address", "tags", "meta", "ttl", "checks")  # of a registration
+OPTIONS = ("keep_checks", *OWNER_EXTRAS)
+FIELDS = ("port", "address", "tags", "meta", "ttl", "checks", *OPTIONS)  # of a registration
+CHECK_FIELDS = ("check",)
 # A query decodes the `+` of a time's offset as a space.
 _LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 
@@ -69,6 +72,10 @@ class Api:
         yield web.put("/v1/instances/{service}/{id}", self.register)
         yield web.put("/v1/instances/{service}/{id}/renew", self.renew)
         yield web.delete("/v1/instances/{service}/{id}", self.deregister)
+        check = "/v1/instances/{service}/{id}/checks/{check}"
+        yield web.put(check, self.add_check)
+        yield web.delete(check, self.remove_check)
+        yield web.put(check + "/{word}", self.report)
 
     async def instances(self, request: web.Request) -> web.Response:
         """Return the matching instances; without `all` only the usable ones."""
@@ -180,6 +187,7 @@ class Api:
                 meta=fields.get("meta") or {},
                 ttl=fields["ttl"],
                 checks=_checks(fields.get("checks") or []),
+                **{name: fields[name] for name in OPTIONS if name in fields},
             )
         return answer(made.to_json())
 
@@ -196,6 +204,38 @@ class Api:
         requester, service = self._registrar.requester(request), request.match_info["service"]
         before = await self._registrar.deregister(requester, service, self._own_id(request))
         return answer(before.to_json())
+
+    async def add_check(self, request: web.Request) -> web.Response:
+        """Add a check to an instance of this node, or replace the one with its id."""
+        Query(request).only()
+        body = await body_of(request)
+        given = body.only(CHECK_FIELDS).get("check")
+        with body.locating():
+            if not isinstance(given, str | dict):
+                raise InvalidRequest('check: must be given, such as "ttl:30s"', field="check")
+            check = _checks([given])[0]._replace(id=request.match_info["check"])
+            refuse_commands([check])
+            return await self._change(request, partial(self._follower.disco.add_check, check=check))
+
+    async def remove_check(self, request: web.Request) -> web.Response:
+        """Remove a check from an instance of this node."""
+        Query(request).only()
+        remove = partial(self._follower.disco.remove_check, check_id=request.match_info["check"])
+        return await self._change(request, remove)
+
+    async def report(self, request: web.Request) -> web.Response:
+        """Report to a `ttl` check."""
+        said: dict[str, Any] = {name: request.match_info[name] for name in ("word", "check")}
+        note = Query(request).only("note").one("note") or ""
+        return await self._change(request, partial(self._follower.disco.ttl, note=note, **said))
+
+    async def _change(
+        self, request: web.Request, change: Callable[[str], Awaitable[Instance]]
+    ) -> web.Response:
+        """Change the instance that a request names, and return it."""
+        requester, service = self._registrar.requester(request), request.match_info["service"]
+        changed = await self._registrar.change(requester, service, self._own_id(request), change)
+        return answer(changed.to_json())
 
     def _own_id(self, request: web.Request) -> str:
         """Return the id of an instance of this node. Raises Refused for one of another node."""

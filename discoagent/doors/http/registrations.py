@@ -100,12 +100,7 @@ class Registrar:
         Raises: what `AsyncDisco.register` raises; Refused if it belongs to another user.
         """
         checks = list(checks)
-        if any(each.kind == "exec" for each in checks):
-            raise Refused(
-                "exec checks cannot be registered over HTTP: they would run as the user of "
-                "discoagent-http; register with `discoctl`",
-                kind="check",
-            )
+        refuse_commands(checks)
 
         async def register(*, replace: bool) -> Instance:
             made = await self._follower.disco.register(
@@ -268,6 +263,16 @@ def check_root(requester: str, why: str) -> None:
 def is_registered_by(instance: Instance, requester: str) -> bool:
     """Return whether a user has registered an instance through this door."""
     return VIA in instance.meta and owner_of(instance) == requester
+
+
+def refuse_commands(checks: Iterable[Check]) -> None:
+    """Raise Refused if one of these checks runs a command."""
+    if any(each.kind == "exec" for each in checks):
+        raise Refused(
+            "exec checks cannot be registered over HTTP: they would run as the user of "
+            "discoagent-http; register with `discoctl`",
+            kind="check",
+        )
 
 
 def sees_output(request: web.BaseRequest, instance: Instance | None) -> bool:

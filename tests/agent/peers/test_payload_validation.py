@@ -71,6 +71,22 @@ SERVICES = {
     "a meta that is a list": spoiled(SERVICE, 4, ["k", "v"]),
     "a meta with a number": spoiled(SERVICE, 4, {"k": 1}),
     "a meta with a key of two lines": spoiled(SERVICE, 4, {"a\nb": "v"}),
+    **{
+        f"extras {extras}": msgpack.packb([*SERVICE, None, extras])
+        for extras in (
+            [],
+            {"display_name": "a\nb"},
+            {"weights": {"passing": 1}},
+            {"weights": {"passing": 2**16, "warning": 1}},
+            {"tagged_addresses": {"wan": ["a b", 80]}},
+            {"tagged_addresses": {"wan": ["a", "80"]}},
+            {"tag_override": 1},
+        )
+    },
+    **{
+        f"a check with {option}": spoiled(SERVICE, 9, [TCP | option])
+        for option in ({"id": 1}, {"name": "\x1b"}, {"notes": []}, {"deregister_after_ms": "1s"})
+    },
     "a lifetime without a kind": spoiled(SERVICE, 5, []),
     "a lifetime of another shape": spoiled(SERVICE, 5, ["lease", "long"]),
     "a date that is text": spoiled(SERVICE, 6, "today"),
@@ -208,7 +224,7 @@ def test_additions_of_a_later_version_are_ignored() -> None:
     """To bodies, owners and actors; and what has no name yet is only bytes."""
     owner = OWNER[:8] + msgpack.packb([1000, None, None, None, "web.service", "later"])
     actor = msgpack.packb([1000, None, None, None, "later"])
-    later = service(msgpack.packb([*SERVICE, None, "later"]), owner)
+    later = service(msgpack.packb([*SERVICE, None, {"later": b""}, "later"]), owner)
 
     assert refusal(DeltaMessage((delta(later, Cause("later", actor, 1)),))) == ""
     assert refusal(DeltaMessage((delta(Entry(Kind.MEMBER, "", "", b"", RECORD)),))) == ""
