@@ -174,7 +174,9 @@ class TestJoins:
             event("added", E1, None, REGISTERED, 4),
         ]
 
-    @pytest.mark.parametrize("word", ["deregistered", "lease-expired", "check-expired", "exit", "exit:7"])
+    @pytest.mark.parametrize(
+        "word", ["deregistered", "lease-expired", "check-expired", "exit", "exit:7"]
+    )
     def test_these_causes_are_ends(self, presence: VisibleIndex, word: str) -> None:
         """Even where their step is not known."""
         made = node(presence, E1)

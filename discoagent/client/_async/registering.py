@@ -123,7 +123,8 @@ class AsyncRegistrationMethods:
                 the caller's socket for `port`, else the caller.
             keep_checks: if this user has the instance already, its checks stay with their states;
                 those of `check` are added, or replace the ones with their ids.
-            display_name: the service's name for Consul's clients, which may have any characters.
+            display_name: what Consul's clients call the service, such as "Order API". It counts
+                only if `name` is what that becomes in our alphabet.
             weights: {"passing": 10, "warning": 1}, for SRV records and Consul's clients.
             tagged_addresses: further addresses, such as {"wan": ["192.0.2.1", 80]}.
             tag_override: shown to Consul's clients as `EnableTagOverride`; it has no effect.

@@ -55,10 +55,10 @@ class RequestBody:
         return {folded(key): each for key, each in self.value.items()}
 
     def only(self, known: Collection[str]) -> dict[str, Any]:
-        """Return `fields`. Raises InvalidRequest for an unknown key, or two spellings of one."""
-        seen = set()
+        """Return the fields by these names. Raises InvalidRequest for another or a repeated key."""
+        names, seen = {folded(name): name for name in known}, set()
         for key in self.value:
-            if folded(key) not in known:
+            if folded(key) not in names:
                 problem = f"unknown field; it takes {', '.join(known)}"
             elif folded(key) in seen:
                 problem = "is given twice"
@@ -66,7 +66,7 @@ class RequestBody:
                 seen.add(folded(key))
                 continue
             raise InvalidRequest(f"{shorten(key)}: {problem}{self._where(key)}", field="body")
-        return self.fields()
+        return {names[key]: each for key, each in self.fields().items()}
 
     @contextmanager
     def locating(self) -> Iterator[None]:

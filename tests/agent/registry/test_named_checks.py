@@ -11,7 +11,14 @@ from discoagent.client import Disco
 from discoagent.core.limits import BODY_BYTES_MAX
 from discoagent.errors import InvalidRequest, NoInstance, Refused
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, Cluster, scratch_directory, start_agent, wait_until
+from tests.agent.harness import (
+    DEADLINE,
+    NO_DOORS,
+    Cluster,
+    scratch_directory,
+    start_agent,
+    wait_until,
+)
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.cli.ctl import ctl
 
@@ -328,12 +335,18 @@ def test_a_client_restores_its_checks_and_extras_at_an_agent_without_its_state()
 
 
 def test_a_service_file(tmp_path):
-    (tmp_path / "web.toml").write_text(
+    (tmp_path / "agent.toml").write_text("")
+    (tmp_path / "services.d").mkdir()
+    (tmp_path / "services.d" / "web.toml").write_text(
         '[[service]]\nname = "web"\nweights = { passing = 3, warning = 1 }\n'
         'check = [{ ttl = "1h", id = "a", initial = "warning", deregister_after = "1m" }]\n'
     )
-    settings = {"services_dir": str(tmp_path)}
-    with Cluster("a", settings=settings) as cluster, Disco(cluster["a"].socket) as disco:
+    options = {"arguments": ["--config", str(tmp_path / "agent.toml")], "settings": NO_DOORS}
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, **options) as agent,
+        Disco(agent.socket, timeout=DEADLINE) as disco,
+    ):
         web = disco.get("web")
 
         assert (web.state, web.weights) == ("warning", {"passing": 3, "warning": 1})
