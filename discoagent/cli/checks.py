@@ -5,32 +5,46 @@ import click
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, completes, subcommand, usage
 from discoagent.cli.register import NOT_HERE, read_check
+from discoagent.cli.views import NODE_CHECKS
 
 
 @subcommand(
     "check",
     example="discoctl check add web ttl:30s,id=warm,initial=passing\n"
     "discoctl check add web 'exec:pg_isready -q' --check-id db\n"
-    "discoctl check remove web warm",
+    "discoctl check remove web warm\n"
+    "discoctl check add --node 'exec:test -d /srv/data' --check-id disk",
     exits={**NOT_HERE, 2: "ID matches several instances, or the check is invalid or unknown"},
     formats=output.INSTANCE,
 )
 @click.argument(
     "action", metavar="add|remove", type=click.Choice(["add", "remove"], case_sensitive=False)
 )
-@click.argument("id", metavar="ID", shell_complete=completes("own instances"))
-@click.argument("what", metavar="CHECK")
+@click.argument("id", metavar="[ID]", shell_complete=completes("own instances"))
+@click.argument("what", metavar="CHECK", required=False)
+@click.option("--node", is_flag=True, help="In place of ID: this node, with all its instances.")
 @click.option("--check-id", metavar="C", help="Id of the check to add, in place of its option id.")
-def check(options: GlobalOptions, action: str, id: str, what: str, check_id: str | None) -> int:  # noqa: A002
-    """Add a health check to an instance of this node, or remove one.
+def check(
+    options: GlobalOptions,
+    *,
+    action: str,
+    id: str,  # noqa: A002
+    what: str | None,
+    node: bool,
+    check_id: str | None,
+) -> int:
+    """Add a health check to an instance or to this node, or remove one.
 
     \b
     add     CHECK is written as after --check; it replaces the check with its id
     remove  CHECK is the id of the check
 
-    The other checks of the instance stay as they are.
+    The other checks stay as they are. Those of the node are for operators.
     """
     printer = options.printer()
+    if node == (what is not None):
+        usage(f"usage: discoctl check {action} ID CHECK, or with --node in place of ID", "check")
+    what = id if what is None else what
     if action == "remove" and check_id is not None:
         usage("--check-id is for add; usage: discoctl check remove ID CHECK", "check")
     added = read_check(what) if action == "add" else None
@@ -39,6 +53,9 @@ def check(options: GlobalOptions, action: str, id: str, what: str, check_id: str
     if added is not None and added.id is None:
         usage("the check needs an id, by which it is replaced or removed: give --check-id", "check")
     with options.disco() as disco:
-        changed = disco.remove_check(id, what) if added is None else disco.add_check(id, added)
-        printer.changed([changed])
+        if node:
+            found = disco.add_check(None, added) if added else disco.remove_check(None, what)
+            printer.many(found, NODE_CHECKS)
+        else:
+            printer.changed([disco.add_check(id, added) if added else disco.remove_check(id, what)])
         return 0

@@ -25,7 +25,7 @@ from discoagent.cli.command import (
     whole_number,
 )
 from discoagent.cli.output import Printer
-from discoagent.cli.views import DRAINS, INSTANCES
+from discoagent.cli.views import DRAINS, INSTANCES, NODE_CHECKS
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired, shorten
 from discoagent.model.instance import Instance, JsonView
 
@@ -295,20 +295,34 @@ def deregister(options: GlobalOptions, id: str) -> int:  # noqa: A002
     metavar="pass|warn|fail",
     type=click.Choice(["pass", "warn", "fail"], case_sensitive=False),
 )
-@click.argument("id", metavar="ID", shell_complete=completes("own instances"))
+@click.argument("id", metavar="[ID]", required=False, shell_complete=completes("own instances"))
+@click.option("--node", is_flag=True, help="In place of ID: a check of this node.")
 @click.option(
     "--note", default="", metavar="TEXT", help="Remark that `discoctl get` shows on this node."
 )
 @click.option("--check", metavar="C", help="Id of the check, if there are several ttl checks.")
-def ttl(options: GlobalOptions, word: "CheckReport", id: str, note: str, check: str | None) -> int:  # noqa: A002
-    """Report the result of an instance's ttl check.
+def ttl(
+    options: GlobalOptions,
+    *,
+    word: "CheckReport",
+    id: str | None,  # noqa: A002
+    node: bool,
+    note: str,
+    check: str | None,
+) -> int:
+    """Report the result of a ttl check.
 
     The instance was registered on this node with --check ttl:TIME. It becomes critical if nothing
     is reported for that time.
     """
     printer = options.printer()
+    if node == (id is not None):
+        usage(f"usage: discoctl ttl {word} ID, or with --node in place of ID", "id")
     with options.disco() as disco:
-        printer.changed([disco.ttl(id, word, note, check=check)])
+        if id is None:
+            printer.many(disco.ttl(None, word, note, check=check), NODE_CHECKS)
+        else:
+            printer.changed([disco.ttl(id, word, note, check=check)])
         return 0
 
 

@@ -315,6 +315,19 @@ DRAINS: TableView[JsonView] = TableView(
 )
 
 
+NODE_CHECKS: TableView[JsonView] = TableView(
+    (
+        Column("CHECK", lambda it: plain(it["id"])),
+        Column("KIND", lambda it: it["kind"]),
+        Column("STATE", lambda it: it["state"]),
+        Column("WHY", lambda it: plain(it.get("reason") or "-")),
+    ),
+    name=lambda it: plain(it["id"]),
+    to_json=dict,
+    none="the node has no checks",
+)
+
+
 def check_line(it: JsonView) -> str:
     """Return a check as it was registered, its state, and the details that its own node has."""
     from discoagent.model.check import of

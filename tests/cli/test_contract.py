@@ -56,6 +56,8 @@ CASES: list[tuple[str, str, str, int]] = [
     ("drain checked --dry-run", "drain-plan", ARRAY, 1),
     ("drain checked --wait", "instance", ONE, 0),
     ("maint on checked --reason disk --for 1h", "instance", ONE, 0),
+    ("check add --node ttl:1h,id=disk,initial=passing", "check", ARRAY, 0),
+    ("ttl pass --node", "check", ARRAY, 0),
     ("maint off checked", "instance", ONE, 0),
     ("maint off", "instance", ARRAY, 0),
     ("reload --dry-run", "reload", ONE, 0),
@@ -136,6 +138,7 @@ def instances(empty_pair: Pair) -> Iterator[None]:
     ):
         at_a.register("web", port=80, tags=["v2"], meta={"zone": "a"})
         ctl("register", "checked", "--static", "--check", "ttl:1h", env={"DISCO_SOCKET": a.socket})
+        ctl("check", "add", "--node", "ttl:1h,id=disk,initial=passing", "--socket", a.socket)
         at_b.register("remote", id="remote", static=True)
         at_a.track("room", "alice", {"device": "tv"})
         for event in at_a.watch("remote", timeout=30):
