@@ -277,7 +277,7 @@ class Supervisor:
             "dry_run": dry_run,
             "config": {"changed": changed, "restart": restart},
             "services": services["services"],
-            **({"checks": services["checks"]} if services.get("checks") else {}),
+            "checks": services.get("checks", []),
             "problems": [_problem(each) for each in problems] + services["problems"],
             "warnings": warnings,
         }

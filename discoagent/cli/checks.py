@@ -33,7 +33,7 @@ def check(
     node: bool,
     check_id: str | None,
 ) -> int:
-    """Add a health check to an instance or to this node, or remove one.
+    """Add or remove a health check of an instance or this node.
 
     \b
     add     CHECK is written as after --check; it replaces the check with its id

@@ -19,7 +19,7 @@ from discoagent.cli.find import list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
 from discoagent.errors import NoInstance
-from discoagent.model.instance import Event, JsonView, Member
+from discoagent.model.instance import Event, JsonView
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -138,8 +138,7 @@ def why(options: GlobalOptions, what: str) -> int:
         found = None if is_instance(what) else _node(disco, what)
         if found is None:
             return _why_instance(printer, disco, what)
-        health = [line for it in disco.members() if it.node == what for line in _health(it)]
-    printer.value(found, [*_summary(found, printer.when), *health], found["state"])
+    printer.value(found, _summary(found, printer.when), found["state"])
     if printer.format in ("table", "wide"):
         for change in found["changes"]:
             _print_change(printer, change)
@@ -203,13 +202,9 @@ def _summary(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
     if it["due_ms"] is not None:
         yield "Otherwise", f"{NEXT[it['state']]} in {span(it['due_ms'])}"
     yield "Incarnation", str(it["incarnation"])
-
-
-def _health(it: Member) -> Iterator[tuple[str, str]]:
-    """Yield the maintenance and the checks of a node as (label, text)."""
-    if it.maint:
-        yield "Maintenance", plain(it.maint["reason"] or "no reason given")
-    for check in it.checks:
+    if it["maint"]:
+        yield "Maintenance", plain(it["maint"]["reason"] or "no reason given")
+    for check in it["checks"]:
         yield "Check", plain(f"{check['id']}: {check_line(check)}")
 
 

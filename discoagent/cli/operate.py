@@ -111,7 +111,7 @@ def _lines(found: JsonView) -> Iterator[str]:
     for it in found["services"]:
         file = f" ({it['file']})" if it["file"] else ""
         yield plain(f"{SIGNS[it['change']]} {it['service']}/{it['id']}{file}")
-    checks = found.get("checks", ())
+    checks = found["checks"]
     for it in checks:
         yield plain(f"{SIGNS[it['change']]} check {it['id']} of the node ({it['file']})")
     if not (changed or restart or checks or found["services"] or found["problems"]):

@@ -470,7 +470,12 @@ def change_keys(action: str, key: str, *, force: bool) -> "Call[results.KeyChang
 
 def why(node: str) -> "Call[results.WhyResult]":
     """Ask for the evidence behind a node's state."""
-    return Call("why", {"node": node}, _whole)
+
+    def read(rows: Any, body: Any) -> Any:
+        later = {"checks": body.get("checks", []), "maint": body.get("maint")}  # not from 0.2.0
+        return {**_whole(rows, body), **later}
+
+    return Call("why", {"node": node}, read)
 
 
 # -- the agent itself ------------------------------------------------------------------------------
@@ -512,7 +517,8 @@ def reload(*, dry_run: bool) -> "Call[results.ReloadResult]":
     """Apply changes of the configuration and service files; the result has the differences."""
 
     def read(rows: Any, body: Any) -> Any:
-        return {**_whole(rows, body), "warnings": body.get("warnings", [])}  # not from 0.2.0
+        later = {name: body.get(name, []) for name in ("checks", "warnings")}  # not from 0.2.0
+        return {**_whole(rows, body), **later}
 
     return Call("reload", {"dry_run": dry_run}, read, extra_seconds=RELOAD_SECONDS)
 

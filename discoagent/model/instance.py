@@ -325,7 +325,6 @@ class Instance:
 
     def to_json(self) -> Json:
         """Return the JSON value of the contract."""
-        maint = self.node_maint
         return {
             "service": self.service,
             "id": self.id,
@@ -342,10 +341,11 @@ class Instance:
             "updated_at": self.updated_at,
             "ref": self.ref,
             "maint": self.maint,
+            "own_maint": self.own_maint,
+            "node_maint": self.node_maint,
+            "node_checks": list(self.node_checks),
             "reason": self.reason,
             **{name: it for name in OWNER_EXTRAS if (it := getattr(self, name))},
-            **({"own_maint": self.own_maint, "node_maint": maint} if maint else {}),
-            **({"node_checks": list(self.node_checks)} if self.node_checks else {}),
         }
 
     @classmethod

@@ -3,9 +3,9 @@
 They are dictionaries: `disco.status()["ready"]`. `discoctl schema COMMAND` explains the fields.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
-from discoagent.model.instance import InstanceState, MemberState
+from discoagent.model.instance import InstanceState, Json, MaintenanceShown, MemberState
 
 
 class PingResult(TypedDict):
@@ -183,6 +183,8 @@ class WhyResult(TypedDict):
     clears: str | None
     due_ms: int | None
     changes: list[NodeChange]
+    checks: list[Json]
+    maint: MaintenanceShown | None
 
 
 class DrainPlan(TypedDict):
@@ -233,6 +235,6 @@ class ReloadResult(TypedDict):
     dry_run: bool
     config: ConfigChanges
     services: list[ServiceFileChange]
-    checks: NotRequired[list[NodeCheckChange]]
+    checks: list[NodeCheckChange]
     problems: list[ReloadProblem]
     warnings: list[str]

@@ -8,7 +8,7 @@ from tests.cli.contract import faults
 def test_a_check_of_the_node(ask, own_disco):
     own_disco.register("web", static=True)
     node = own_disco.status()["node"]
-    assert ask("check", "add", "--node", "ttl:1h", "--check-id", "disk").code == 0
+    assert ask("check", "add", "--node", "ttl:1h,initial=passing", "--check-id", "disk").code == 0
     assert ask("ttl", "fail", "--node", "--check", "disk").code == 0
 
     assert "alive (critical)" in ask("members", "-o", "table").out

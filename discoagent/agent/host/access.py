@@ -42,7 +42,7 @@ class Privileges:
         if not self._may(asker, (*self.policy.operators, *self.policy.maintainers)):
             raise Refused(
                 f"{what} is for root, the agent's own user (uid {self._uid}) and operators, not "
-                f'for uid {asker.uid}; `maintainers = ["{asker.uid}"]` in [policy] permits it',
+                f"for uid {asker.uid}; to permit it, add that user to `maintainers` in [policy]",
                 kind="permission",
             )
 

@@ -14,7 +14,7 @@ from discoagent.core.entry import Cause, CauseWord, ReplicaId
 from discoagent.core.evidence import Evidence, Explanation, StateTransition, Witness
 from discoagent.core.replica import MemberView
 from discoagent.errors import NoInstance, Refused
-from discoagent.model.instance import rfc3339
+from discoagent.model.instance import health_shown, rfc3339
 
 SIGN = "a heartbeat or an answer from it arrives, here or at another node"
 CLEARS = {
@@ -157,12 +157,14 @@ class Nodes:
 
         Raises NoInstance if the node was never known here.
         """
+        records = (it.record for it in self._driver.members() if it.replica.node == node)
+        health = health_shown(next((it.health for it in records if it), b""))
         if node == self._me.node:
-            return itself(self._me)
+            return itself(self._me) | health
         case = self._driver.why(node)
         if case is None:
             raise _unknown(node)
-        return told(node, case, self._driver.now(), self._driver.wall_ms())
+        return told(node, case, self._driver.now(), self._driver.wall_ms()) | health
 
     def _view(self, node: str) -> MemberView:
         for view in self._driver.members():

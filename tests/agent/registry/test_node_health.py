@@ -262,7 +262,7 @@ def test_service_files():
         flags = ["--config", str(directory / "agent.toml")]
         with start_agent(directory, arguments=flags) as agent, Disco(agent.socket) as disco:
             wait_until(lambda: disco.list("web"))
-            assert "checks" not in disco.reload()
+            assert disco.reload()["checks"] == []
 
             file.write_text('[[service]]\nname = "web"\n' + text.format("false"))
             change = {"change": "updated", "id": "disk", "file": str(file)}
