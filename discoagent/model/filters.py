@@ -21,6 +21,11 @@ Read = Callable[[Instance], Any]
 TEXT, NUMBER, LIST, MAP, NULL = "a text", "a number", "a list", "a map", "null"
 META = "meta."
 
+
+def _of_maint(name: str, key: str) -> "Callable[[Instance], str | None]":
+    return lambda it: (getattr(it, name) or {}).get(key)
+
+
 _FIELDS: Mapping[str, tuple[str, Read]] = {
     "service": (TEXT, lambda it: it.service),
     "id": (TEXT, lambda it: it.id),
@@ -38,12 +43,16 @@ _FIELDS: Mapping[str, tuple[str, Read]] = {
     "owner.exe": (TEXT, lambda it: it.owner.exe),
     "owner.unit": (TEXT, lambda it: it.owner.unit),
     "checks": (LIST, lambda it: it.checks),
+    "node_checks": (LIST, lambda it: it.node_checks),
     "registered_at": (TEXT, lambda it: it.registered_at),
     "updated_at": (TEXT, lambda it: it.updated_at),
     "ref": (TEXT, lambda it: it.ref),
     "reason": (TEXT, lambda it: it.reason),
-    "maint.reason": (TEXT, lambda it: it.maint["reason"] if it.maint else None),
-    "maint.until": (TEXT, lambda it: it.maint["until"] if it.maint else None),
+    **{
+        f"{name}.{key}": (TEXT, _of_maint(name, key))
+        for name in ("maint", "own_maint", "node_maint")
+        for key in ("reason", "until")
+    },
 }
 FIELDS = (*_FIELDS, "meta.KEY")
 _CHOICES: Mapping[str, tuple[str, tuple[str, ...]]] = {

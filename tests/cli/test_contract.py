@@ -145,6 +145,7 @@ def instances(empty_pair: Pair) -> Iterator[None]:
             if event.kind == "added":
                 break
         yield
+        at_a.remove_check(None, "disk")
 
 
 @pytest.fixture

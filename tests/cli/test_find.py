@@ -171,6 +171,9 @@ def test_an_instance_has_every_field(at_a: Agent, ask: Ask) -> None:
         "lifetime": {"kind": "static"},
         "checks": [],
         "maint": None,
+        "own_maint": None,
+        "node_maint": None,
+        "node_checks": [],
         "reason": None,
     }
     assert ask("list", "web", "--node", "a", "-o", "json").json[0]["id"] == "web-8080"

@@ -188,6 +188,8 @@ def knows(state: str, **more: Any) -> dict[str, Any]:
         "node": "h3",
         "incarnation": 7,
         "state": state,
+        "checks": [],
+        "maint": None,
         "since": AT,
         "reason": "silent for 4.1 s",
         "evidence": EVIDENCE,

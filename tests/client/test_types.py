@@ -109,5 +109,5 @@ def test_mypy_finds_misspelt_words_and_nothing_else(tmp_path: Path) -> None:
         ("mistakes.py", "10", "comparison-overlap"),
         ("mistakes.py", "11", "typeddict-item"),
         ("mistakes.py", "11", "typeddict-item"),
-        ("mistakes.py", "12", "arg-type"),
+        ("mistakes.py", "12", "call-overload"),
     ]

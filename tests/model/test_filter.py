@@ -195,10 +195,11 @@ def test_every_json_field_can_be_asked() -> None:
             for name in (names(each, f"{key}.") if key in nested else {prefix + key})
         }
 
-    nested = ("lifetime", "owner", "maint")
+    maints = ("maint", "own_maint", "node_maint")
+    nested = ("lifetime", "owner", *maints)
     lease = Lifetime("lease", ttl_ms=1_000).to_json()
     maint: Json = {"reason": "disk", "until": None}
-    told = names({**WEB.to_json(), "maint": maint}) | names(lease, "lifetime.")
+    told = names(WEB.to_json() | dict.fromkeys(maints, maint)) | names(lease, "lifetime.")
 
     assert set(FIELDS) == told | {"meta.KEY"}
 
