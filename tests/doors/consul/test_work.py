@@ -121,7 +121,16 @@ def test_a_change_while_a_client_waits_for_the_services(selection):
     assert_no_growth(work)
 
 
-@pytest.mark.parametrize("asked", ["health/state any", "health/service many", "catalog/services"])
+@pytest.mark.parametrize(
+    "asked",
+    [
+        "health/state any",
+        "health/service many",
+        "catalog/services",
+        "catalog/node a",
+        "agent/services",
+    ],
+)
 def test_a_filter_lets_other_tasks_run(asked, monkeypatch):
     """With a clock that each reading advances, no turn has more than a few of the rows."""
     ticks, rows, seen = count(), [], [0]
@@ -132,7 +141,7 @@ def test_a_filter_lets_other_tasks_run(asked, monkeypatch):
     async def run():
         door = Door(0)
         for number in range(500):
-            door.put("many", str(number), "b")
+            door.put("many", str(number), "a")
         answer = asyncio.create_task(door.query(f"{asked}?filter=any"))
         while not answer.done():
             await asyncio.sleep(0)

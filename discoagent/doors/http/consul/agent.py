@@ -2,9 +2,9 @@
 
 import hashlib
 import time
-from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from operator import itemgetter
 
 from aiohttp import web
 
@@ -14,7 +14,7 @@ from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, array, dump, in_turns
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
-from discoagent.doors.http.consul.lists import named, row_filter, service_of
+from discoagent.doors.http.consul.lists import by_key, named, row_filter, service_of
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.registrations import owner_of, sees_output
@@ -81,8 +81,8 @@ class Agent:
 
     async def _services(self, _: web.Request, query: Query) -> Answer:
         fits = row_filter(query, shapes.SERVICE)
-        found = (service_of(self._follower, it) for it in _from_http_last(self._follower.own()))
-        return self._answer({it["ID"]: it async for it in in_turns(found) if not fits or fits(it)})
+        found = (service_of(self._follower, it) for it in await self._own())
+        return Answer(self._follower.index, await by_key("ID", found, fits) + b"\n")
 
     async def _service(self, request: web.Request, query: Query) -> Answer:
         wanted, known = named(request, "service ID"), query.one("hash")
@@ -108,12 +108,11 @@ class Agent:
             with suppress(DiscoError):
                 held = await self._follower.disco.node_checks()
                 found += checks.of_node(self._follower.node, held, None)  # these replace the others
-        async for it in in_turns(_from_http_last(self._follower.own())):
+        async for it in in_turns(await self._own()):
             if (owner := owner_of(it)) not in readable:
                 readable[owner] = sees_output(request, it)
             found += checks.of_service(await self._with_output(it) if readable[owner] else it)
-        rows = in_turns(found)
-        return self._answer({it["CheckID"]: it async for it in rows if not fits or fits(it)})
+        return Answer(self._follower.index, await by_key("CheckID", found, fits) + b"\n")
 
     async def _with_output(self, instance: Instance) -> Instance:
         """Return an instance with the last output of its checks, which only the agent has."""
@@ -182,9 +181,9 @@ class Agent:
     def _by_id(self, wanted: str) -> Instance | None:
         """Return the instance that `agent/services` shows under an id."""
         found = self._index.with_service_id(wanted)
-        return _from_http_last(found)[-1] if found else None
+        return max(reversed(found), key=lambda it: VIA in it.meta, default=None)
 
-
-def _from_http_last(instances: Iterable[Instance]) -> list[Instance]:
-    """Sort instances for a map by id. Of two services with one id, that from HTTP stays in it."""
-    return sorted(instances, key=lambda it: VIA in it.meta)
+    async def _own(self) -> list[Instance]:
+        """Return this node's instances; those from HTTP last, so that they keep a shared id."""
+        found = [(VIA in it.meta, it) async for it in in_turns(self._follower.own())]
+        return [it for _, it in sorted(found, key=itemgetter(0))]

@@ -1,14 +1,23 @@
 """The routes below `catalog/`."""
 
 from collections import OrderedDict
+from functools import partial
 
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import Query, array, dump, in_turns
+from discoagent.doors.http.answers import Query, array, dump
 from discoagent.doors.http.consul import blocking, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
-from discoagent.doors.http.consul.lists import Listing, labels_filter, named, row_filter, service_of
+from discoagent.doors.http.consul.lists import (
+    Listing,
+    by_key,
+    encoded,
+    labels_filter,
+    named,
+    row_filter,
+    service_of,
+)
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.service_list import ServiceList
 from discoagent.model.instance import Instance, Json
@@ -33,7 +42,7 @@ class Catalog:
             "/v1/catalog/service/{name:.*}": self._instances.of_service,
             "/v1/catalog/nodes": self._list_nodes,
             "/v1/catalog/node/{node:.*}": self._node,
-            "/v1/catalog/node-services/{node:.*}": self._node_services,
+            "/v1/catalog/node-services/{node:.*}": partial(self._node, as_list=True),
             "/v1/catalog/datacenters": self._datacenters,
         }
 
@@ -76,29 +85,19 @@ class Catalog:
         if near := query.one("near"):
             distance = self._nodes.distance(near)
             found.sort(key=lambda it: distance(it["Node"]))
-        return Answer(
-            index, array([dump(it) async for it in in_turns(found) if not fits or fits(it)])
-        )
+        return Answer(index, array(await encoded(found, fits)))
 
-    async def _node(self, request: web.Request, query: Query) -> Answer:
-        index, node, services = await self._on_node(request, query)
-        value = node and {"Node": node, "Services": {it["ID"]: it for it in services}}
-        return Answer(index, dump(value) + b"\n")
-
-    async def _node_services(self, request: web.Request, query: Query) -> Answer:
-        index, node, services = await self._on_node(request, query)
-        return Answer(index, dump({"Node": node, "Services": node and services}) + b"\n")
-
-    async def _on_node(
-        self, request: web.Request, query: Query
-    ) -> tuple[int, Json | None, list[Json]]:
+    async def _node(self, request: web.Request, query: Query, *, as_list: bool = False) -> Answer:
         fits = row_filter(query, shapes.SERVICE)
         index, name = await self._nodes.wait(query, named(request, "node name"))
         if name is None:
-            return index, None, []
-        node = self._nodes.by_name[name]
-        found = (service_of(self._follower, it) for it in self._follower.of_node(name))
-        return index, node, [it async for it in in_turns(found) if fits is None or fits(it)]
+            return Answer(
+                index, dump({"Node": None, "Services": None} if as_list else None) + b"\n"
+            )
+        node = dump(self._nodes.by_name[name])
+        rows = (service_of(self._follower, it) for it in self._follower.of_node(name))
+        services = array(await encoded(rows, fits)) if as_list else await by_key("ID", rows, fits)
+        return Answer(index, b'{"Node":%b,"Services":%b}\n' % (node, services))
 
     async def _datacenters(self, _: web.Request, __: Query) -> Answer:
         return Answer(self._follower.index, dump([self._nodes.datacenter]) + b"\n")

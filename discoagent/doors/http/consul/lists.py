@@ -51,6 +51,19 @@ def service_of(follower: Follower, instance: Instance) -> Json:
     return shapes.service_json(instance, follower.service_index(instance.service))
 
 
+async def encoded(rows: Iterable[Json], fits: filters.Test | None) -> list[bytes]:
+    """Return the JSON of each row that fits."""
+    return [dump(it) async for it in in_turns(rows) if fits is None or fits(it)]
+
+
+async def by_key(key: str, rows: Iterable[Json], fits: filters.Test | None) -> bytes:
+    """Return the rows that fit as a JSON object. Of several with one `key`, the last counts."""
+    last = {it[key]: it async for it in in_turns(rows)}
+    found = in_turns(last.items())
+    pairs = [b"%b:%b" % (dump(name), dump(it)) async for name, it in found if not fits or fits(it)]
+    return b"{%b}" % b",".join(pairs)
+
+
 class Listing:
     """One kind of list, in which each instance has any number of rows."""
 
@@ -102,7 +115,7 @@ class Listing:
                 [it async for it in in_turns(instances)], key=lambda it: distance(it.node)
             )
             before = sorted(before, key=lambda row: distance(row["Node"]))
-        first = [dump(row) async for row in in_turns(before) if fits is None or fits(row)]
+        first = await encoded(before, fits)
         if fits is None:
             return await self._texts.array(instances, first)
         found = in_turns(instances)
