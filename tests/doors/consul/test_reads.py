@@ -155,7 +155,7 @@ def test_a_node_without_instances_wakes_queries():
 
         host.disco.add_check(None, Check.ttl("1h", id="disk"))
         host.disco.ttl(None, "pass", "half full", check="disk")
-        wait_until(lambda: "disk" in get(host.door, "agent/checks"))
+        wait_until(lambda: "disk" in states(get(host.door, "health/node/a")))
         assert get(host.door, "agent/checks")["disk"]["Output"] == "half full"
         assert b"half full" not in host.door.ask("/v1/agent/checks", Discoagent_Check="1").body
         assert get(host.door, "agent/self")["Stats"]["agent"] == {"services": "0", "checks": "2"}

@@ -17,6 +17,7 @@ from discoagent.doors.http.consul.agent import Agent
 from discoagent.doors.http.consul.catalog import Catalog
 from discoagent.doors.http.consul.health import Health
 from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.model.instance import Body, Event, Instance, Lifetime, Member, Owner, pack_owner
 
 OWNER = pack_owner(Owner(0), None, ())
@@ -35,7 +36,8 @@ class Door:
             self.put(f"other-{number % (others // 20)}", str(number), "b")
         self.put("web", "web", "a")
         nodes = Nodes(follower, "dc1")
-        subjects = (kind(follower, nodes) for kind in (Agent, Catalog, Health))
+        agent = Agent(follower, nodes, OwnIndex(follower))
+        subjects = agent, Catalog(follower, nodes), Health(follower, nodes)
         self._routes = {
             path.partition("/{")[0]: read for it in subjects for path, read in it.routes().items()
         }

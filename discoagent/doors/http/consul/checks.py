@@ -10,7 +10,6 @@ from discoagent.model.instance import DRAINING, Instance, Json, MaintenanceShown
 MAINTENANCE = "maintenance"  # the type of such a check, and the status of what has one
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"  # of ids
 _RANK = (PASSING, WARNING, CRITICAL, MAINTENANCE)
-_TYPES = {"exec": "script"}
 _NO_REASON = "no reason given"
 
 
@@ -71,10 +70,8 @@ def aggregated(checks: Iterable[Json]) -> str:
 
 def _is_consuls(instance: Instance) -> bool:
     """Return whether an instance comes from a definition of Consul, which leaves its name."""
-    return (
-        bool(instance.display_name)
-        and service_name(instance.display_name or "") == instance.service
-    )
+    original = instance.display_name
+    return original is not None and service_name(original) == instance.service
 
 
 def _summary(instance: Instance, held: Sequence[Json], title: str) -> Json:
@@ -93,7 +90,7 @@ def _named(node: str, held: Json, title: str) -> Json:
         _status(held["state"]),
         Notes=held.get("notes") or "",
         Output=held.get("output") or held.get("reason") or "",
-        Type=_TYPES.get(held["kind"], held["kind"]),
+        Type="script" if held["kind"] == "exec" else held["kind"],
     )
 
 

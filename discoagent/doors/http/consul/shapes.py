@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from discoagent.api import rules
 from discoagent.consul.filters import MapOf
-from discoagent.consul.names import OWN_KEYS, service_id, shown_name, summary_check_id
+from discoagent.consul.names import OWN_KEYS, service_id, shown_name
 from discoagent.errors import InvalidRequest
 from discoagent.model import duration
 from discoagent.model.instance import Instance, Json, Member
@@ -101,11 +101,6 @@ def catalog_json(service: Json, node: Json) -> Json:
         "CreateIndex": service["CreateIndex"],
         "ModifyIndex": service["ModifyIndex"],
     }
-
-
-def check_id(instance: Instance) -> str:
-    """Return the id of an instance's summary check."""
-    return summary_check_id(instance)
 
 
 def member_json(member: Member, datacenter: str) -> Json:
