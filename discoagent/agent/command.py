@@ -191,7 +191,8 @@ def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
 def _check_files(loaded: Config) -> int:
     """Print all errors in the key file and the service files; return the exit code."""
     from discoagent.agent.keyring import read_key_file
-    from discoagent.agent.registry.service_reader import Problem, read_all
+    from discoagent.agent.registry.declarations import Problem
+    from discoagent.agent.registry.service_reader import read_all
 
     warnings = [*config.unknown_names(os.environ), *loaded.warnings]
     services, problems = read_all(loaded.services_dir, warnings)

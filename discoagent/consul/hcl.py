@@ -88,8 +88,8 @@ class _Reader:
         return seen
 
     def _expected(self, what: str) -> HclError:
-        rest = self._text[self._at : self._at + 30].partition("\n")[0]
-        found = shorten(rest) if rest else "the end of the file"
+        """Return an error that quotes one character only: Consul's settings have secrets."""
+        found = repr(self._text[self._at]) if self._at < len(self._text) else "the end of the file"
         return HclError(self._line, f"expected {what}, not {found}")
 
     def _deeper(self, depth: int) -> int:
@@ -158,7 +158,7 @@ class _Reader:
             raise HclError(self._line, f"a number has more than {NUMBER_LENGTH_MAX} characters")
         integer = _INTEGER.fullmatch(word)
         if integer is None and not _FLOAT.fullmatch(word):
-            raise HclError(self._line, f"{word} is not a number; put a text in double quotes")
+            raise HclError(self._line, "this value is not a number; put a text in double quotes")
         self._take(word)
         return int(word, 8 if integer["octal"] else 0) if integer else float(word)
 

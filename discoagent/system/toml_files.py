@@ -42,11 +42,11 @@ _PART = r"""[\w-]++|"[^"]*+"|'[^']*+'"""
 _STATEMENT = re.compile(rf"\s*+(\[*+)\s*+((?:{_PART})(?:\s*+\.\s*+(?:{_PART}))*)\s*+[\]=]")
 
 
-def listed(directory: Path, warnings: list[str]) -> list[Path]:
+def listed(directory: Path, warnings: list[str], also: tuple[str, ...] = ()) -> list[Path]:
     """Return the `*.toml` of a directory in order, and warn of files that may be meant as such.
 
-    Names that begin with a dot are left out: editors and other tools make them. Raises
-    TextFileError, but not if there is no such directory.
+    `also` has further suffixes to return. Names that begin with a dot are left out: editors and
+    other tools make them. Raises TextFileError, but not if there is no such directory.
     """
     try:
         paths = sorted(directory.iterdir())
@@ -59,7 +59,7 @@ def listed(directory: Path, warnings: list[str]) -> list[Path]:
         if path.name.startswith("."):
             if path.suffix == ".toml" and os.path.isfile(path):
                 warnings.append(f"{printable(str(path))}: ignored, as its name begins with a dot")
-        elif path.suffix == ".toml":
+        elif path.suffix in (".toml", *also):
             found.append(path)
         elif path.suffix.lower() in (".toml", *OTHER_FORMATS):
             warnings.append(f"{printable(str(path))}: skipped; write it in TOML, as NAME.toml")

@@ -35,7 +35,7 @@ AGENT_EXITS = {
 AGENT_FILES = {
     "/etc/discoagent/agent.toml": "The configuration: see agent.toml(5).",
     "/etc/discoagent/agent.d/*.toml": "Further settings, which take precedence.",
-    "/etc/discoagent/services.d/*.toml": "Services that cannot register themselves.",
+    "/etc/discoagent/services.d": "Services that cannot register themselves: TOML, JSON or HCL.",
     "/run/discoagent/agent.sock": "The socket for the applications of this host.",
     "/var/lib/discoagent": "The state across restarts.",
 }

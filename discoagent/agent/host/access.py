@@ -37,9 +37,13 @@ class Privileges:
         """Return whether the client may operate this node."""
         return self._may(asker, self.policy.operators)
 
+    def is_maintainer(self, asker: ClientCredentials) -> bool:
+        """Return whether the client may set the maintenance and the checks of this node."""
+        return self._may(asker, (*self.policy.operators, *self.policy.maintainers))
+
     def check_maintainer(self, asker: ClientCredentials, what: str) -> None:
         """Raise Refused unless the client may set the maintenance and the checks of this node."""
-        if not self._may(asker, (*self.policy.operators, *self.policy.maintainers)):
+        if not self.is_maintainer(asker):
             raise Refused(
                 f"{what} is for root, the agent's own user (uid {self._uid}) and operators, not "
                 f"for uid {asker.uid}; to permit it, add that user to `maintainers` in [policy]",

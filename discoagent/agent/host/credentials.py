@@ -21,6 +21,7 @@ from discoagent.errors import DiscoError, Refused
 from discoagent.model.instance import Owner, pack_actor, pack_owner, unpack_owner
 
 _is_unit = re.compile(r"_?[^/]+\.(?:service|scope|socket|mount|swap)").fullmatch
+FILE = "file"  # the kind of owner for service files, which no client has
 _UCRED = struct.Struct("3i")  # unix(7)
 
 NOBODY = 65_534  # the kernel's own number for users that a namespace does not know
@@ -177,6 +178,11 @@ def with_owner(packed: bytes, owner: Owner) -> bytes:
 def user_owner(kind: str, owner: Owner) -> bytes:
     """Pack the owner of a lease or a static entry: the same uid is the same owner."""
     return pack_owner(owner, None, (kind, owner.uid))
+
+
+def is_of_a_file(owner: bytes) -> bool:
+    """Return whether a packed owner is that of an instance from a service file."""
+    return same_identity(owner, user_owner(FILE, Owner(unpack_owner(owner).uid)))
 
 
 def process_of(owner: bytes) -> tuple[int, int] | None:

@@ -42,6 +42,13 @@ class Admission:
                 field="verify",
             )
 
+    def relays_reports(self, asker: ClientCredentials, entry: Entry) -> bool:
+        """Return whether the client may report to the `ttl` checks of another user's instance.
+
+        The HTTP door does so for the owner of an instance from a file, which cannot be its own.
+        """
+        return credentials.is_of_a_file(entry.owner) and self._privileges.is_maintainer(asker)
+
     @property
     def restricts(self) -> bool:
         """True if the policy has conditions even for a registration without options."""

@@ -527,10 +527,15 @@ class Instances:
 
     def ttl(self, call: TtlCall, asker: ClientCredentials) -> Row:
         """Process an owner's report for its `ttl` check."""
-        entry = self.own(call.id, asker)
+        entry = self._of_this_node(call.id)
+        name = name_of(self._entries.node, entry)
+        try:
+            self._entries.check_may_change(asker, entry, name)
+        except Refused:
+            if not self._admission.relays_reports(asker, entry):
+                raise
         changed = self._checking.report_ttl(entry.key, call.word, call.note, call.check)
         if changed is None:
-            name = name_of(self._entries.node, entry)
             raise no_ttl_check(name, self.checks_of(entry), call.check)
         row = self.checked(entry.key, self._entries.actor(asker)) if changed else None
         return row or self._entries.row(entry)
@@ -546,6 +551,11 @@ class Instances:
 
     def own(self, target: Target, asker: ClientCredentials) -> Entry:
         """Return the entry of this node with this ID, if the client may change it."""
+        entry = self._of_this_node(target)
+        self._entries.check_may_change(asker, entry, name_of(self._entries.node, entry))
+        return entry
+
+    def _of_this_node(self, target: Target) -> Entry:
         node = self._entries.node
         entry = None
         if target.service is not None and target.node in (None, node):
@@ -560,7 +570,6 @@ class Instances:
                     field="id",
                 )
             entry = shown.entry
-        self._entries.check_may_change(asker, entry, name_of(node, entry))
         return entry
 
 

@@ -14,16 +14,16 @@ from discoagent.agent.host import credentials
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.local_api.operations import ReloadCall
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.registry.declarations import FileCheck, Problem, Service
 from discoagent.agent.registry.entries import Entries, Ownership
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.node_checks import CheckChange, NodeChecks
-from discoagent.agent.registry.service_reader import FileCheck, Problem, Service, read_all
+from discoagent.agent.registry.service_reader import read_all
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.core.limits import NODE_CHECKS_MAX
 from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json, Lifetime, Owner, unpack_owner
 
-FILE = "file"  # the kind of owner for service files, which no client has
 TURN = 0.02  # seconds for the changes of a reload before other work gets a turn
 
 _log = logging.getLogger("discoagent")
@@ -92,6 +92,7 @@ class ServiceFiles:
         self._privileges = privileges
         self._reload = reload
         self._origins: dict[Key, str] = {}
+        self._sources: dict[Key, tuple[str, ...]] = {}
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
         """Return the handler of each operation."""
@@ -153,14 +154,8 @@ class ServiceFiles:
         bad = {problem.file for problem in outcome.problems}
         for key, service in wanted.items():
             yield
-            try:
-                change = self._make(key, service, actor, dry_run=dry_run)
-            except DiscoError as error:
-                problem = Problem(service.file, service.line, error.field, error.message)
-                outcome.problems.append(problem)
-                continue
-            if change is not None:
-                outcome.changes.append(ServiceChange(change, key[1], key[2], service.file))
+            if bad.isdisjoint(self._sources.get(key, ())):
+                self._compare_one(key, service, outcome, actor, dry_run=dry_run)
         for entry in self._unwanted(wanted, bad):
             if entry is not None:
                 origin = self._origins.get(entry.key)
@@ -168,26 +163,36 @@ class ServiceFiles:
                 if not dry_run:
                     self._entries.remove(entry, CauseWord.RELOAD, actor)
                     self._origins.pop(entry.key, None)
+                    self._sources.pop(entry.key, None)
             yield
         if not dry_run:
             self.problems, self.warnings = outcome.problems, outcome.warnings
             yield from _log_changes(outcome)
 
+    def _compare_one(
+        self, key: Key, service: Service, outcome: ReloadOutcome, actor: bytes, *, dry_run: bool
+    ) -> None:
+        try:
+            if change := self._make(key, service, actor, dry_run=dry_run):
+                outcome.changes.append(ServiceChange(change, key[1], key[2], service.file))
+        except DiscoError as error:
+            outcome.problems.append(Problem(service.file, service.line, error.field, error.message))
+
     def _make(self, key: Key, service: Service, actor: bytes, *, dry_run: bool) -> str | None:
         """Register or change one instance; return the change."""
         before = self._entries.get(key)
-        if before is not None and not _is_of_a_file(before):
+        if before is not None and not credentials.is_of_a_file(before.owner):
             if self._entries.owner_is_running(before):
                 owner = credentials.describe(unpack_owner(before.owner))
                 raise Conflict(f"id: {key[1]}/{key[2]} is registered by {owner}", field="id")
             if not dry_run:
                 self._entries.make_way(before)
             before = None
-        owner_bytes = credentials.user_owner(FILE, Owner(service.uid(self._uid)))
+        owner_bytes = credentials.user_owner(credentials.FILE, Owner(service.uid(self._uid)))
         ownership = Ownership(actor, owner_bytes, Lifetime("static"))
         change = self._instances.declare(service.call, key, ownership, before, dry_run=dry_run)
         if not dry_run:
-            self._origins[key] = service.file
+            self._origins[key], self._sources[key] = service.file, service.sources
         return change
 
     def _unwanted(self, wanted: Collection[Key], bad: Collection[str]) -> Iterator[Entry | None]:
@@ -200,16 +205,11 @@ class ServiceFiles:
             return
         for key in [entry.key for entry in self._entries.services()]:
             entry = self._entries.get(key)
-            gone = entry is not None and key not in wanted and _is_of_a_file(entry)
+            gone = entry is not None and key not in wanted and credentials.is_of_a_file(entry.owner)
             if gone and bad:
                 origin = self._origins.get(key)
                 gone = origin is not None and origin not in bad
             yield entry if gone else None
-
-
-def _is_of_a_file(entry: Entry) -> bool:
-    owner = credentials.user_owner(FILE, Owner(unpack_owner(entry.owner).uid))
-    return credentials.same_identity(entry.owner, owner)
 
 
 def _log_changes(outcome: ReloadOutcome) -> Iterator[None]:

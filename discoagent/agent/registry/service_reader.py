@@ -9,80 +9,40 @@ Keys: name, id, port, address, tags, meta, check and user. The user may change t
 runs its check commands; the default is the agent's own user. So the files need the same protection
 as the agent's configuration: no file is read that other users may write to.
 
-A `[[check]]` at the top is a check of the node.
+A `[[check]]` at the top is a check of the node. Consul's files are in `consul_files.py`.
 """
 
 import errno
-import pwd
+import os
 import re
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, TypeVar
 
 from discoagent.agent.local_api.operations import RegisterCall
+from discoagent.agent.registry.declarations import (
+    FileCheck,
+    Problem,
+    Service,
+    WrongFileError,
+    place,
+)
 from discoagent.api import check_notation, check_rules, extras, rules
 from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest, shorten
-from discoagent.model.check import Check
 from discoagent.system import safe_paths, toml_files
 from discoagent.system.text_files import TextFileError, printable, read_text
-from discoagent.system.toml_files import REPORTS_MAX, clipped
+from discoagent.system.toml_files import REPORTS_MAX
 
+CONSUL_SUFFIXES = (".json", ".hcl")
 LIKELY_MILLISECONDS = 1_000  # an interval without a unit, from here on
+T = TypeVar("T")
 _is_header = re.compile(r"\s*\[\[\s*service\s*\]\]").match
 _is_check_header = re.compile(r"\s*\[\[\s*check\s*\]\]").match
-
-
-class Problem(NamedTuple):
-    """An error in a file. `line` and `field` are None if they are unknown."""
-
-    file: str
-    line: int | None
-    field: str | None
-    message: str
-
-    def __str__(self) -> str:
-        place = self.file if self.line is None else f"{self.file}:{self.line}"
-        return printable(f"{place}: {self.message}")
-
-
-class Service(NamedTuple):
-    """One instance in a file; `user` is a name or a uid."""
-
-    file: str
-    line: int
-    call: RegisterCall
-    user: str | int | None
-
-    def uid(self, default: int) -> int:
-        """Return the uid of its user. Raises InvalidRequest if this host has no such user."""
-        if not isinstance(self.user, str):
-            return default if self.user is None else self.user
-        try:
-            return pwd.getpwnam(self.user).pw_uid
-        except (KeyError, ValueError):
-            advice = "; write a uid without quotes" if self.user.isdigit() else ""
-            message = f"user: there is no user {clipped(self.user)}{advice}"
-            raise InvalidRequest(message, field="user") from None
-
-    @property
-    def id(self) -> str:
-        """The id of the instance: `name-port` or `name` if none is given."""
-        call = self.call
-        if call.id is not None:
-            return call.id
-        return call.service if call.port is None else f"{call.service}-{call.port}"
-
-
-class FileCheck(NamedTuple):
-    """One check of the node in a file."""
-
-    file: str
-    line: int
-    check: Check
 
 
 def read(
@@ -141,14 +101,6 @@ def _doubts(service: Mapping[str, Any]) -> Iterator[str]:
                 f"interval = {interval} is read as seconds, a check every {interval // 60:.0f} "
                 f'minutes; write "{interval}ms" or "{interval}s"'
             )
-
-
-class WrongFileError(Exception):
-    """A file is invalid."""
-
-    def __init__(self, file: str, line: int | None, field: str | None, message: str) -> None:
-        self.problem = Problem(file, line, field and clipped(field), clipped(message))
-        super().__init__(str(self.problem))
 
 
 def _service(file: str, text: str, start: int, table: Mapping[str, Any]) -> Service:
@@ -250,23 +202,27 @@ def read_all(
     problems: list[Problem] = []
     warnings = [] if warnings is None else warnings
     checks = [] if checks is None else checks
-    for path in _paths(directory, problems, warnings):
-        try:
-            found = _read_file(path, warnings, checks)
-        except WrongFileError as error:
-            problems.append(error.problem)
-            continue
+    paths = _paths(directory, problems, warnings)
+    for path in (it for it in paths if it.suffix == ".toml"):
         twice = []
-        for service in found:
+        reader = partial(read, warnings=warnings, checks=checks)
+        for service in _read_file(path, reader, problems) or ():
             key = (Kind.SERVICE, service.call.service, service.id)
             if key in wanted:
                 first = wanted[key]
-                said = f"id: {key[1]}/{key[2]} is already in {first.file}:{first.line}"
+                said = f"id: {key[1]}/{key[2]} is already in {place(first)}"
                 twice.append(Problem(service.file, service.line, "id", said))
             else:
                 wanted[key] = service
         problems += twice[:REPORTS_MAX]
     problems += _drop_repeated(checks)[:REPORTS_MAX]
+    if of_consul := [it for it in paths if it.suffix != ".toml" and not os.path.isdir(it)]:
+        from discoagent.agent.registry.consul_files import ConsulFiles  # most agents have none
+
+        consul = ConsulFiles(problems, warnings)
+        for path in of_consul:
+            _read_file(path, consul.read, problems)
+        consul.add_to(wanted, checks)
     return wanted, problems
 
 
@@ -277,7 +233,7 @@ def _drop_repeated(checks: list[FileCheck]) -> list[Problem]:
     for each in checks:
         first = by_id.setdefault(each.check.id, each)
         if first is not each:
-            said = f"id: the check {each.check.id} is already in {first.file}:{first.line}"
+            said = f"id: the check {each.check.id} is already in {place(first)}"
             problems.append(Problem(each.file, each.line, "id", said))
     checks[:] = by_id.values()
     return problems
@@ -288,24 +244,27 @@ def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) 
         return []
     try:
         _check_writers(Path(directory))
-        return toml_files.listed(Path(directory), warnings)
+        return toml_files.listed(Path(directory), warnings, also=CONSUL_SUFFIXES)
     except TextFileError as error:
         if error.errno != errno.ENOENT or Path(directory).is_symlink():
             problems.append(Problem(directory, None, None, error.cause))
         return []
 
 
-def _read_file(path: Path, warnings: list[str], checks: list[FileCheck]) -> list[Service]:
+def _read_file(path: Path, reader: Callable[[str, str], T], problems: list[Problem]) -> T | None:
+    """Return what `reader` makes of the name and the text of a file; or None, and add a problem."""
     name = printable(str(path))  # it is sent to clients, and may not be UTF-8
     try:
         _check_writers(path)
-        return read(name, read_text(path), warnings, checks)
+        return reader(name, read_text(path))
     except TextFileError as error:
-        raise WrongFileError(name, error.line, None, error.cause) from None
-    except WrongFileError:
-        raise
+        wrong = WrongFileError(name, error.line, None, error.cause)
+    except WrongFileError as error:
+        wrong = error
     except Exception as error:  # noqa: BLE001 - whatever one file has, the agent goes on
-        raise WrongFileError(name, None, None, f"cannot be read: {error!r}") from None
+        wrong = WrongFileError(name, None, None, f"cannot be read: {error!r}")
+    problems.append(wrong.problem)
+    return None
 
 
 def _check_writers(path: Path) -> None:

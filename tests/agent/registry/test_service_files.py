@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from discoagent.agent.registry import service_files, service_reader
+from discoagent.agent.registry.declarations import WrongFileError
 from discoagent.agent.registry.service_files import ReloadOutcome
-from discoagent.agent.registry.service_reader import WrongFileError
 from discoagent.errors import Refused
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance, Owner, pack_actor

@@ -1,0 +1,73 @@
+"""What service files of any format declare, and their errors, each with its file and line."""
+
+import pwd
+from typing import NamedTuple
+
+from discoagent.agent.local_api.operations import RegisterCall
+from discoagent.errors import InvalidRequest
+from discoagent.model.check import Check
+from discoagent.system.text_files import printable
+from discoagent.system.toml_files import clipped
+
+
+class Problem(NamedTuple):
+    """An error in a file. `line` and `field` are None if they are unknown."""
+
+    file: str
+    line: int | None
+    field: str | None
+    message: str
+
+    def __str__(self) -> str:
+        return printable(f"{place(self)}: {self.message}")
+
+
+class Service(NamedTuple):
+    """One instance in a file; `user` is a name or a uid."""
+
+    file: str
+    line: int | None
+    call: RegisterCall
+    user: str | int | None
+    sources: tuple[str, ...] = ()
+    """For Consul's files: all that have a part of it. It stays as it is while one is invalid."""
+
+    def uid(self, default: int) -> int:
+        """Return the uid of its user. Raises InvalidRequest if this host has no such user."""
+        if not isinstance(self.user, str):
+            return default if self.user is None else self.user
+        try:
+            return pwd.getpwnam(self.user).pw_uid
+        except (KeyError, ValueError):
+            advice = "; write a uid without quotes" if self.user.isdigit() else ""
+            message = f"user: there is no user {clipped(self.user)}{advice}"
+            raise InvalidRequest(message, field="user") from None
+
+    @property
+    def id(self) -> str:
+        """The id of the instance: `name-port` or `name` if none is given."""
+        call = self.call
+        if call.id is not None:
+            return call.id
+        return call.service if call.port is None else f"{call.service}-{call.port}"
+
+
+class FileCheck(NamedTuple):
+    """One check of the node in a file."""
+
+    file: str
+    line: int | None
+    check: Check
+
+
+class WrongFileError(Exception):
+    """A file is invalid."""
+
+    def __init__(self, file: str, line: int | None, field: str | None, message: str) -> None:
+        self.problem = Problem(file, line, field and clipped(field), clipped(message))
+        super().__init__(str(self.problem))
+
+
+def place(of: Problem | Service | FileCheck) -> str:
+    """Return `FILE:LINE`, or the file alone if the line is unknown."""
+    return of.file if of.line is None else f"{of.file}:{of.line}"

@@ -1,0 +1,117 @@
+"""The definitions of services and checks in one of Consul's files, in JSON or HCL. Pure."""
+
+import json
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, NamedTuple
+
+from discoagent.consul import definitions, hcl
+from discoagent.consul.definitions import CheckDefinition, ServiceDefinition
+from discoagent.consul.fields import WITHOUT_EFFECT, folded
+from discoagent.errors import InvalidRequest, shorten
+
+# Keys that Consul knows and we do not support. They are harmless while they are empty.
+_IF_EMPTY = frozenset(
+    {
+        *("kind", "proxy", "socketpath"),
+        *("shell", "dockercontainerid", "aliasnode", "aliasservice", "disableredirects"),
+    }
+)
+_OBJECTS = ("meta", "weights", "taggedaddresses", "header")
+
+
+class DefinitionError(Exception):
+    """A file is invalid. `line` and `field` are None if they are unknown."""
+
+    def __init__(self, line: int | None, field: str | None, message: str) -> None:
+        super().__init__(message)
+        self.line = line
+        self.field = field
+        self.message = message
+
+
+class Defined(NamedTuple):
+    """A definition, and the line on which it begins. JSON has no lines."""
+
+    line: int | None
+    definition: ServiceDefinition | CheckDefinition
+
+
+def read(text: str, *, is_hcl: bool) -> list[Defined]:
+    """Return the definitions of a file, without Consul's settings. Raises DefinitionError."""
+    top = _parsed(text, is_hcl=is_hcl)
+    if not isinstance(top, dict):
+        return []
+    found = [_defined(it, "service", _service) for it in _blocks(top, "service")]
+    return found + [_defined(it, "check", _check) for it in _blocks(top, "check")]
+
+
+def _parsed(text: str, *, is_hcl: bool) -> object:
+    try:
+        if is_hcl and not text.lstrip().startswith("{"):  # JSON is HCL, too
+            return hcl.parse(text)
+        return json.loads(text) if text.strip() else {}
+    except hcl.HclError as error:
+        raise DefinitionError(error.line, None, error.cause) from None
+    except json.JSONDecodeError as error:
+        cause = f"is not JSON: {error.msg.removesuffix(' at')} at column {error.colno}"
+        raise DefinitionError(error.lineno, None, cause) from None
+    except RecursionError:
+        raise DefinitionError(None, None, "is nested too deeply") from None
+    except ValueError:
+        raise DefinitionError(None, None, "has a number with too many digits") from None
+
+
+def _blocks(block: dict[str, Any], singular: str) -> Iterator[object]:
+    """Yield what stands under a key in the plural, then in the singular: Consul's order."""
+    for name in (f"{singular}s", singular):
+        for key, value in block.items():
+            if folded(key) == name and value is not None:
+                yield from value if isinstance(value, list) else [value]
+
+
+def _defined(
+    value: object, what: str, reader: Callable[[object], ServiceDefinition | CheckDefinition]
+) -> Defined:
+    line = value.line if isinstance(value, hcl.Block) else None
+    try:
+        return Defined(line, reader(value))
+    except InvalidRequest as error:
+        items = value.items() if isinstance(value, dict) else ()
+        names = [it for key, it in items if folded(key) == "name" and isinstance(it, str)]
+        message = f"{what} {shorten(names[0])}: {error.message}" if names else error.message
+        raise DefinitionError(line, error.field, message) from None
+
+
+def _service(value: object) -> ServiceDefinition:
+    block = _tidied(value, definitions.SERVICE_KEYS)
+    if isinstance(block, dict):
+        checks = [_tidied(it, definitions.EXEC_KEYS) for it in _blocks(block, "check")]
+        block = {key: it for key, it in block.items() if folded(key) not in ("check", "checks")}
+        block["checks"] = checks
+    return definitions.read_service(block, allow_exec=True)
+
+
+def _check(value: object) -> CheckDefinition:
+    return definitions.read_check(_tidied(value, definitions.EXEC_KEYS), allow_exec=True)
+
+
+def _tidied(value: object, known: Collection[str]) -> object:
+    """Return a block as a client would send it. People write files, so each typo is refused."""
+    if not isinstance(value, dict):
+        return value
+    block = {}
+    for key, each in value.items():
+        name = folded(key)
+        if name not in known and name not in WITHOUT_EFFECT and name not in _IF_EMPTY:
+            raise InvalidRequest(f"{key[:60]}: is not supported", field=key[:60])
+        block[key] = _merged(each) if name in _OBJECTS else each
+        if name == "taggedaddresses" and isinstance(block[key], dict):
+            block[key] = {tag: _merged(it) for tag, it in block[key].items()}
+    return block
+
+
+def _merged(value: object) -> object:
+    """Return repeated blocks as one. Tools that turn HCL into JSON write even one as a list."""
+    if isinstance(value, list) and all(isinstance(it, dict) for it in value):
+        return {key: each for it in value for key, each in it.items()}
+    return value

@@ -1,0 +1,3 @@
+disable_update_check = true
+log_level = "err"
+dns_config { allow_stale = true }
