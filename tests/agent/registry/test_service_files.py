@@ -10,6 +10,7 @@ import pytest
 from discoagent.agent.registry import service_files, service_reader
 from discoagent.agent.registry.declarations import WrongFileError
 from discoagent.agent.registry.service_files import ReloadOutcome
+from discoagent.config.policy import Policy
 from discoagent.errors import Refused
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance, Owner, pack_actor
@@ -297,6 +298,7 @@ def test_another_user_s_service(tmp_path: Path) -> None:
         files = Files(world, tmp_path)
         files.write("a.toml", one("a", "user = 4001\ncheck = [{ ttl = '1h' }]"))
         files.apply()
+        world.privileges.policy = Policy(maintainers=())  # no names to look up
         asker = ME._replace(uid=4001, pid=0)
         assert world.ask("ttl", asker, id="a", word="pass").state == "passing"
         with pytest.raises(Refused):
