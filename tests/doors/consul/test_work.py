@@ -42,8 +42,9 @@ class Door:
             path.partition("/{")[0]: read for it in subjects for path, read in it.routes().items()
         }
 
-    def put(self, service, instance_id, node, port=1):
+    def put(self, service, instance_id, node, port=1, checks=()):
         body = Body("127.0.0.1", port, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
+        body = body._replace(checks=checks)
         row = self.follower._held.rows.put((service, instance_id, node, "", OWNER, body.pack()))
         self.follower._take(Event("added", "", Instance.from_row(row)))
 
@@ -168,3 +169,20 @@ def test_an_instance_is_encoded_once_until_it_changes(monkeypatch):
 
     asyncio.run(run())
     assert made == ["2"]
+
+
+@pytest.mark.parametrize(("node", "many"), [("b", 40_000), ("a", 2_000)])
+def test_finding_an_instance_for_a_write(node, many):
+    def lines_beside(number):
+        door = Door(0)
+        index = OwnIndex(door.follower)
+        for it in map(str, range(number)):
+            door.put("web", it, node, checks=[{"kind": "ttl", "state": "passing", "id": it}])
+        assert index.with_service_id("new") == []
+        with counting() as lines:
+            door.put("web", "new", "a", checks=[{"kind": "ttl", "state": "passing", "id": "beat"}])
+            found = index.with_service_id("new") + index.with_check_id("beat")
+            assert [it.id for it in found + index.with_deadline_in_meta()] == ["new", "new"]
+        return next(lines)
+
+    assert lines_beside(many) <= lines_beside(1)

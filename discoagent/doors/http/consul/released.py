@@ -6,9 +6,10 @@ a critical instance. Doors of those releases made such instances, and their agen
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
+from discoagent.client.calls import CheckReport
 from discoagent.consul import names
 from discoagent.consul.definitions import ServiceDefinition
 from discoagent.doors.follower import Follower
@@ -16,12 +17,12 @@ from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.registrations import ROOT, Registrar
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model import duration
-from discoagent.model.check import COMMON, CRITICAL, PENDING, WORDS, worst
+from discoagent.model.check import COMMON, CRITICAL, PASSING, PENDING, WARNING, worst
 from discoagent.model.instance import Instance
 
 VERSIONS = ("0.1.", "0.2.")
 LOOK_SECONDS = 1.0  # between two looks for instances that have been critical for too long
-REPORTS = {state: word for word, state in WORDS.items()}
+REPORTS: Mapping[str, CheckReport] = {PASSING: "pass", WARNING: "warn", CRITICAL: "fail"}
 
 
 def is_released(version: object) -> bool:

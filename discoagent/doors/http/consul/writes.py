@@ -72,7 +72,7 @@ class Writes:
         except InvalidRequest as error:
             if not released.is_released(version := self._follower.status.get("version")):
                 raise
-            hint = f"the agent has version {version}, and takes less than one of this door's"
+            hint = f"the agent has version {version}, older than this door: a newer one may take it"
             raise InvalidRequest(f"{error.message}; {hint}") from None
 
     # -- services ----------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Consul's writing routes, where the real Consul is no guide: users, restarts, races, work."""
+"""Consul's writing routes, where the real Consul is no guide: users, restarts, races."""
 
 import asyncio
 import signal
@@ -8,16 +8,13 @@ from contextlib import suppress
 import pytest
 
 from discoagent.aio import AsyncDisco
-from discoagent.client import Disco, Spec
+from discoagent.client import Disco
 from discoagent.doors.follower import Follower
 from discoagent.doors.http import registrations
-from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import Refused
-from discoagent.model.check import Check
 from tests.agent.harness import scratch_directory, start_agent, wait_until
 from tests.agent.users import OWNER, STRANGER, as_user
-from tests.core.vocabulary import calls_of
 from tests.doors.door import Host, HttpDoor, ask
 from tests.doors.unprivileged import DOOR
 from tests.processes import DEADLINE
@@ -264,30 +261,3 @@ def test_a_registration_is_one_request_to_the_agent(host, monkeypatch):
         await registrar.deregister(ONE, "once", "1")
 
     beside_a_follower(host.agent.socket, scenario)
-
-
-def test_a_lookup_takes_no_more_work_beside_2000_instances():
-    def specs(numbers):
-        return [
-            Spec("web", id=f"w{it}", static=True, checks=Check.ttl("1h", id=f"c{it}"))
-            for it in numbers
-        ]
-
-    async def scenario(follower, _):
-        index = OwnIndex(follower)
-
-        def look():
-            found = index.with_service_id("w0") + index.with_check_id("c0")
-            assert [it.id for it in found + index.with_deadline_in_meta()] == ["w0", "w0"]
-
-        async def work_beside(numbers):
-            await follower.disco.register_many(specs(numbers), hold=False)
-            while follower.instance("web", f"w{numbers[-1]}", "a") is None:
-                await follower.wait_change(None, follower.index, 0.05)
-            look()
-            return calls_of(look)
-
-        assert await work_beside([0]) == await work_beside(range(1, 2_000))
-
-    with scratch_directory() as directory, start_agent(directory) as agent:
-        beside_a_follower(agent.socket, scenario)
