@@ -104,7 +104,9 @@ def test_one_service_or_node(asked, monkeypatch):
 
 
 @pytest.mark.parametrize("selection", ["", "node-meta=k:v", "filter=ServicePort!=0"])
-def test_a_change_while_a_client_waits_for_the_services(selection):
+def test_a_change_while_a_client_waits_for_the_services(selection, monkeypatch):
+    monkeypatch.setattr(answers, "TURN_SECONDS", float("inf"))  # so that no work is left over
+
     async def work(door):
         first = await door.query(f"catalog/services?{selection}")
         waiting = asyncio.create_task(
