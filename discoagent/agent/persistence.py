@@ -9,6 +9,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 
+from discoagent.agent import stored_checks
 from discoagent.agent.host import credentials
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.node_health import NODE_KEY, as_stored
@@ -159,6 +160,7 @@ class Persistence:
             rows, self._changed = changed, {}
             with_address = given.keys.intersection(rows)
             special = {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}
+            special.update(key for key, it in rows.items() if it and stored_checks.may_differ(it))
             for key in list(rows) if node.checks else special:
                 entry = self._find(key)
                 if entry is not None:
@@ -187,7 +189,7 @@ class Persistence:
         self._store.hand_over()
 
     def _row(self, entry: Entry) -> StoredEntry:
-        row = self._row_with_lifetime(entry)
+        row = stored_checks.to_store(self._row_with_lifetime(entry))
         if self._lifetimes.node.checks and entry.kind is Kind.SERVICE:
             row = row._replace(body=as_stored(row.body))
         if entry.key in self._lifetimes.given.keys:

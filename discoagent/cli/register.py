@@ -89,7 +89,7 @@ def instance_options(function: F) -> F:
                 "check",
                 type=CHECK,
                 multiple=True,
-                help="Health check: http:/health, tcp, exec:CMD or ttl:10s, with options such as "
+                help="Health check: http:/health, tcp, grpc, exec:CMD or ttl:10s, with options: "
                 "tcp,interval=5s,timeout=2s,rise=1,fall=2; repeat it for several.",
             ),
             click.option(

@@ -8,6 +8,7 @@ from importlib.util import find_spec
 OPTIONAL = {
     "aiohttp": "aiohttp>=3.12",
     "dns": "dnspython>=2.6",
+    "grpclib": "grpclib>=0.4.8,<0.5",
     "httpx": "httpx>=0.28",
     "jinja2": "jinja2>=3.1",
     "requests": "requests>=2.32.3",

@@ -350,3 +350,17 @@ def test_the_worst_counts() -> None:
     assert of("passing", "warning") == "warning"
     assert of("warning", "pending", "passing") == "pending"
     assert of("pending", "critical") == "critical"
+
+
+@pytest.mark.parametrize(
+    ("text", "target"),
+    [("tcp::5432", "localhost:5432"), ("grpc::9000/a.B", "localhost:9000/a.B"), ("grpc", None)],
+)
+def test_a_target_without_a_host(text, target):
+    assert check_rules.read_one(check_notation.parse(text).packed(), "check").target == target
+
+
+@pytest.mark.parametrize("text", ["grpc:h", "grpc:h/a.B", "grpc://h:1", "grpc:h:1/a.B,tsl=true"])
+def test_a_wrong_grpc_target(text):
+    with pytest.raises(InvalidRequest, match="grpc:HOST:PORT/NAME"):
+        check_rules.read_one(check_notation.parse(text).packed(), "check")

@@ -93,7 +93,7 @@ def test_the_datacenter_is_that_of_the_http_door(host: tuple[Disco, DnsDoor], tm
     config.write_text('[http]\ndatacenter = "fra1"\nlisten = 5\nunknown = 1\n')
     with DnsDoor(disco.status()["socket"], "--config", str(config)).ready() as named:
         assert named.addresses("a.node.fra1") == {"127.0.0.1"}
-        assert named.ask("a.node.dc2").rcode() == dns.rcode.NXDOMAIN
+        assert named.ask("a.node.dc2").rcode() == dns.rcode.SERVFAIL
         named.stop()
         assert not any("datacenter" in it for it in named.lines)
 

@@ -1,6 +1,7 @@
 """Releases read checks with options that they do not know."""
 
 import json
+import socket
 
 import pytest
 
@@ -73,3 +74,26 @@ def test_headers(code_of, release):
         old.stop()
         assert not any(b"s3cret" in it.read_bytes() for it in old.state.iterdir() if it.is_file())
         assert "s3cret" not in repr(site.logs)
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_grpc_and_long_intervals(code_of, release):
+    """Its agent replicates them. After a rollback it connects to the port of a `grpc` check."""
+    code = code_of(release)
+    with Site() as site, socket.create_server(("127.0.0.1", 0)) as server:
+        new, old = site.cluster(TODAY, code)
+        target = f"127.0.0.1:{server.getsockname()[1]}/shop.Cart"
+        checks = [Check.grpc(target, "100ms", tls=True).packed(), Check.ttl("48h").packed()]
+        new.ask("register", service="shop", lifetime=["static"], checks=checks)
+        send_change(new, "mark", [old])
+
+        for host in (new, old):
+            assert f"grpc:{target}" in code.discoctl(host, "get", "shop/shop@a", "-o", "table")
+        assert old.dropped() == {}
+
+        if release.rollback:
+            new.stop()
+            new.start(code)
+            wait_until(lambda: new.ask("get", id="shop")["checks"][0]["output"] == "connected")
+            send_change(new, "later", [old])
+            assert "shop/shop@a" in old.names()

@@ -1,7 +1,7 @@
 """The health checks of this node's own entries.
 
 `state.py` computes the state from outcomes, `schedule.py` orders the checks; both are pure.
-`tcp_check.py`, `exec_check.py`, `http_check.py` and `port_check.py` run one check each,
-`checker.py` runs all of them on the agent's event loop. `process_reaper.py` and
+`tcp_check.py`, `exec_check.py`, `http_check.py`, `grpc_check.py` and `port_check.py` run one check
+each, `checker.py` runs all of them on the agent's event loop. `process_reaper.py` and
 `group_killer.py` end their commands with the agent. `targets.py` decides where they may connect.
 """

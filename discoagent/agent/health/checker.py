@@ -7,7 +7,9 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
+from discoagent.agent.health.connector import Connector
 from discoagent.agent.health.exec_check import Running, Users
+from discoagent.agent.health.grpc_check import GrpcChecks
 from discoagent.agent.health.http_check import HttpChecks
 from discoagent.agent.health.port_check import Ports
 from discoagent.agent.health.process_reaper import Orphans, ProcessReaper
@@ -22,9 +24,14 @@ from discoagent.core.entry import Key
 from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, predecessors, whole
 from discoagent.model.instance import Body
 
-LANES = {"tcp": 64, "http": 64, "exec": 8, PORT: 64}  # maximum number at a time
+LANES = {"tcp": 64, "http": 64, "grpc": 64, "exec": 8, PORT: 64}  # maximum number at a time
 # For each user: a tcp check takes 0.1 ms of the event loop, the other kinds some milliseconds each.
-PACES = {"tcp": Pace(500.0, 1_000), "http": Pace(100.0, 10), "exec": Pace(50.0, 10)}
+PACES = {
+    "tcp": Pace(500.0, 1_000),
+    "http": Pace(100.0, 10),
+    "grpc": Pace(100.0, 10),
+    "exec": Pace(50.0, 10),
+}
 STARTED_PER_TURN = 32
 
 
@@ -117,7 +124,8 @@ class Checker:
         self._ready: list[Slot[ScheduledCheck]] = []
         self._pumping = False
         self._own_workers = Workers(loop)
-        self._web = HttpChecks(loop, self._own_workers)
+        connector = Connector(loop, self._own_workers)
+        self._web, self._grpc = HttpChecks(connector), GrpcChecks(connector)
         self.ports = Ports(loop, self._own_workers)
 
     # -- entries
@@ -317,6 +325,8 @@ class Checker:
                 where = _where(check, one.entry)
                 timeout = check.timeout_ms / 1000
                 return Connecting(self._loop, workers, where, timeout, done, barred=barred).cancel
+            case "grpc":
+                return self._grpc.ask(check, _where(check, one.entry), barred, workers, done)
             case "exec":
                 return self._run(one, check, done)
             case "port":
@@ -437,8 +447,8 @@ def _nothing() -> None:
 
 
 def _where(check: Check, entry: Checked) -> tuple[str, int]:
-    if check.target is not None:
-        return split_host_port(check.target)
+    if check.host_port is not None:
+        return split_host_port(check.host_port)
     assert entry.port is not None
     return entry.address, entry.port
 

@@ -1,7 +1,7 @@
 """The requests of an `http` check: the first, and those after redirects. Pure.
 
-The headers of a check go to its own site alone: the scheme, host and port of its URL. Another port
-of the same host may belong to another user.
+The headers, the method and the body of a check go to its own site alone: the scheme, host and port
+of its URL. Another port of the same host may belong to another user.
 """
 
 from typing import NamedTuple
@@ -10,13 +10,17 @@ from urllib.parse import SplitResult, quote, urljoin, urlsplit
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Header
 
 PORTS = {"http": 80, "https": 443}
+REPEATS = (307, 308)  # the redirects that preserve the method and the body
+WITH_CONTENT = ("POST", "PUT", "PATCH")  # servers want their length even if it is 0
 
 
 class Request(NamedTuple):
-    """A GET of a URL, with the headers of its check that may be sent there."""
+    """A request for a URL, with what its check may send there."""
 
     at: SplitResult
-    header: Header
+    header: Header = ()
+    method: str = "GET"
+    body: str = ""
 
     def encode(self) -> bytes:
         """Return the request as it is sent."""
@@ -32,21 +36,29 @@ class Request(NamedTuple):
         given = {name.lower() for name, _ in self.header}
         fields = [it for it in defaults if it[0].lower() not in given]
         fields += [(CHECK_HEADER, "1"), *self.header, ("Connection", "close")]
-        lines = [f"GET {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields)]
-        return "\r\n".join([*lines, "", ""]).encode()
+        if self.body or self.method in WITH_CONTENT:
+            fields.append(("Content-Length", str(len(self.body.encode()))))
+        lines = [
+            f"{self.method} {target} HTTP/1.1",
+            *(f"{name}: {value}" for name, value in fields),
+        ]
+        return "\r\n".join([*lines, "", self.body]).encode()
 
-    def redirected(self, location: str) -> "Request":
+    def redirected(self, status: int, location: str) -> "Request":
         """Return the request that follows a `Location`. Raises ValueError."""
         # Servers send raw UTF-8 here. Other bytes are preserved, for `encode` to quote.
         url = urljoin(self.at.geturl(), location.encode("latin-1").decode(errors="surrogateescape"))
         to = urlsplit(url)
         if to.scheme not in PORTS or not to.hostname:
             raise ValueError(f"redirected to {url}, which is not a URL of http or https")
+        repeated = self
+        if status not in REPEATS:
+            repeated = Request(to, self.header, "HEAD" if self.method == "HEAD" else "GET")
         if _site(to) in self._sites_by_name():
-            return Request(to._replace(netloc=self.at.netloc), self.header)
+            return repeated._replace(at=to._replace(netloc=self.at.netloc))
         here, host = _site(self.at), self.at.hostname
         upgraded = (here, _site(to)) == (("http", host, 80), ("https", host, 443))
-        return Request(to, self.header if _site(to) == here or upgraded else ())
+        return repeated._replace(at=to) if _site(to) == here or upgraded else Request(to)
 
     def _sites_by_name(self) -> list[tuple[str, str | None, int]]:
         """Return what a server calls itself that takes its name from the header `Host`.

@@ -12,6 +12,7 @@ from discoagent.core.entry import Entry
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
 from discoagent.model.instance import unpack_owner
+from discoagent.system.extras import missing
 
 PORT_INTERVAL_MS = 250  # interval of checks whether the process listens
 
@@ -109,6 +110,8 @@ class Admission:
                     f"checks: {check} needs a port: set that of the instance, or name HOST:PORT",
                     field="checks",
                 )
+            if check.kind == "grpc" and (problem := missing("grpclib")):
+                raise Refused(f"checks: {check}: {problem}", kind="check", field="checks")
             if check.kind == "exec" and not here:
                 raise Refused(
                     f"checks: {check} would run on the agent's host, outside of this container: "

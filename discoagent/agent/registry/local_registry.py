@@ -31,6 +31,7 @@ from discoagent.agent.registry.node_checks import NodeChecks
 from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
+from discoagent.agent.stored_checks import from_store
 from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.endpoints import parse
@@ -198,7 +199,8 @@ def restore(
                 lifetimes.tombstones.names[row.id] = None
                 restored.kept.append(row)
             continue
-        body = lifetimes.node.restored(row.body) if row.kind == Kind.SERVICE else row.body
+        body = from_store(row).body
+        body = lifetimes.node.restored(body) if row.kind == Kind.SERVICE else body
         entry = Entry(Kind(row.kind), row.name, row.id, row.owner, body)
         try:
             bound = _bound(row, entry, lifetimes, boot, wall_ms)

@@ -5,6 +5,7 @@ server     the sockets, UDP and TCP
 responder  a query as bytes -> the answer as bytes. Pure
 aliases    the addresses behind instances whose address is a host name. Pure
 resolver   lookups by the host's resolver, in threads, and their cache
+reverse    the name of the node or of a service at an address. Pure
 zone       the names, and the addresses behind each, changed by each event. Pure
 
 dnspython parses the queries. The answers are packed here: dnspython takes 0.3 ms for 3 addresses,

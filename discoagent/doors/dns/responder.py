@@ -18,6 +18,7 @@ from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from discoagent.doors.dns.aliases import Aliases, Resolved
+from discoagent.doors.dns.reverse import Reverse, address_of
 from discoagent.doors.dns.zone import NO_HOSTS, Hosts, Zone, canonical
 
 QUERY_BYTES_MAX = 1_232
@@ -29,6 +30,7 @@ POINTER_MAX = 0x3FFF
 CACHED_ANSWERS = 8  # to one question
 CACHED_BYTES_MAX = 16 << 20
 CACHED_OVERHEAD = 500  # bytes that an answer takes beside its records
+CONSUL = ("consul",)  # the domain of its clients
 ANSWER, AUTHORITY, ADDITIONAL = range(3)
 
 _HEADER = struct.Struct(">HHHHHH")
@@ -96,6 +98,7 @@ class Responder:
         ttl: int,
         serial: Callable[[], int | None],
         resolved: Callable[[str], Resolved],
+        reverse: Reverse | None = None,
     ) -> None:
         """`ttl` in seconds; `serial`: the number of the last change, None while it is not known.
 
@@ -103,11 +106,13 @@ class Responder:
         """
         self._resolved = resolved
         self._zone = zone
+        self._reverse = reverse or Reverse()
         self._ttl = ttl
         self._serial = serial
         self._cache = AnswerCache()
         named = [Domain(tuple(it.split(".")), packed_name(it)) for it in domains]
         self._domains = sorted(named, key=lambda it: -len(it.labels))  # the longest match wins
+        self._of_pointers = next((it for it in named if it.labels == CONSUL), named[0])
         # With the domains `consul` and `a.b.consul`, the name `b.consul` exists.
         self._parents = {it.labels[at:] for it in named for at in range(1, len(it.labels))}
 
@@ -143,11 +148,14 @@ class Responder:
             return None, Sections(question.rcode)
         domain = self._domain(question.labels) if allowed else None
         if domain is None:
-            return None, Sections(Rcode.REFUSED)
+            address = address_of(question.labels) if allowed else None
+            return None, self._pointer(question, address, serial)
         if serial is None:
             return None, Sections(Rcode.SERVFAIL)
         names = question.labels[: -len(domain.labels)]
         hosts = self._zone.find(names) or (NO_HOSTS if question.labels in self._parents else None)
+        if hosts is None and domain.labels == CONSUL and self._zone.is_elsewhere(names):
+            return None, Sections(Rcode.SERVFAIL)
         begin = _HEADER.size + len(question.wire)
         end = (TCP_BYTES if tcp else question.limit) - len(question.opt)
         packer = Packer(domain, begin, end, ttl=self._ttl, truncates=not tcp)
@@ -157,6 +165,20 @@ class Responder:
             packer.add_domain(question.type, serial)
         packer.add_soa_if_empty(serial)
         return hosts, packer.packed(Rcode.NXDOMAIN if hosts is None else Rcode.NOERROR)
+
+    def _pointer(self, question: Question, address: bytes | None, serial: int | None) -> Sections:
+        """Answer a reverse lookup. Other addresses are refused, so that resolvers ask elsewhere."""
+        if address is not None and serial is None:
+            return Sections(Rcode.SERVFAIL)
+        domain = self._of_pointers
+        name = address and self._reverse.name(address, ".".join(domain.labels))
+        if not name:
+            return Sections(Rcode.REFUSED)
+        if question.type not in (RdataType.PTR, RdataType.ANY):
+            return Sections(Rcode.NOERROR, AA)
+        data = packed_name(name)  # with the question it fits into 512 bytes
+        record = _QUESTION_NAME + _RECORD.pack(RdataType.PTR, RdataClass.IN, self._ttl, len(data))
+        return Sections(Rcode.NOERROR, AA, (1, 0, 0), record + data)
 
     def _add(self, packer: "Packer", wanted: int, hosts: Hosts, *, final: bool) -> bool:
         """Add the records of hosts; return False if their host names give no answer."""
@@ -307,10 +329,10 @@ class Packer:
         for data in self._selected(contents):
             self._complete &= self._add(ANSWER, _QUESTION_NAME, kind, data)
 
-    def _add_services(self, ports: Sequence[tuple[int, str | bytes]]) -> None:
+    def _add_services(self, ports: Sequence[tuple[int, int, str | bytes]]) -> None:
         """Add SRV records, then the addresses of their targets as far as they fit."""
         targets: dict[bytes, tuple[int, bytes]] = {}
-        for port, address in self._selected(ports):
+        for weight, port, address in self._selected(ports):
             place = self._place + len(_QUESTION_NAME) + _RECORD.size + _SERVICE.size
             if isinstance(address, bytes):
                 name = self._target(address)
@@ -318,7 +340,7 @@ class Packer:
             else:
                 name = packed_name(address)
                 self._named.setdefault(canonical(address), _owner(place, name))
-            data = _SERVICE.pack(1, 1, port) + name
+            data = _SERVICE.pack(1, weight, port) + name
             self._complete &= self._add(ANSWER, _QUESTION_NAME, RdataType.SRV, data)
         if not self._complete:
             return

@@ -19,6 +19,7 @@ from discoagent import endpoints
 from discoagent.config.settings import DnsSettings
 from discoagent.doors.dns.resolver import HostResolver
 from discoagent.doors.dns.responder import Responder, UnresolvedError
+from discoagent.doors.dns.reverse import Reverse
 from discoagent.doors.dns.zone import Zone
 from discoagent.doors.follower import Follower
 from discoagent.doors.program import connections_max
@@ -42,17 +43,25 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
     datagrams, listener = await _bound(settings.listen)
     host, port = listener.getsockname()[:2]
     zone = Zone([] if endpoints.is_wildcard(host) else [host], settings.datacenter, _warn_once())
+    reverse = Reverse(settings.datacenter)
     follower.subscribe(zone.apply)
+    follower.subscribe(reverse.apply)
 
     def serial() -> int | None:
         if not follower.current:
             return None
         zone.take_members(follower.members)
+        reverse.take_members(follower.members)
         return follower.index
 
     resolver = HostResolver()
     responder = Responder(
-        zone, settings.domains, ttl=round(settings.ttl), serial=serial, resolved=resolver.cached
+        zone,
+        settings.domains,
+        ttl=round(settings.ttl),
+        serial=serial,
+        resolved=resolver.cached,
+        reverse=reverse,
     )
     door = DnsServer(responder, resolver, may_ask(settings.allow))
     loop = asyncio.get_running_loop()

@@ -9,10 +9,14 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cached_property, lru_cache
 
 from discoagent import endpoints
+from discoagent.consul.names import service_name
+from discoagent.core.names import is_name
 from discoagent.model.instance import Instance, Member, ServiceEvent
 
 STRING_BYTES_MAX = 255  # of a string in a TXT record
 NAMES_MAX = 256  # host names that are resolved for one answer
+WEIGHT_MAX = 65_535
+NO_STRING = b"\0"  # a TXT record has at least one, which may be empty
 PACKED_BYTES = {4: socket.AF_INET, 16: socket.AF_INET6}
 PRESENT = frozenset({"alive", "suspect", "restarting"})
 
@@ -25,8 +29,14 @@ class Hosts:
     current = False
     """True as long as the zone would return the same object for the same name."""
 
-    def __init__(self, instances: Sequence[Instance] = (), addresses: Iterable[str] = ()) -> None:
-        """`addresses` without `instances` are those of a node, which has neither port nor meta."""
+    def __init__(
+        self,
+        instances: Sequence[Instance] = (),
+        addresses: Iterable[str] = (),
+        labels: Mapping[str, str] | None = None,
+    ) -> None:
+        """`addresses` and `labels` without `instances` are those of a node, which has no port."""
+        self._labels = labels or {}
         self._instances = instances
         self._addresses = addresses or (it.address for it in instances)
 
@@ -63,15 +73,21 @@ class Hosts:
         return self.names[0] if len(self.names) == 1 and not (self.ipv4 or self.ipv6) else None
 
     @cached_property
-    def ports(self) -> list[tuple[int, str | bytes]]:
-        """The port and the address, packed or a host name, of each instance with a port."""
-        pairs = ((it.port, packed(it.address)) for it in self._instances if it.port is not None)
-        return list(dict.fromkeys(pairs))
+    def ports(self) -> list[tuple[int, int, str | bytes]]:
+        """Each distinct port with its address, packed or a host name, behind its highest weight."""
+        weights: dict[tuple[int, str | bytes], int] = {}
+        for it in self._instances:
+            if it.port is not None:
+                place = it.port, packed(it.address)
+                weights[place] = max(_weight(it), weights.get(place, 0))
+        return [(weight, *place) for place, weight in weights.items()]
 
     @cached_property
     def texts(self) -> list[bytes]:
-        """The meta of each instance as strings `k=v`, without those that are too long for DNS."""
-        return list(dict.fromkeys(_strings(it.meta) for it in self._instances))
+        """Each meta, or each label, as strings `k=v`, without those that are too long for DNS."""
+        labels = filter(None, (_strings({key: value}) for key, value in self._labels.items()))
+        metas = (_strings(it.meta) or NO_STRING for it in self._instances)
+        return list(dict.fromkeys((*labels, *metas)))
 
 
 @lru_cache(maxsize=16_384)
@@ -89,10 +105,15 @@ def canonical(name: str) -> str:
 
 
 def _strings(meta: Mapping[str, str]) -> bytes:
-    """Return the contents of a TXT record, which has at least one string."""
+    """Return the contents of a TXT record."""
     strings = [f"{key}={value}".encode() for key, value in meta.items()]
     short = [bytes((len(it),)) + it for it in strings if len(it) <= STRING_BYTES_MAX]
-    return b"".join(short) or b"\0"
+    return b"".join(short)
+
+
+def _weight(instance: Instance) -> int:
+    weights = instance.weights or {}
+    return min(weights.get("warning" if instance.state == "warning" else "passing", 1), WEIGHT_MAX)
 
 
 class _Service:
@@ -185,6 +206,15 @@ class Zone:
             return NO_HOSTS
         return self._in_datacenter(tuple(labels)) if self._suffixes else self._in_any(labels)
 
+    def is_elsewhere(self, labels: Sequence[str]) -> bool:
+        """Return whether a name has the form of one in another datacenter."""
+        if labels and labels[-1] == "dc":
+            labels = labels[:-1]
+        if not self._suffixes or len(labels) < 3 or labels[-1] in self._kinds:
+            return False
+        own = self._suffixes[0]
+        return labels[-2] in self._kinds and tuple(labels[-len(own) :]) != own
+
     def _in_datacenter(self, labels: tuple[str, ...]) -> Hosts | None:
         """Find a name that has this datacenter or none. A datacenter may be called `node`, too."""
         found = self._local(labels)
@@ -203,7 +233,7 @@ class Zone:
             labels = labels[:-1]
             if len(labels) < 2:
                 return NO_HOSTS
-        if labels[-1] in self._kinds:
+        if labels[-1] in self._kinds or _is_srv(labels):
             return self._local(labels)
         if len(labels) == 1:
             return self._local(labels) or NO_HOSTS  # a datacenter, which has names below it
@@ -213,6 +243,8 @@ class Zone:
 
     def _local(self, labels: Sequence[str]) -> Hosts | None:
         """Find a name without a datacenter."""
+        if _is_srv(labels):
+            return self._service(list(labels))
         *names, kind = labels
         if kind not in self._kinds:
             return self._server if kind == "ns" and not names else None
@@ -242,6 +274,8 @@ class Zone:
         return self._longer(labels, lambda service: service.ids)
 
     def _named(self, name: str) -> _Service | None:
+        if not is_name(name):  # one of Consul's, whose bytes were read as Latin-1
+            name = service_name(name.encode("latin-1").decode(errors="replace")).lower()
         return self._services.get(name.rpartition(".")[2], {}).get(name)
 
     def _tagged(self, name: str, tag: str | None) -> Hosts | None:
@@ -287,6 +321,11 @@ class Zone:
 NO_HOSTS = Hosts()
 
 
+def _is_srv(labels: Sequence[str]) -> bool:
+    """Return whether these may be `_NAME._tcp` without `service`, or the end of that."""
+    return labels[-1].startswith("_") and (len(labels) < 2 or labels[-2] != "service")
+
+
 def _readings(labels: list[str]) -> Iterator[tuple[str | None, str]]:
     """Yield each possible meaning of the labels: a tag, or None, and the name of a service."""
     *names, last = labels
@@ -318,9 +357,14 @@ def _rank(member: Member) -> tuple[bool, bool, str]:
 
 
 def _hosts_of(member: Member) -> Hosts:
+    if member.state not in PRESENT:
+        return Hosts()
+    return Hosts(addresses=[host_of(member)], labels=member.labels)
+
+
+def host_of(member: Member) -> str:
     """Return the address of a node, without its port."""
-    host = member.address.rpartition(":")[0].strip("[]")
-    return Hosts(addresses=[host] if member.state in PRESENT else [])
+    return member.address.rpartition(":")[0].strip("[]")
 
 
 def _address(labels: list[str]) -> Hosts | None:

@@ -8,7 +8,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from discoagent.agent.health import http_check
+from discoagent.agent.health import connector, http_check
+from discoagent.agent.health.connector import Connector
 from discoagent.agent.health.http_check import BODY_BYTES_MAX, HttpChecks
 from discoagent.agent.health.http_request import Request
 from discoagent.agent.health.state import CheckOutcome
@@ -45,7 +46,7 @@ async def asked(
     outcome: asyncio.Future[CheckOutcome] = loop.create_future()
     try:
         check = Check.http(url, timeout=within, **options)
-        HttpChecks(loop, workers).ask(check, url, barred, workers, outcome.set_result)
+        HttpChecks(Connector(loop, workers)).ask(check, url, barred, workers, outcome.set_result)
         async with asyncio.timeout(DEADLINE):
             return await outcome
     finally:
@@ -199,7 +200,7 @@ def test_headers_replace_those_of_the_agent_and_are_hidden_in_the_output():
 def test_headers_follow_a_redirect_within_their_site_alone(start, locations, url, with_headers):
     request = Request(urlsplit(start), (("Host", "shop.example"), ("X-Key", "s3cret")))
     for location in locations:
-        request = request.redirected(location)
+        request = request.redirected(302, location)
 
     assert (request.at.geturl(), b"s3cret" in request.encode()) == (url, with_headers)
 
@@ -449,19 +450,19 @@ def test_the_server_name_is_for_the_host_of_the_check(host, pem, monkeypatch):
 
 def test_certificates_that_cannot_be_loaded_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next check loads them again."""
-    load = http_check._load
+    load = connector._verified
 
     def fail() -> ssl.SSLContext:
-        monkeypatch.setattr(http_check, "_load", load)
+        monkeypatch.setattr(connector, "_verified", load)
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setenv("SSL_CERT_FILE", str(TRUSTED_BY_NOBODY))
-    monkeypatch.setattr(http_check, "_load", fail)
+    monkeypatch.setattr(connector, "_verified", fail)
 
     async def story() -> list[str]:
         loop = asyncio.get_running_loop()
         workers = Workers(loop)
-        web = HttpChecks(loop, workers)
+        web = HttpChecks(Connector(loop, workers))
         states = []
         async with serving(says("200 OK"), certified()) as port, asyncio.timeout(DEADLINE):
             check = Check.http(f"https://localhost:{port}/", timeout=PATIENT)
@@ -489,13 +490,13 @@ def test_a_cancelled_check_has_no_outcome() -> None:
             await never_answers(reader, writer)
 
         async with serving(handle) as port:
-            web = HttpChecks(loop, workers)
+            web = HttpChecks(Connector(loop, workers))
             check = Check.http(f"http://127.0.0.1:{port}/", timeout=PATIENT)
             cancel = web.ask(check, str(check.target), nowhere, workers, outcomes.append)
             async with asyncio.timeout(DEADLINE):
                 await reached
             cancel()
-            await asyncio.gather(*web._asking, return_exceptions=True)
+            await asyncio.gather(*web._connector._running, return_exceptions=True)
         workers.close()
         return outcomes
 
@@ -508,7 +509,7 @@ def test_a_check_that_is_cancelled_in_any_turn_does_not_fail_the_next():
     async def story():
         loop = asyncio.get_running_loop()
         workers = Workers(loop)
-        web, outcomes = HttpChecks(loop, workers), asyncio.Queue()
+        web, outcomes = HttpChecks(Connector(loop, workers)), asyncio.Queue()
         async with serving(says("200 OK"), certified()) as port:
             url = f"https://127.0.0.1:{port}/"
             check = Check.http(url, timeout=PATIENT, tls_skip_verify=True)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.health import http_check, targets
+from discoagent.agent.health import connector, targets
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.config import config
 from discoagent.config.config import ConfigError
@@ -91,7 +91,7 @@ def led(to: Callable[[int], str], *, redirected: bool) -> tuple[CheckOutcome, in
 def test_http(host: str, redirected: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rule applies to the address of the connection, whatever the URL or a redirect names."""
 
-    monkeypatch.setattr(http_check, "addresses_of", lambda _host, _port: [ELSEWHERE])
+    monkeypatch.setattr(connector, "addresses_of", lambda _host, _port: [ELSEWHERE])
     outcome, reached = led(lambda port: f"http://{host}:{port}/", redirected=redirected)
 
     assert reached == 0

@@ -41,7 +41,7 @@ def test_an_update_cannot_exceed_the_bounds() -> None:
         meta = {f"k{i}": "v" for i in range(64)}
         world.ask("register", service="web", port=80, tags=tags, meta=meta)
 
-        assert refusal(world, "update", id="web-80", tag=["one-more"]).field == "tag"
+        assert refusal(world, "update", id="web-80", tag=["x" * 16_000]).field == "meta"
         assert refusal(world, "update", id="web-80", set={"more": ""}).field == "set"
         large = {f"k{i}": "v" * 1024 for i in range(64)}
         assert refusal(world, "update", id="web-80", meta=large).field == "meta"

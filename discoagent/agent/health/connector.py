@@ -1,0 +1,139 @@
+"""What `http` and `grpc` checks share: their tasks, their connections, and the settings of TLS.
+
+Certificates are verified with those of the system, or of SSL_CERT_FILE. They are loaded in a thread
+when the first check needs them, because that would block the event loop for too long.
+"""
+
+import asyncio
+import os
+import ssl
+from collections.abc import Awaitable, Callable, Hashable
+from errno import EACCES, ECONNREFUSED
+from socket import AF_INET, AF_INET6, SOCK_NONBLOCK, SOCK_STREAM, socket
+from typing import Any, TypeVar
+
+from discoagent.agent.health.state import CheckOutcome, error_text
+from discoagent.agent.health.targets import Barred
+from discoagent.agent.health.tcp_check import Done, addresses_of, is_to_itself
+from discoagent.agent.host.threads import Workers
+from discoagent.endpoints import is_literal
+from discoagent.model.check import CRITICAL, Check
+
+GOODBYE_SECONDS = 1.0  # for the end of a TLS connection
+
+T = TypeVar("T")
+Cancel = Callable[[], object]
+
+
+class Connector:
+    """Runs checks that are coroutines, and connects for them."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, workers: Workers) -> None:
+        """`workers` load certificates and libraries."""
+        self.loop = loop
+        self._workers = workers
+        self._loaded: dict[Hashable, asyncio.Future[Any]] = {}
+        self._running: set[asyncio.Task[None]] = set()
+
+    def start(self, check: Check, run: Callable[[], Awaitable[CheckOutcome]], done: Done) -> Cancel:
+        """Run a check; `done` is called once, unless the returned function is called first."""
+
+        async def report() -> None:
+            try:
+                outcome = await run()
+            except TimeoutError:
+                outcome = CheckOutcome.failed(f"no answer within {check.timeout_ms / 1000:g} s")
+            except OSError as error:
+                outcome = CheckOutcome.of_error(error)
+            except Exception as error:  # noqa: BLE001 - no response may end the agent
+                outcome = CheckOutcome(CRITICAL, error_text(error), "no valid response")
+            done(outcome)
+
+        task = self.loop.create_task(report())
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+        return task.cancel
+
+    async def load(self, function: Callable[..., T], *arguments: Hashable) -> T:
+        """Return the result of a slow function. It is called once, unless it fails."""
+        key = (function, arguments)
+        if key not in self._loaded:
+            self._loaded[key] = self._workers.do(lambda: function(*arguments))
+        try:
+            loaded: T = await asyncio.shield(self._loaded[key])
+        except Exception:
+            self._loaded.pop(key, None)
+            raise
+        return loaded
+
+    async def tls(self, check: Check, host: str, *protocols: str) -> dict[str, Any]:
+        """Return asyncio's arguments for TLS to a host. `protocols` are offered by ALPN."""
+        make = _unverified if check.tls_skip_verify else _verified
+        return {
+            "ssl": await self.load(_context, make, protocols),
+            "server_hostname": (check.tls_server_name or host).removesuffix("."),
+            "ssl_shutdown_timeout": GOODBYE_SECONDS,
+        }
+
+    async def connect(
+        self,
+        where: tuple[str, int],
+        barred: Barred,
+        workers: Workers,
+        take: Callable[[socket], Awaitable[T]],
+    ) -> T:
+        """Connect to the first address of a host that accepts; `take` hands the socket to the loop.
+
+        `workers` resolve host names.
+        """
+        host, port = where
+        found = [host] if is_literal(host) else await workers.do(lambda: addresses_of(host, port))
+        problem = OSError(f"{host} has no address")
+        for address in found:
+            if why := barred(address):
+                problem = OSError(EACCES, why)
+                continue
+            connection = socket(
+                AF_INET6 if ":" in address else AF_INET, SOCK_STREAM | SOCK_NONBLOCK
+            )
+            try:
+                await self._reach(connection, (address, port))
+                return await take(connection)
+            except Exception as error:  # not if cancelled: then the loop uses the socket to end TLS
+                connection.close()
+                if not isinstance(error, OSError):
+                    raise
+                problem = error
+        raise problem
+
+    async def _reach(self, connection: socket, where: tuple[str, int]) -> None:
+        """Connect a socket, or close it."""
+        try:
+            await self.loop.sock_connect(connection, where)
+            if is_to_itself(connection):
+                raise OSError(ECONNREFUSED, os.strerror(ECONNREFUSED))  # noqa: TRY301
+        except BaseException:
+            connection.close()
+            raise
+
+
+def _context(make: Callable[[], ssl.SSLContext], protocols: tuple[str, ...]) -> ssl.SSLContext:
+    context = make()
+    if protocols:
+        context.set_alpn_protocols(protocols)
+    return context
+
+
+def _verified() -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    # The same rules on every Python. 3.13 sets both flags; the strict one refuses many private CAs.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def _unverified() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return context

@@ -1,0 +1,54 @@
+"""The `grpc` check: a call of `grpc.health.v1.Health/Check` on a new connection.
+
+Only SERVING passes. The library is grpclib, which runs in the event loop on a socket of ours:
+grpcio cannot skip the verification of a certificate, connects by itself, and starts threads.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from discoagent.agent.health.connector import Cancel, Connector
+from discoagent.agent.health.state import CheckOutcome
+from discoagent.agent.health.targets import Barred
+from discoagent.agent.health.tcp_check import Done
+from discoagent.agent.host.threads import Workers
+from discoagent.model.check import Check
+from discoagent.system.extras import missing
+
+
+class GrpcChecks:
+    """Runs `grpc` checks."""
+
+    def __init__(self, connector: Connector) -> None:
+        self._connector = connector
+
+    def ask(
+        self, check: Check, where: tuple[str, int], barred: Barred, workers: Workers, done: Done
+    ) -> Cancel:
+        """Call a server; `done` is called once, unless the returned function is called first.
+
+        `workers` resolve host names.
+        """
+        return self._connector.start(check, partial(self._ask, check, where, barred, workers), done)
+
+    async def _ask(
+        self, check: Check, where: tuple[str, int], barred: Barred, workers: Workers
+    ) -> CheckOutcome:
+        connector = self._connector
+        try:
+            call = await connector.load(_load)
+        except ImportError as error:  # the check was stored, and the library is gone
+            return CheckOutcome.failed(str(error))
+        tls = await connector.tls(check, where[0], "h2") if check.tls else {}
+        name = (check.target or "").partition("/")[2]
+        async with asyncio.timeout(check.timeout_ms / 1000):
+            return await call(where, name, tls, partial(connector.connect, where, barred, workers))
+
+
+def _load() -> Callable[..., Awaitable[CheckOutcome]]:
+    if problem := missing("grpclib"):
+        raise ImportError(problem)
+    from discoagent.agent.health.grpc_call import ask_health
+
+    return ask_health
