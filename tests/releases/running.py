@@ -111,6 +111,12 @@ class Host:
         with Raw(self.socket) as raw:
             raw.watch(caught_up=True).until(lambda event: event.kind == "caught-up")
 
+    def door(self, code, script):
+        """Start a door of this code, and return its port."""
+        argv = [*code.command(script), "--socket", self.socket, "--listen", "127.0.0.1:0"]
+        program = self._site.enter_context(Running(argv, code.environment))
+        return int(program.line(r"^ready listen=\S+:(\d+)$")[1])
+
     def application(self, code):
         """Start an `Application` on this code's library; return a function that calls a method."""
         argv = [sys.executable, "-P", str(Path(__file__).with_name("application.py")), self.socket]

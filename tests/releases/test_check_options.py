@@ -97,3 +97,24 @@ def test_grpc_and_long_intervals(code_of, release):
             wait_until(lambda: new.ask("get", id="shop")["checks"][0]["output"] == "connected")
             send_change(new, "later", [old])
             assert "shop/shop@a" in old.names()
+
+
+@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+def test_a_check_cannot_write_through_its_door(code_of, release):
+    """The door is not restarted with the agent, and does not know the header of today's checks."""
+    with Site() as site:
+        new = site.host("a").start(TODAY)
+        port = new.door(code_of(release), "discoagent-http")
+        header = {"Origin": f"http://127.0.0.1:{port}", "Sec-Fetch-Site": "none"}
+        options = {"method": "PUT", "header": header}
+        checks = [
+            Check.http(f"http://127.0.0.1:{port}{path}", "1h", "30s", body=body, **options).packed()
+            for path, body in (
+                ("/v1/%69nstances/made/one", '{"ttl": "1h"}'),
+                ("/v1/agent/service/register", '{"Name": "made"}'),
+            )
+        ]
+        new.ask("register", service="spy", lifetime=["static"], checks=checks)
+        wait_until(lambda: all(it["output"] for it in new.ask("get", id="spy")["checks"]))
+
+        assert [it["output"][:3] for it in new.ask("get", id="spy")["checks"]] == ["403", "403"]

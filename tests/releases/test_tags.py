@@ -7,7 +7,7 @@ import dns.query
 import pytest
 
 from tests.doors.door import ask
-from tests.processes import DEADLINE, Running
+from tests.processes import DEADLINE
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site, send_change
 
@@ -23,11 +23,6 @@ def test_its_agent_client_doors_and_store(code_of, release):
     def tags_at(host):
         return json.loads(code.discoctl(host, "get", "shop/shop-80@a", "-o", "json"))["tags"]
 
-    def door(name):
-        argv = [*code.command(name), "--socket", old.socket, "--listen", "127.0.0.1:0"]
-        running = site.enter_context(Running(argv, code.environment))
-        return int(running.line(r"^ready listen=\S+:(\d+)$")[1])
-
     with Site() as site:
         new, old = site.cluster(TODAY, code)
         new.ask("register", service="shop", port=80, tags=TAGS, lifetime=["static"])
@@ -35,11 +30,15 @@ def test_its_agent_client_doors_and_store(code_of, release):
 
         assert tags_at(old) == tags_at(new) == TAGS
         assert old.dropped() == {}
-        if release.rollback:  # the first release has no doors either
-            (row,) = ask(door("discoagent-http"), "/v1/health/service/shop?tag=t1499").json
+        if release.rollback:
+            (row,) = ask(
+                old.door(code, "discoagent-http"), "/v1/health/service/shop?tag=t1499"
+            ).json
             assert row["Service"]["Tags"] == TAGS
             query = dns.message.make_query("t1499.shop.service.consul", "A")
-            assert dns.query.udp(query, "127.0.0.1", DEADLINE, door("discoagent-dns")).answer
+            assert dns.query.udp(
+                query, "127.0.0.1", DEADLINE, old.door(code, "discoagent-dns")
+            ).answer
 
             new.stop()
             assert tags_at(new.start(code)) == TAGS

@@ -112,8 +112,10 @@ def _strings(meta: Mapping[str, str]) -> bytes:
 
 
 def _weight(instance: Instance) -> int:
-    weights = instance.weights or {}
-    return min(weights.get("warning" if instance.state == "warning" else "passing", 1), WEIGHT_MAX)
+    weights = instance.weights
+    if weights is None:
+        return 1
+    return min(weights["warning" if instance.state == "warning" else "passing"], WEIGHT_MAX)
 
 
 class _Service:
