@@ -48,6 +48,10 @@ _FIELDS: Mapping[str, tuple[str, Read]] = {
     "updated_at": (TEXT, lambda it: it.updated_at),
     "ref": (TEXT, lambda it: it.ref),
     "reason": (TEXT, lambda it: it.reason),
+    "display_name": (TEXT, lambda it: it.display_name),
+    "weights.passing": (NUMBER, lambda it: it.weights and it.weights["passing"]),
+    "weights.warning": (NUMBER, lambda it: it.weights and it.weights["warning"]),
+    "tagged_addresses": (MAP, lambda it: it.tagged_addresses),
     **{
         f"{name}.{key}": (TEXT, _of_maint(name, key))
         for name in ("maint", "own_maint", "node_maint")

@@ -187,7 +187,7 @@ class Body(NamedTuple):
 
     def pack(self) -> bytes:
         """Return the packed bytes for an entry."""
-        fields = [
+        fields: list[Any] = [
             self.state,
             self.address,
             self.port,
@@ -345,7 +345,10 @@ class Instance:
             "node_maint": self.node_maint,
             "node_checks": list(self.node_checks),
             "reason": self.reason,
-            **{name: it for name in OWNER_EXTRAS if (it := getattr(self, name))},
+            "display_name": self.display_name,
+            "weights": self.weights,
+            "tagged_addresses": dict(self.tagged_addresses),
+            "tag_override": self.tag_override,
         }
 
     @classmethod

@@ -175,6 +175,10 @@ def test_an_instance_has_every_field(at_a: Agent, ask: Ask) -> None:
         "node_maint": None,
         "node_checks": [],
         "reason": None,
+        "display_name": None,
+        "weights": None,
+        "tagged_addresses": {},
+        "tag_override": False,
     }
     assert ask("list", "web", "--node", "a", "-o", "json").json[0]["id"] == "web-8080"
 

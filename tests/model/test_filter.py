@@ -196,10 +196,12 @@ def test_every_json_field_can_be_asked() -> None:
         }
 
     maints = ("maint", "own_maint", "node_maint")
-    nested = ("lifetime", "owner", *maints)
+    nested = ("lifetime", "owner", "weights", *maints)
     lease = Lifetime("lease", ttl_ms=1_000).to_json()
     maint: Json = {"reason": "disk", "until": None}
-    told = names(WEB.to_json() | dict.fromkeys(maints, maint)) | names(lease, "lifetime.")
+    filled = dict.fromkeys(maints, maint) | {"weights": {"passing": 1, "warning": 1}}
+    told = names(WEB.to_json() | filled) | names(lease, "lifetime.")
+    told.remove("tag_override")  # the language has no booleans
 
     assert set(FIELDS) == told | {"meta.KEY"}
 

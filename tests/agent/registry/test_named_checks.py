@@ -218,11 +218,13 @@ def test_registering_again_does_not_put_the_deadline_off(disco):
 
 def test_extras_are_replaced_by_a_registration_and_stay_over_other_changes(disco):
     def extras(instance):
-        return {name: it for name, it in instance.to_json().items() if name in EXTRAS}
+        return {name: it for name, it in instance.to_json().items() if name in EXTRAS and it}
 
     made = disco.register("web", **EXTRAS).instance
 
     assert disco.register("web", **EXTRAS).instance == made
+    wanted = 'display_name == "Order API" and weights.warning < 1 and "wan" in tagged_addresses'
+    assert disco.list(filter=wanted) == [made]
     assert extras(disco.update("web", tag="v2")) == extras(disco.maint("web")[0]) == EXTRAS
     assert extras(disco.register("web", tag_override=True).instance) == {"tag_override": True}
 
