@@ -110,7 +110,7 @@ def _tidied(value: object, known: Collection[str]) -> object:
     return block
 
 
-def _merged(value: object) -> object:
+def _merged(value: object) -> Any:
     """Return repeated blocks as one. Tools that turn HCL into JSON write even one as a list."""
     if isinstance(value, list) and all(isinstance(it, dict) for it in value):
         return {key: each for it in value for key, each in it.items()}

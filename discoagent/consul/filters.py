@@ -155,9 +155,8 @@ class _Parser:
 
     def _comparison(self) -> Test:
         left = self._term()
-        for words in (("in",), ("not", "in")):
-            if self._take(*words):
-                return self._test(self._term(), "contains", left, negated="not" in words)
+        if (negated := self._take("not", "in")) or self._take("in"):
+            return self._test(self._term(), "contains", left, negated=negated)
         for words, (operator, negated) in _OPERATORS.items():
             if self._take(*words):
                 value = left if operator == "is not empty" else self._term()
