@@ -72,6 +72,7 @@ member_records = st.builds(
     boot=names | st.just(""),
     keys=st.lists(fingerprints, max_size=3).map(tuple),
     ring=fingerprints,
+    health=st.binary(max_size=8),
 )
 _bodies = st.binary(max_size=40)
 entries = st.one_of(

@@ -296,3 +296,13 @@ def test_an_unreadable_entry_breaks_no_list(agent: AgentProcess) -> None:
         assert asker.ask("services")["services"] == [["web", {"passing": 1}]]
         assert [event.instance for event in asker.watch().present()] == listed
         assert agent.status()["counters"]["mesh.router.entry"] == 2
+
+
+@pytest.mark.parametrize(
+    "health", [{}, [None], [["maint", "a\x1bb"], []], [None, [{"kind": "ttl", "id": "disk"}]]]
+)
+def test_the_health_of_a_node_that_cannot_be_read(health: object) -> None:
+    record = MemberRecord("127.0.0.1:1", "0.3.0", health=msgpack.packb(health))
+    entry = Entry(Kind.MEMBER, "", "", b"", record)
+
+    assert "health of a node" in refusal(DeltaMessage((delta(entry),)))
