@@ -108,7 +108,7 @@ def test_fields_of_a_later_version_are_passed_by() -> None:
     """Of whatever type and size, in the message and in each array of unlike fields within it."""
     cause = _grown(CAUSE)
     web = _grown(entry(cause=0))
-    member = _grown(entry(gap=1, kind=0, name="", id="", body=_grown(RECORD)))
+    member = _grown(entry(gap=1, kind=0, name="", id="", body=_grown([*RECORD, b""])))
     verdict = _grown(entry(gap=1, kind=3, body=_grown(WHO)))
     grown_delta = _grown([*WHO, 0, 9, 0, 0, 0, 0])
     grown_delta[4:8] = [cause], [b"o"], [web, member, verdict], [4, 0, 0]
