@@ -21,7 +21,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 AGENT: tuple[tuple[str, ...], ...] = (
     ("state_log",),
     ("effect_log", "host"),
-    ("private_options", "stored_checks"),
+    ("node_health", "private_options", "stored_checks"),
     ("lifetimes",),
     ("persistence",),
     ("driver",),
