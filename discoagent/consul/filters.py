@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 from discoagent.consul.go_strings import unescaped
 from discoagent.errors import FilterError, InvalidRequest, shorten
 from discoagent.model.filters import DEPTH_MAX, LENGTH_MAX
+from discoagent.system.extras import missing
 
 PATTERN_SIZE_MAX = 2_000  # RE2's instructions, for all patterns: the work for each byte of a text
 PATTERN_MEMORY = 512 * 1024  # bytes for one pattern; also ends the compilation of a huge one
@@ -242,7 +243,7 @@ class _Parser:
         try:
             import re2
         except ImportError:
-            raise ValueError("`matches` needs RE2 in the door: pip install google-re2") from None
+            raise ValueError(f"for `matches`, the door's {missing('re2')}") from None
         options = re2.Options()
         options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY
         try:

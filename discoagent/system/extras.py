@@ -11,6 +11,7 @@ OPTIONAL = {
     "grpclib": "grpclib>=0.4.8,<0.5",
     "httpx": "httpx>=0.28",
     "jinja2": "jinja2>=3.1",
+    "re2": "google-re2>=1.1.20240702",
     "requests": "requests>=2.32.3",
 }
 """The requirements of the extras, by the module that is imported."""

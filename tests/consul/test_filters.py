@@ -133,7 +133,7 @@ def test_without_re2_only_patterns_are_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "re2", None)
 
     assert parse("Service.ID == a", SHAPE)(ROWS[0])
-    with pytest.raises(InvalidRequest, match="pip install google-re2"):
+    with pytest.raises(InvalidRequest, match=r"google-re2 is missing: run .* install"):
         parse("Service.ID matches a", SHAPE)
 
 
