@@ -9,6 +9,8 @@ import dns.rcode
 import dns.rdatatype
 import pytest
 
+from discoagent.client.choice import WatchedInstances
+from discoagent.doors.dns import zone as module
 from discoagent.doors.dns.aliases import Resolved
 from discoagent.doors.dns.responder import EDNS_BYTES, QUERY_BYTES_MAX, UDP_BYTES, Responder
 from discoagent.doors.dns.zone import Zone
@@ -41,9 +43,24 @@ def instance(
     return Instance.from_row((service, id, "a", "", OWNER, body.pack()))
 
 
+class FedZone(Zone):
+    """A zone that holds the instances of its events, as the follower does for the real one."""
+
+    def __init__(self, *arguments):
+        self._held = WatchedInstances()
+        super().__init__(self._of, *arguments)
+
+    def _of(self, name):
+        return [it for it in self._held.all() if it.service.lower() == name]
+
+    def apply(self, event):
+        self._held.apply(event)
+        super().apply(event)
+
+
 def zone_of(*instances: Instance, datacenter: str | None = None) -> Zone:
     """Return a zone with these instances."""
-    zone = Zone(["127.0.0.1"], datacenter)
+    zone = FedZone(["127.0.0.1"], datacenter)
     for each in instances:
         zone.apply(ServiceEvent("added", "", each))
     zone.take_members(
@@ -264,6 +281,20 @@ def test_changes_apply_to_the_next_answer() -> None:
     assert summary(asked(door, "web.service.consul")) == ("NXDOMAIN", [])
 
 
+def test_only_the_records_last_asked_for_are_cached(monkeypatch):
+    """The others are made again, also after a change that came while they were not cached."""
+    monkeypatch.setattr(module, "MADE_MAX", 2)
+    zone = zone_of(*(instance(name, "1", f"10.0.0.{at}") for at, name in enumerate("xyz")))
+    door = responder(zone)
+    hosts = [zone.find([name, "service"]) for name in "xyz"]
+
+    assert summary(asked(door, "z.service.consul")) == ("NOERROR", ["A 10.0.0.2"])
+    assert [it.current for it in hosts] == [False, True, True]
+
+    zone.apply(ServiceEvent("updated", "", instance("x", "1", "10.0.0.9")))
+    assert summary(asked(door, "x.service.consul")) == ("NOERROR", ["A 10.0.0.9"])
+
+
 def rcode(of: Responder, query: dns.message.Message, *, allowed: bool = True) -> str:
     """Return the code of the answer to a query."""
     wire = of.answer(query.to_wire(), allowed=allowed)
@@ -277,7 +308,7 @@ def test_queries_that_are_not_served(small: Responder) -> None:
     assert rcode(small, dns.message.make_query("example.com", "A")) == "REFUSED"
     assert rcode(small, dns.message.make_query("consul", "TXT", rdclass="CH")) == "REFUSED"
     assert rcode(small, good, allowed=False) == "REFUSED"
-    assert rcode(responder(Zone(), serial=None), good) == "SERVFAIL"
+    assert rcode(responder(FedZone(), serial=None), good) == "SERVFAIL"
     assert rcode(small, dns.message.make_query("consul", "SOA", use_edns=1)) == "BADVERS"
 
     notify = dns.message.make_query("consul", "SOA")

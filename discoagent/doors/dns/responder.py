@@ -28,7 +28,7 @@ TCP_BYTES = 65_535
 RECORD_BYTES_LEAST = 16
 POINTER_MAX = 0x3FFF
 CACHED_ANSWERS = 8  # to one question
-CACHED_BYTES_MAX = 16 << 20
+CACHED_BYTES_MAX = 4 << 20
 CACHED_OVERHEAD = 500  # bytes that an answer takes beside its records
 CONSUL = ("consul",)  # the domain of its clients
 ANSWER, AUTHORITY, ADDITIONAL = range(3)
@@ -129,6 +129,7 @@ class Responder:
         cached = None if tcp or not allowed or serial is None else self._cache.get(query[2:])
         if cached is not None:
             return query[:2] + cached
+        self._zone.trim()
         question = parse(query[2:]) if len(query) <= QUERY_BYTES_MAX else MALFORMED
         hosts, found = self._look_up(question, serial, tcp=tcp, allowed=allowed, final=final)
         flags = QR | (int.from_bytes(query[2:4]) & _REPEATED) | found.flags | (found.rcode & 0xF)

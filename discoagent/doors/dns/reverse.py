@@ -1,6 +1,6 @@
 """Reverse lookups: the name of the node or of a service at an IP address. Pure."""
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Sequence
 
 from discoagent.config.settings import HttpSettings
@@ -8,28 +8,51 @@ from discoagent.core.names import is_dns_name
 from discoagent.doors.dns.zone import PRESENT, host_of, packed
 from discoagent.model.instance import Member, ServiceEvent
 
+BUCKETS = 1_024
+COUNT_DIGITS = 8
+
+
+class _Services:
+    """The services at each address, as lines `ADDRESS SERVICE COUNT` in a few long texts.
+
+    Each container has an address of its own, which in dicts would take as much as its instance.
+    """
+
+    def __init__(self) -> None:
+        self._buckets: defaultdict[int, bytearray] = defaultdict(bytearray)
+
+    def count(self, address: bytes, service: str, step: int) -> None:
+        """Change the number of the instances of a service at an address."""
+        lines = self._buckets[hash(address) % BUCKETS]
+        head = f"\n{address.hex()} {service} ".encode()
+        begin = lines.find(head)
+        if begin >= 0:
+            end = begin + len(head) + COUNT_DIGITS
+            step += int(lines[end - COUNT_DIGITS : end])
+            del lines[begin:end]
+        if step > 0:
+            lines += b"%b%0*d" % (head, COUNT_DIGITS, step)
+
+    def at(self, address: bytes) -> list[str]:
+        """Return the services at an address."""
+        lines = self._buckets[hash(address) % BUCKETS].decode()
+        return [it.partition(" ")[0] for it in lines.split(f"\n{address.hex()} ")[1:]]
+
 
 class Reverse:
     """The names by address. The events of the follower change them."""
 
     def __init__(self, datacenter: str | None = None) -> None:
         self._datacenter = datacenter or HttpSettings().datacenter
-        self._services: dict[str | bytes, Counter[str]] = {}  # the number of their instances
+        self._services = _Services()
         self._members: Sequence[Member] = ()
         self._nodes: tuple[Sequence[Member], dict[str | bytes, list[str]]] = ((), {})
 
     def apply(self, event: ServiceEvent) -> None:
         """Apply an event of the follower."""
-        after = None if event.kind == "removed" else event.instance
-        before = event.before or (event.instance if event.kind == "removed" else None)
-        if after is not None:
-            self._services.setdefault(packed(after.address), Counter())[after.service] += 1
-        if before is not None and (services := self._services.get(packed(before.address))):
-            services[before.service] -= 1
-            if services[before.service] <= 0:
-                del services[before.service]
-            if not services:
-                del self._services[packed(before.address)]
+        for it, step in ((event.instance, 1), (event.before, -1)):
+            if it is not None and isinstance(address := packed(it.address), bytes):
+                self._services.count(address, it.service, step)
 
     def take_members(self, members: Sequence[Member]) -> None:
         """Replace the nodes."""
@@ -42,8 +65,9 @@ class Reverse:
             for member in self._members:
                 if member.state in PRESENT:
                     self._nodes[1].setdefault(packed(host_of(member)), []).append(member.node)
-        for kind, known in (("node", self._nodes[1]), ("service", self._services)):
-            for name in sorted(known.get(address, ())):
+        nodes = self._nodes[1].get(address, [])
+        for kind, known in (("node", nodes), ("service", self._services.at(address))):
+            for name in sorted(known):
                 if is_dns_name(full := f"{name}.{kind}.{self._datacenter}.{domain}"):
                     return full
         return None

@@ -23,6 +23,7 @@ from discoagent.doors.dns.reverse import Reverse
 from discoagent.doors.dns.zone import Zone
 from discoagent.doors.follower import Follower
 from discoagent.doors.program import connections_max
+from discoagent.model.instance import Instance
 
 BURST = 64  # datagrams that are answered before other tasks get their turn
 DATAGRAM_BYTES = 4_096
@@ -42,7 +43,13 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
     """Answer from a follower until the block ends; the value is the address."""
     datagrams, listener = await _bound(settings.listen)
     host, port = listener.getsockname()[:2]
-    zone = Zone([] if endpoints.is_wildcard(host) else [host], settings.datacenter, _warn_once())
+
+    def read(name: str) -> list[Instance]:
+        return [it for each in follower.spellings(name) for it in follower.instances(each)]
+
+    zone = Zone(
+        read, [] if endpoints.is_wildcard(host) else [host], settings.datacenter, _warn_once()
+    )
     reverse = Reverse(settings.datacenter)
     follower.subscribe(zone.apply)
     follower.subscribe(reverse.apply)

@@ -1,10 +1,11 @@
 """The names that the DNS door knows, and the addresses behind them. Pure.
 
-`manual/dns.md` lists the forms of names. The events of the follower change the zone. Its queries
-are the labels before the domain, in lower case.
+`manual/dns.md` lists the forms of names. The zone reads the instances of the follower, whose events
+outdate what it has made of them. Its queries are the labels before the domain, in lower case.
 """
 
 import socket
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 
@@ -17,10 +18,12 @@ STRING_BYTES_MAX = 255  # of a string in a TXT record
 NAMES_MAX = 256  # host names that are resolved for one answer
 WEIGHT_MAX = 65_535
 NO_STRING = b"\0"  # a TXT record has at least one, which may be empty
+MADE_MAX = 5_000  # instances whose records are cached
 PACKED_BYTES = {4: socket.AF_INET, 16: socket.AF_INET6}
 PRESENT = frozenset({"alive", "suspect", "restarting"})
 
-Key = tuple[str, str, str]
+Read = Callable[[str], Sequence[Instance]]
+"""Return the instances of the services that have a name in any case."""
 
 
 class Hosts:
@@ -31,14 +34,14 @@ class Hosts:
 
     def __init__(
         self,
-        instances: Sequence[Instance] = (),
+        instances: Iterable[Instance] = (),
         addresses: Iterable[str] = (),
         labels: Mapping[str, str] | None = None,
     ) -> None:
         """`addresses` and `labels` without `instances` are those of a node, which has no port."""
         self._labels = labels or {}
         self._instances = instances
-        self._addresses = addresses or (it.address for it in instances)
+        self._addresses = addresses
 
     def expire(self) -> None:
         """Drop all data, because the zone has changed, and a cache may still refer to this."""
@@ -46,7 +49,8 @@ class Hosts:
 
     @cached_property
     def _distinct(self) -> list[str | bytes]:
-        return list(dict.fromkeys(map(packed, self._addresses)))
+        addresses = self._addresses or (it.address for it in self._instances)
+        return list(dict.fromkeys(map(packed, addresses)))
 
     @cached_property
     def ipv4(self) -> list[bytes]:
@@ -90,7 +94,7 @@ class Hosts:
         return list(dict.fromkeys((*labels, *metas)))
 
 
-@lru_cache(maxsize=16_384)
+@lru_cache(maxsize=4_096)
 def packed(address: str) -> str | bytes:
     """Return an IP address as bytes, and a host name as it is."""
     try:
@@ -118,30 +122,40 @@ def _weight(instance: Instance) -> int:
     return min(weights["warning" if instance.state == "warning" else "passing"], WEIGHT_MAX)
 
 
-class _Service:
-    """The instances of one name, which several services may share if they differ only by case."""
+class _Selection:
+    """Some instances of a name, read anew for each iteration, so that no cache holds them."""
 
-    def __init__(self) -> None:
-        self.instances: dict[Key, Instance] = {}
+    __slots__ = ("_name", "_read", "_tag")
+
+    def __init__(self, read: Read, name: str, tag: str | None) -> None:
+        self._read, self._name, self._tag = read, name, tag
+
+    def __iter__(self) -> Iterator[Instance]:
+        tag = self._tag
+        return (it for it in self._read(self._name) if it.usable and (tag is None or _has(it, tag)))
+
+
+class _Service:
+    """What was made of the instances of one name. Services that differ only by case share it."""
+
+    def __init__(self, read: Read, name: str) -> None:
+        self._read, self.name = read, name
         self.hosts: dict[str | None, Hosts] = {}  # by tag; made when asked for
 
     def expire(self) -> None:
-        """Drop what was made of the instances, because they have changed."""
+        """Outdate the hosts, to which a cache may still refer."""
         for hosts in self.hosts.values():
             hosts.expire()
-        self.hosts.clear()
-        vars(self).pop("tags", None)
-        vars(self).pop("ids", None)
 
     @cached_property
     def tags(self) -> frozenset[str]:
         """The tags of all instances, in lower case."""
-        return frozenset(tag.lower() for it in self.instances.values() for tag in it.tags)
+        return frozenset(tag.lower() for it in self._read(self.name) for tag in it.tags)
 
     @cached_property
     def ids(self) -> frozenset[str]:
         """The ids of all instances, in lower case."""
-        return frozenset(it.id.lower() for it in self.instances.values())
+        return frozenset(it.id.lower() for it in self._read(self.name))
 
 
 class Zone:
@@ -149,6 +163,7 @@ class Zone:
 
     def __init__(
         self,
+        read: Read,
         server: Sequence[str] = (),
         datacenter: str | None = None,
         assumed: Callable[[str], None] = lambda _: None,
@@ -161,7 +176,10 @@ class Zone:
         self._suffixes = (labels, (*labels, "dc")) if labels else ()
         self._assumed = assumed
         self._server = Hosts(addresses=server)
-        self._services: dict[str, dict[str, _Service]] = {}  # by last label, then by name
+        self._read = read
+        self._services: dict[str, dict[str, int]] = {}  # instances, by last label, then by name
+        self._made: OrderedDict[str, _Service] = OrderedDict()  # the least recent first
+        self._made_count = 0  # of their instances
         self._members: Sequence[Member] = ()
         self._nodes: tuple[Sequence[Member], dict[str, Hosts]] = ((), {})  # by name
         self._kinds: Mapping[str, Callable[[list[str]], Hosts | None]] = {
@@ -180,17 +198,30 @@ class Zone:
             return
         name = about.service.lower()
         last = name.rpartition(".")[2]
-        service = self._services.setdefault(last, {}).setdefault(name, _Service())
-        service.expire()
-        key = (about.service, about.id, about.node)
-        if event.kind != "removed":
-            service.instances[key] = about
-            return
-        service.instances.pop(key, None)
-        if not service.instances:
-            del self._services[last][name]
-            if not self._services[last]:
+        self._drop(name)
+        counts = self._services.setdefault(last, {})
+        counts[name] = counts.get(name, 0) + (event.kind == "added") - (event.kind == "removed")
+        if not counts[name]:
+            del counts[name]
+            if not counts:
                 del self._services[last]
+
+    def _drop(self, name: str) -> None:
+        """Drop what was made of the instances of a name."""
+        if (service := self._made.pop(name, None)) is not None:
+            service.expire()
+            self._made_count -= self._count(name)
+
+    def _count(self, name: str) -> int:
+        return self._services.get(name.rpartition(".")[2], {}).get(name, 0)
+
+    def trim(self) -> None:
+        """Drop the records of the services that were not asked for lately, beyond `MADE_MAX`.
+
+        Hosts that `find` has returned may be unusable afterwards.
+        """
+        while self._made_count > MADE_MAX and len(self._made) > 1:
+            self._drop(next(iter(self._made)))
 
     def take_members(self, members: Sequence[Member]) -> None:
         """Replace the nodes."""
@@ -269,7 +300,7 @@ class Zone:
         for named, name in _cuts(labels):
             service = self._named(name)
             if service is not None and named in service.ids:
-                found = (it for it in service.instances.values() if it.id.lower() == named)
+                found = (it for it in self._read(service.name) if it.id.lower() == named)
                 return Hosts([it for it in found if it.usable])
         if self._named(".".join(labels)):
             return NO_HOSTS
@@ -278,7 +309,12 @@ class Zone:
     def _named(self, name: str) -> _Service | None:
         if not is_name(name):  # one of Consul's, whose bytes were read as Latin-1
             name = service_name(name.encode("latin-1").decode(errors="replace")).lower()
-        return self._services.get(name.rpartition(".")[2], {}).get(name)
+        if name in self._made:
+            self._made.move_to_end(name)
+        elif count := self._count(name):
+            self._made[name] = _Service(self._read, name)
+            self._made_count += count
+        return self._made.get(name)
 
     def _tagged(self, name: str, tag: str | None) -> Hosts | None:
         """Return the usable instances of a service with a tag; None if no instance has it."""
@@ -289,8 +325,7 @@ class Zone:
             return service.hosts[tag]
         if tag is not None and tag not in service.tags:
             return None  # not cached, because a client may ask for any tag
-        found = [it for it in service.instances.values() if tag is None or _has(it, tag)]
-        hosts = service.hosts[tag] = Hosts([it for it in found if it.usable])
+        hosts = service.hosts[tag] = Hosts(_Selection(self._read, service.name, tag))
         hosts.current = True
         return hosts
 
@@ -315,9 +350,10 @@ class Zone:
         *names, last = labels
         if not names or not last.startswith("_"):
             return None
-        services = self._services.get(names[-1], {}).items()
-        known = (name for name, it in services if last == "_tcp" or last[1:] in it.tags)
-        return _hosts_of_longer(".".join(names), known)
+        end = ".".join(names)
+        longer = (name for name in self._services.get(names[-1], ()) if name.endswith(f".{end}"))
+        services = filter(None, map(self._named, longer))
+        return NO_HOSTS if any(last == "_tcp" or last[1:] in it.tags for it in services) else None
 
 
 NO_HOSTS = Hosts()
