@@ -7,15 +7,15 @@ from types import MappingProxyType
 from discoagent.client.calls import Row
 from discoagent.model.presence import is_meta
 
-RowKey = tuple[str, str, str, bool]
-"""Service or topic, id, node, and whether the row is a meta."""
+RowKey = tuple[str, ...]
+"""Service, id and node; of a meta its topic, id and node, and a mark."""
 
 _NONE: Mapping[RowKey, Row] = MappingProxyType({})
 
 
 def key_of(row: Row) -> RowKey:
     """Return the key of a row."""
-    return (row[0], row[1], row[2], is_meta(row))
+    return (row[0], row[1], row[2], "meta") if is_meta(row) else (row[0], row[1], row[2])
 
 
 @lru_cache(maxsize=4096)

@@ -2,10 +2,11 @@
 
 from collections import Counter, OrderedDict
 from collections.abc import Mapping
+from typing import cast
 
 from discoagent.client.calls import Row
 from discoagent.client.rows import RowKey, Rows
-from discoagent.model.instance import OVERLAID_STATES, Instance, packed_state
+from discoagent.model.instance import OVERLAID_STATES, Instance, InstanceState, packed_state
 
 UNPACKED_MAX = 2_500  # instances; with its JSON, each takes about seven times as much as its row
 
@@ -41,7 +42,7 @@ class Instances:
         """Return the services that have this name in any case, sorted."""
         return list(self._spellings.get(name.lower(), ()))
 
-    def states(self, service: str) -> Counter[str]:
+    def states(self, service: str) -> Counter[InstanceState]:
         """Return the number of the instances of a service by state."""
         return Counter(map(self._state, self.rows.services[service].values()))
 
@@ -65,14 +66,14 @@ class Instances:
 
     def one(self, service: str, id: str, node: str) -> Instance | None:  # noqa: A002
         """Return an instance, or None."""
-        key = (service, id, node, False)
+        key = (service, id, node)
         row = self.rows.get(key)
         return None if row is None else self._one(key, row)
 
     def changed(self, about: Instance) -> None:
         """Take note that an instance was added to the rows, changed or removed."""
         service = about.service
-        self._forget((service, about.id, about.node, False))
+        self._forget((service, about.id, about.node))
         lower = service.lower()
         known = self._spellings.get(lower, ())
         if (service in known) != (service in self.rows.services):
@@ -137,7 +138,7 @@ class Instances:
         overlay = self._overlays.get(row[2])
         return Instance.from_row(row if overlay is None else (*row[:3], overlay, *row[4:6]))
 
-    def _state(self, row: Row) -> str:
+    def _state(self, row: Row) -> InstanceState:
         state = packed_state(row[5])
         overlay = self._overlays.get(row[2]) or row[3]
-        return overlay if overlay and state in OVERLAID_STATES else state
+        return cast("InstanceState", overlay if overlay and state in OVERLAID_STATES else state)

@@ -28,7 +28,7 @@ TCP_BYTES = 65_535
 RECORD_BYTES_LEAST = 16
 POINTER_MAX = 0x3FFF
 CACHED_ANSWERS = 8  # to one question
-CACHED_BYTES_MAX = 4 << 20
+CACHED_BYTES_MAX = 2 << 20
 CACHED_OVERHEAD = 500  # bytes that an answer takes beside its records
 CONSUL = ("consul",)  # the domain of its clients
 ANSWER, AUTHORITY, ADDITIONAL = range(3)
@@ -382,7 +382,7 @@ def _owner(place: int, name: bytes) -> bytes:
 MALFORMED = Question(Rcode.FORMERR)
 
 
-@lru_cache(maxsize=4_096)
+@lru_cache(maxsize=512)
 def parse(query: bytes) -> Question:
     """Parse a query without its id. Clients repeat the same few queries, so they are cached."""
     flags, questions, answers, authorities = struct.unpack_from(">HHHH", query)

@@ -47,9 +47,8 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
     def read(name: str) -> list[Instance]:
         return [it for each in follower.spellings(name) for it in follower.instances(each)]
 
-    zone = Zone(
-        read, [] if endpoints.is_wildcard(host) else [host], settings.datacenter, _warn_once()
-    )
+    own = [] if endpoints.is_wildcard(host) else [host]
+    zone = Zone(read, own, settings.datacenter, _warn_once())
     reverse = Reverse(settings.datacenter)
     follower.subscribe(zone.apply)
     follower.subscribe(reverse.apply)

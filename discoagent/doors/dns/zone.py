@@ -18,7 +18,7 @@ STRING_BYTES_MAX = 255  # of a string in a TXT record
 NAMES_MAX = 256  # host names that are resolved for one answer
 WEIGHT_MAX = 65_535
 NO_STRING = b"\0"  # a TXT record has at least one, which may be empty
-MADE_MAX = 5_000  # instances whose records are cached
+MADE_MAX = 4_000  # instances whose records are cached
 PACKED_BYTES = {4: socket.AF_INET, 16: socket.AF_INET6}
 PRESENT = frozenset({"alive", "suspect", "restarting"})
 
