@@ -23,9 +23,10 @@ def phoenix_js() -> Path:
 
 @pytest.fixture
 def node_environment() -> dict[str, str]:
-    """Return the variables with which `node` finds the packages phoenix and ws."""
+    """Return the variables with which `node` finds the packages consul, phoenix and ws."""
     if shutil.which("node") is None:
         pytest.skip("needs node")
+    _package("consul")
     _package("phoenix")
     _package("ws")
     return {"NODE_PATH": str(MODULES)}
