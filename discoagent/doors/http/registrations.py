@@ -28,6 +28,7 @@ from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
 from discoagent.model.instance import Event, Instance, Json
 
 SHOWN_SECONDS = 0.25  # for a change to arrive from the agent
+NEW_ID_SECONDS = 5.0  # for one with a new id, by which the next request may look the instance up
 RESTART_MS_MAX = 5_000  # since the agent's last answer; then a change is refused
 RETRY_SECONDS = 0.1
 ROOT = "http/0"
@@ -212,8 +213,13 @@ class Registrar:
         follower = self._follower
         seen = self._seen[key] = []
         earlier, known = self._unconfirmed, False
+        former = _ids(follower.instance(*key, follower.node))
         try:
             made = await request
+            if not ends and (new := _ids(made) - former):
+                await self._until(
+                    key[0], lambda: any(new <= _ids(it) for it in seen), NEW_ID_SECONDS
+                )
             wanted = None if ends else made
             known = await self._until(
                 key[0], lambda: wanted in seen or wanted == follower.instance(*key, follower.node)
@@ -228,10 +234,10 @@ class Registrar:
             del self._seen[key]
         return made
 
-    async def _until(self, service: str, holds: Callable[[], bool]) -> bool:
+    async def _until(self, service: str, holds: Callable[[], bool], seconds: float = 0) -> bool:
         """Wait a moment for changes of a service; return whether a condition then holds."""
         loop = asyncio.get_running_loop()
-        end = loop.time() + SHOWN_SECONDS
+        end = loop.time() + (seconds or SHOWN_SECONDS)
         while not holds():
             if (left := end - loop.time()) <= 0:
                 return False
@@ -244,6 +250,12 @@ class Registrar:
             seen = self._seen.get((about.service, about.id))
             if seen is not None:
                 seen.append(None if event.kind == "removed" else about)
+
+
+def _ids(instance: Instance | None) -> set[tuple[str, object]]:
+    if instance is None:
+        return set()
+    return {("instance", instance.id), *(("check", it.get("id")) for it in instance.checks)}
 
 
 def _health(maint: object, checks: Iterable[Json]) -> object:

@@ -239,6 +239,7 @@ def test_owners_hold_while_the_follower_is_behind(host, monkeypatch):
         await registrar.register(OTHER, "late", "1", meta={}, ttl=None)
         running.cancel()  # it goes on showing this owner, and lacks all that follows
         monkeypatch.setattr(registrations, "SHOWN_SECONDS", 0)
+        monkeypatch.setattr(registrations, "NEW_ID_SECONDS", 0)
         await asyncio.wait([running])
         await registrar.deregister(OTHER, "late", "1")
         for instance in ("1", "2"):
@@ -249,6 +250,20 @@ def test_owners_hold_while_the_follower_is_behind(host, monkeypatch):
                 await registrar.deregister(OTHER, "late", instance)
 
     beside_a_follower(host.agent.socket, scenario)
+
+
+def test_the_next_request_finds_a_new_id_though_events_are_late(tmp_path):
+    requests = {
+        "service/register": {"Name": "busy"},
+        "check/register": {"Name": "beat", "ServiceID": "busy", **TTL},
+        "check/pass/beat": None,
+    }
+    with (
+        start_agent(tmp_path) as agent,
+        HttpDoor(agent.socket, module="tests.doors.late_events") as door,
+    ):
+        for path, body in requests.items():
+            assert door.ask(f"/v1/agent/{path}", "PUT", body).status == 200, path
 
 
 def test_a_registration_is_one_request_to_the_agent(host, monkeypatch):
