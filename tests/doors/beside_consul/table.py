@@ -5,7 +5,9 @@ As root, `python -m tests.doors.beside_consul.table` writes the real Consul's an
 
 import json
 import re
+import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -33,6 +35,9 @@ LONG = {
     "LONG_TAG": "rule=" + "||".join(f"Host(`shop-{it}.example.test`)" for it in range(10)),
     "MANY_TAGS": json.dumps([f"t{it}" for it in range(70)]),
 }
+
+# By port. On a busy machine, the last of all cases' writes at once would wait too long: 504.
+_writing = defaultdict(threading.Lock)
 
 
 @dataclass
@@ -132,7 +137,8 @@ class Client:
                 wait_until(lambda: time.sleep(0.5) or self._get(port, rest) == ["404"], REAPED)
             case _:
                 path, _, body = rest.partition(" ")
-                return [str(ask(port, f"/v1/{path}", verb, body.encode()).status)]
+                with _writing[port]:
+                    return [str(ask(port, f"/v1/{path}", verb, body.encode()).status)]
         return []
 
     def _get(self, port: int, path: str, shown: str = "") -> list[str]:
