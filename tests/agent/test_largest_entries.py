@@ -1,5 +1,6 @@
 """The largest entries that a user may register, and how much all of them together may take."""
 
+import re
 from typing import Any
 
 import pytest
@@ -22,7 +23,7 @@ def register_the_largest(asker: Raw, **more: Any) -> None:
         return {"service": "web", "lifetime": LEASE, "meta": {**META, "last": "x" * size}, **more}
 
     refusal = str(asker.refusal("register", **wanted(VALUE_BYTES_MAX)))
-    room = VALUE_BYTES_MAX + 16_384 - int(refusal.rsplit(maxsplit=1)[-1])
+    room = VALUE_BYTES_MAX + 16_384 - int(re.search(r"this one is (\d+)", refusal)[1])
     asker.refusal("register", **wanted(room + 1))
     asker.ask("register", **wanted(room))
 
