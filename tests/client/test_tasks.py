@@ -7,6 +7,7 @@ not known. All other tests of the client are for both, with `tests/client/blocki
 import asyncio
 import socket
 import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from typing import Any, TypeVar
 
@@ -293,3 +294,24 @@ def test_a_listener_that_accepts_nothing_is_a_timeout_and_blocks_no_task(path: s
             assert isinstance(await asking, TimeoutExpired)
 
         with_client(path, story, timeout=SHORT)
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        lambda disco: disco.ping(),
+        lambda disco: anext(disco.watch("none")),
+        lambda disco: disco.register("late", port=80),
+    ],
+    ids=["query", "watch", "change"],
+)
+def test_an_answer_counts_that_came_while_the_loop_was_busy(agent, ask):
+    async def story(disco):
+        await disco.ping()
+        asking = asyncio.ensure_future(ask(disco))
+        while not disco._pool._connection._waiting and not asking.done():
+            await asyncio.sleep(0)
+        time.sleep(2.1)
+        return await asking
+
+    assert with_client(agent.socket, story, timeout=2)

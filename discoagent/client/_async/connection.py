@@ -100,22 +100,25 @@ class AsyncConnection:
 
     async def ask(self, call: Call[Any], timeout: float) -> CallOutcome:
         """Make a call, and wait at most `timeout` seconds for its outcome."""
+        sent = None
         try:
             async with asyncio.timeout(timeout), self._room:
-                return await self._outcome(self._send_call(call))
+                return await self._outcome(sent := self._send_call(call))
         except TimeoutError:
-            return CallOutcome(error=self._connection.silent(timeout))
+            return self._after_timeout(sent, timeout)
 
     async def greeting(self, timeout: float) -> Greeting:
         """Return the agent's identity. One request is enough: the peer is one incarnation."""
         if self._greeting is None:
             if self._hello is None or self._hello.done():  # thousands of watches may ask at once
                 self._hello = self._send_call(calls.hello())
+            hello = self._hello
             try:
                 async with asyncio.timeout(timeout):
-                    found: Greeting = (await asyncio.shield(self._hello)).result()
+                    outcome = await asyncio.shield(hello)
             except TimeoutError:
-                raise self._connection.silent(timeout) from None
+                outcome = self._after_timeout(hello, timeout)
+            found: Greeting = outcome.result()
             self._greeting = found
         return self._greeting
 
@@ -147,8 +150,8 @@ class AsyncConnection:
                     async with asyncio.timeout(timeout):
                         outcomes.append(await self._outcome(first))
                 except TimeoutError:
-                    late = CallOutcome(error=self._connection.silent(timeout))
-                    outcomes.append(late)
+                    outcomes.append(self._after_timeout(first, timeout))
+                    late = outcomes[-1] if first.cancelled() else None
         finally:
             for future in waiting:
                 future.cancel()
@@ -219,6 +222,14 @@ class AsyncConnection:
             return await future
         finally:
             future.cancel()
+
+    def _after_timeout(
+        self, future: "asyncio.Future[CallOutcome] | None", timeout: float
+    ) -> CallOutcome:
+        """Return the outcome all the same if it came while the event loop was busy."""
+        if future is not None and future.done() and not future.cancelled():
+            return future.result()
+        return CallOutcome(error=self._connection.silent(timeout))
 
     # -- the socket --------------------------------------------------------------------------------
 
