@@ -1,11 +1,11 @@
 """The state of one check, computed from its outcomes, and flap detection. Pure; time is passed in.
 
 `fall` worse outcomes in a row worsen the state, and `rise` better ones improve it. A check stays
-pending until it passes for the first time, because a warning would count as usable; one with an
-`initial` state is never pending. Each change for the worse adds one to a *penalty*, which halves
-with time. Above `HOLD` the check is *flapping*: its state can get worse, but not better, until the
-penalty is below `RELEASE`. So a service that fails again and again causes a few events and then
-none.
+pending until it passes for the first time, because a warning would count as usable. One with an
+`initial` state is never pending, and its first outcome counts at once, as in Consul. Each change
+for the worse adds one to a *penalty*, which halves with time. Above `HOLD` the check is *flapping*:
+its state can get worse, but not better, until the penalty is below `RELEASE`. So a service that
+fails again and again causes a few events and then none.
 """
 
 import os
@@ -88,6 +88,7 @@ class Health:
     """
 
     __slots__ = (
+        "_is_initial",
         "_penalty",
         "_penalty_at",
         "_run",
@@ -114,6 +115,7 @@ class Health:
         self.at: float | None = None
         self.took = 0.0
         self.failures = 0
+        self._is_initial = state == check.initial  # no outcome has led to it
         self._run = 0
         self._run_is_worse = False
         self._penalty = HOLD if flapping else 0.0
@@ -151,13 +153,14 @@ class Health:
         if self.found == PENDING:
             self.found = PASSING if outcome == PASSING else PENDING
             return False
+        first, self._is_initial = self._is_initial, False
         if outcome == self.found:
             self._run = 0
             return False
         worse = RANK[outcome] > RANK[self.found]
         self._run = self._run + 1 if worse is self._run_is_worse else 1
         self._run_is_worse = worse
-        if self._run < (self.check.fall if worse else self.check.rise):
+        if not first and self._run < (self.check.fall if worse else self.check.rise):
             return False
         self.found, self._run = outcome, 0
         return worse

@@ -104,14 +104,14 @@ def test_a_first_warning_counts_only_with_an_initial_state(disco):
     assert states(web.ttl("warn", check="a")) == {"own": "pending", "a": "warning"}
 
 
-def test_fall_counts_from_the_initial_state(disco):
+def test_the_first_result_ends_the_initial_state(disco):
     with disco.watch("web") as watch:
         check = Check.exec(["sh", "-c", "exit 2"], interval="100ms", fall=3, initial="passing")
         disco.register("web", check=check)
         added, updated = (next(it for it in watch if it.instance) for _ in range(2))
 
     assert (added.instance.state, updated.instance.state) == ("passing", "critical")
-    assert updated.instance.reason.endswith("(3x)")
+    assert updated.instance.reason == "exec: exit code 2"
 
 
 def test_adding_and_removing_leaves_the_other_checks(disco):
