@@ -4,6 +4,7 @@ import http.client
 import json
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import islice
 from typing import Any
 
 import pytest
@@ -147,10 +148,11 @@ def test_events_over_a_restart_of_the_agent() -> None:
         host.start_agent()
         host.disco.register("db", port=2, static=True)
 
-        for reader in (stream, resumed):
-            found = reader.next("added")[1]
+        # The door may resume before or after the registration.
+        both = {kind: value for _, kind, value in islice(resumed, 2)}
+        assert both.keys() == {"added", "synced"}
+        for found in (stream.next("added")[1], both["added"]):
             assert (found["instance"]["port"], found["cause"]) == (2, "registered")
-        assert resumed.next("synced")
         host.disco.deregister("db/db-1")
         for reader in (stream, resumed):
             assert reader.next("removed")[1]["before"]["port"] == 1
