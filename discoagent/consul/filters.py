@@ -30,9 +30,9 @@ Shape: TypeAlias = type | MapOf | Mapping[str, Any] | Sequence[Any]
 Test = Callable[[Any], bool]
 
 _TOKEN = re.compile(
-    r"""(?P<text>"(?:[^"\\]|\\.)*+"|`[^`]*+`)
-      | (?P<number>-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?+(?!\w))
-      | (?P<word>[A-Za-z]\w*+(?:\.[A-Za-z]\w*+)*+)
+    r"""(?P<text>"(?>(?:[^"\\]++|\\.)*)"|`[^`]*+`)
+      | (?P<number>-?(?:0|[1-9][0-9]*+)(?>(?:\.[0-9]++)?)(?!\w))
+      | (?P<word>[A-Za-z]\w*+(?>(?:\.[A-Za-z]\w*+)*))
       | (?P<mark>==|!=|[()\[\].])
       | (?P<space>\s++)""",
     re.VERBOSE | re.DOTALL | re.ASCII,

@@ -13,12 +13,12 @@ from discoagent.errors import shorten
 NESTING_MAX = 32  # levels of blocks, labels and lists
 NUMBER_LENGTH_MAX = 64  # characters
 
-_BLANK = re.compile(r"(?:[ \t\r\n]++|(?:#|//)[^\n]*+|/\*.*?\*/)*+", re.DOTALL)
+_BLANK = re.compile(r"(?:[ \t\r\n]++|(?:#|//)[^\n]*+|/\*.*?\*/)*", re.DOTALL)
 _NAME = re.compile(r"[^\W\d][\w.-]*+")
-_NUMBER = re.compile(r"-?\.?[0-9](?:[eE][-+]|[\w.])*+", re.ASCII)
+_NUMBER = re.compile(r"-?\.?[0-9](?:[eE][-+]|[\w.])*", re.ASCII)
 _INTEGER = re.compile(r"-?(?:0[xX][0-9A-Fa-f]+|(?P<octal>0)[0-7]*|[1-9][0-9]*)")
 _FLOAT = re.compile(r"-?(?=.*[.eE])[0-9]*\.?[0-9]*(?:[eE][-+]?[0-9]+)?")
-_PLAIN_TEXT = re.compile(r'(?:[^"\\\n$]++|\\.|\$(?!\{))*+')
+_PLAIN_TEXT = re.compile(r'(?:[^"\\\n$]++|\\.|\$(?!\{))*')
 _BRACE = re.compile(r"[{}]")
 _HEREDOC = re.compile(r"<<(-?)(\w++)\r?\n")
 

@@ -19,7 +19,7 @@ PLACES_SHOWN = 3
 
 # The closing quote is optional, so that a text without one is scanned only once.
 _tokens = re.compile(
-    r'(?P<text>"(?:[^"\\]++|\\.)*+"?)(?P<colon>\s*+:)?|[][{}]|[0-9]++', re.DOTALL
+    r'(?P<text>"(?:[^"\\]++|\\.)*"?)(?P<colon>\s*+:)?|[][{}]|[0-9]++', re.DOTALL
 ).finditer
 _NESTING = {"{": 1, "[": 1, "}": -1, "]": -1}
 
