@@ -129,6 +129,7 @@ def read_one(value: object, field: str) -> Check:
         tls_server_name=_server_name(value.get("tls_server_name"), field),
         tls_skip_verify=flag(value, "tls_skip_verify", field),
         tls=flag(value, "tls", field),
+        same_origin=flag(value, "same_origin", field),
         header=header,
         method=check_headers.method(value.get("method", "GET"), field),
         body=check_headers.body(value.get("body", ""), field),
@@ -189,7 +190,7 @@ _TIMED = _ALWAYS | {"timeout_ms", "rise", "fall"}
 _TLS = ("tls_server_name", "tls_skip_verify")
 GRPC_OPTIONS = ("interval", "timeout", "rise", "fall", "tls", *_TLS)
 _KEYS: Mapping[str, frozenset[str]] = {
-    "http": _TIMED | {"target", "match", *_TLS, "header", "method", "body"},
+    "http": _TIMED | {"target", "match", *_TLS, "header", "method", "body", "same_origin"},
     "grpc": _TIMED | {"target", "tls", *_TLS},
     "tcp": _TIMED | {"target"},
     "exec": _TIMED | {"command"},

@@ -65,6 +65,7 @@ class Check(NamedTuple):
     notes: str | None = None
     initial: str | None = None
     deregister_after_ms: int | None = None
+    same_origin: bool = False
 
     @classmethod
     def http(  # noqa: PLR0917 - the order that users were promised
@@ -81,6 +82,7 @@ class Check(NamedTuple):
         header: Mapping[str, str | Sequence[str]] | Sequence[tuple[str, str]] = (),
         method: str = "GET",
         body: str = "",
+        same_origin: bool = False,
         **common: Unpack[CommonOptions],
     ) -> "Check":
         """Request a path of the instance, or a URL. 2xx passes, 429 warns, everything else fails.
@@ -91,6 +93,7 @@ class Check(NamedTuple):
         `header`: headers to send, such as {"Host": "shop.example"}; a list for several values.
         `USER:PASSWORD@` in a URL becomes the header `Authorization`.
         `method`, `body`: those of the request. No other agent gets them, or the headers.
+        `same_origin`: a redirect to another scheme, host or port fails, and is not followed.
         """
         target = f"http:{path_or_url}" if path_or_url.startswith("/") else path_or_url
         target, pairs = without_user(target, header_of(header, "check"))
@@ -107,6 +110,7 @@ class Check(NamedTuple):
             header=pairs,
             method=method,
             body=body,
+            same_origin=same_origin,
             **_common(**common),
         )
 
@@ -199,8 +203,7 @@ class Check(NamedTuple):
         if self.match is not None:
             packed["match"] = self.match
         # Only if they are set, because agents without these options refuse their keys.
-        if self.tls:
-            packed["tls"] = self.tls
+        packed |= {name: it for name in ("tls", "same_origin") if (it := getattr(self, name))}
         if self.tls_server_name is not None:
             packed["tls_server_name"] = self.tls_server_name
         if self.tls_skip_verify:

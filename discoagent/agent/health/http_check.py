@@ -14,7 +14,7 @@ from functools import partial
 from urllib.parse import SplitResult, urlsplit
 
 from discoagent.agent.health.connector import Cancel, Connector
-from discoagent.agent.health.http_request import PORTS, Request
+from discoagent.agent.health.http_request import PORTS, Request, site_of
 from discoagent.agent.health.http_response import Body, Head, read_head
 from discoagent.agent.health.state import OUTPUT_BYTES, CheckOutcome
 from discoagent.agent.health.targets import Barred
@@ -74,6 +74,8 @@ class HttpChecks:
                         head = head._replace(headers={"content-length": "0"})
                     return await self._judge(reader, head, check.match, deadline)
             request = request.redirected(head.status, where)
+            if check.same_origin and site_of(request.at) != site_of(at):
+                return CheckOutcome.failed("redirected to another scheme, host or port")
         return CheckOutcome.failed(f"more than {REDIRECTS_MAX} redirects")
 
     async def _judge(

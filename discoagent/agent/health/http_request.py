@@ -68,22 +68,23 @@ class Request(NamedTuple):
         repeated = self
         if status not in REPEATS:
             repeated = Request(to, self.header, "HEAD" if self.method == "HEAD" else "GET")
-        if _site(to) in self._sites_by_name():
+        if site_of(to) in self._sites_by_name():
             return repeated._replace(at=to._replace(netloc=self.at.netloc))
-        here, host = _site(self.at), self.at.hostname
-        upgraded = (here, _site(to)) == (("http", host, 80), ("https", host, 443))
-        return repeated._replace(at=to) if _site(to) == here or upgraded else Request(to)
+        here, host = site_of(self.at), self.at.hostname
+        upgraded = (here, site_of(to)) == (("http", host, 80), ("https", host, 443))
+        return repeated._replace(at=to) if site_of(to) == here or upgraded else Request(to)
 
     def _sites_by_name(self) -> list[tuple[str, str | None, int]]:
         """Return what a server calls itself that takes its name from the header `Host`.
 
         That name may resolve to a load balancer, but the check is of this server.
         """
-        scheme, _, port = _site(self.at)
+        scheme, _, port = site_of(self.at)
         names = (value for name, value in self.header if name.lower() == "host")
         named = [self.at._replace(netloc=it) for it in names]
-        return [site for it in named for site in (_site(it), (scheme, it.hostname, port))]
+        return [site for it in named for site in (site_of(it), (scheme, it.hostname, port))]
 
 
-def _site(at: SplitResult) -> tuple[str, str | None, int]:
+def site_of(at: SplitResult) -> tuple[str, str | None, int]:
+    """Return the scheme, the host and the port of a URL."""
     return at.scheme, at.hostname, at.port or PORTS[at.scheme]
