@@ -145,7 +145,7 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
     """
 
     streams.have_all()
-    doors = {table: listen for table in DOORS if (listen := flags.pop(table)) is not None}
+    doors = {table: listen for table in DOORS if (listen := flags.pop(table, None)) is not None}
     # Until the agent handles it: the configuration has not even been read yet.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 

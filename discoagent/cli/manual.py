@@ -24,7 +24,7 @@ CONFIGURATION, OUTPUTS = "agent.toml", "outputs"  # made from the file of `init`
 PAGES = (
     *("concepts", "services", "integrations", "operating"),
     *(CONFIGURATION, OUTPUTS, "consul", "compatibility", "protocol"),
-    *("http", "dns", "local-api", "reference", "limits"),
+    *("http", "dns", "containers", "local-api", "reference", "limits"),
 )
 COLUMNS_MAX = 100  # longer lines are hard to read
 CELL_LEAST = 8

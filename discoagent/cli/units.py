@@ -96,7 +96,7 @@ def shipped_drop_ins() -> list[str]:
 
 
 def shipped_doors() -> list[str]:
-    """Return the names of the available doors: `dns`, `http`."""
+    """Return the names of the available doors: `containers`, `dns`, `http`."""
     return [found[1] for path in shipped() if (found := DOOR.fullmatch(path.name))]
 
 
@@ -288,7 +288,7 @@ def _starting(units: Iterable[str]) -> list[tuple[str, str]]:
     metavar="NAME",
     multiple=True,
     shell_complete=_among(shipped_doors),
-    help="Also install the unit of discoagent-http or discoagent-dns; repeat it for both.",
+    help="Also install the unit of this door: http, dns or containers; repeat it for several.",
 )
 @click.option(
     "--keygen",
@@ -320,10 +320,11 @@ def install_units(
     chosen = [*drop_ins, *(f"{AGENT}-{door}.service" for door in doors)]
     steps = [*_key_steps(root)] if keygen else []
     printer.many(_taken([*steps, *installation(root, chosen)], dry_run=dry_run), STEPS)
+    unprivileged = [door for door in doors if door != "containers"]
     if obstacle := programs.obstacle(root, AGENT):
         printer.info(f"the agent would not start: its unit {obstacle}")
-    elif doors and (obstacle := programs.obstacle(root, DOOR_USER)):
-        printer.info(f"{AGENT}-{doors[0]} would not start: its unit {obstacle}")
+    elif unprivileged and (obstacle := programs.obstacle(root, DOOR_USER)):
+        printer.info(f"{AGENT}-{unprivileged[0]} would not start: its unit {obstacle}")
     elif not dry_run:
         commands = _starting([AGENT, *(f"{AGENT}-{door}" for door in doors)])
         with contextlib.suppress(TextFileError):  # the agent reports that

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from discoagent.model.instance import NO_META, Instance, Json, JsonView, Member
 
+TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 PREFIX = "__meta_discoagent_"
 _foreign = re.compile(r"[^A-Za-z0-9_]", re.ASCII)
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n"})

@@ -41,7 +41,7 @@ from discoagent.model import duration
 from discoagent.store.rows import EVENTS_LEAST
 
 LABEL_VALUE_BYTES_MAX = 1_024
-TABLES = ("timing", "labels", "policy", "history", "limits", "http", "dns")
+TABLES = ("timing", "labels", "policy", "history", "limits", "http", "dns", "containers")
 HISTORY_ROWS_MAX = 10_000_000
 HISTORY_DAYS_MAX = 3_650
 LOG_FORMATS = ("text", "json", "journal")
@@ -95,10 +95,23 @@ class DnsSettings:
             )
 
 
-DoorSettings = HttpSettings | DnsSettings
-DOORS: dict[str, type[HttpSettings] | type[DnsSettings]] = {
+@dataclass(frozen=True, slots=True)
+class ContainersSettings:
+    """The settings of `discoagent-containers`; `engine` is the path of a socket, or empty."""
+
+    listen: str = "127.0.0.1:8700"
+    engine: str = ""
+
+    def problems(self) -> Iterator[str]:
+        """Yield nothing: all combinations of values can be used."""
+        yield from ()
+
+
+DoorSettings = HttpSettings | DnsSettings | ContainersSettings
+DOORS: dict[str, type[DoorSettings]] = {
     "http": HttpSettings,
     "dns": DnsSettings,
+    "containers": ContainersSettings,
 }
 
 
@@ -167,6 +180,22 @@ def _socket_path(value: object) -> str:
         return socket_path.check_path(os.path.abspath(text) if text else text)
     except InvalidRequest as error:
         raise SettingError(f"cannot be used: {error.message.removeprefix('socket: ')}") from None
+
+
+def engine_socket(value: object) -> str:
+    """Return the path in the address of a container engine; "" for "". Raises SettingError."""
+    text = _text(value)
+    if not text:
+        return text
+    if text.startswith("unix:///") and "\0" not in text:
+        return text.removeprefix("unix://")
+    scheme, found, _ = text.partition("://")
+    if found and scheme != "unix":  # the rest may have a password
+        raise SettingError(
+            f"must be unix:///PATH, not an address of {shorten(scheme)}: the engine must run on "
+            "this host, because an instance ends with the process of its container"
+        )
+    raise SettingError(f"must be unix:///PATH, not {shorten(text)}")
 
 
 def _directory(value: object) -> str:
@@ -358,6 +387,8 @@ KEYS: Mapping[str, Key] = {
     "dns.ttl": Key(_duration),
     "dns.max_stale": Key(_duration),
     "dns.allow": Key(_read(policy.networks), _listed),
+    "containers.listen": Key(_listen),
+    "containers.engine": Key(engine_socket),
     **{table: Key(_table) for table in TABLES},
     **{f"timing.{each.name}": Key(_duration) for each in fields(Timing)},
 }

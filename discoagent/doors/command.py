@@ -1,7 +1,8 @@
-"""The command line and the configuration of both doors. It imports no asyncio: see `_run`."""
+"""The command line and the configuration of the doors. It imports no asyncio: see `main`."""
 
 import os
 import sys
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Never
@@ -10,18 +11,25 @@ import click
 
 from discoagent import __version__
 from discoagent.config import config
-from discoagent.config.config import ConfigError, DoorConfig
+from discoagent.config.config import SHARED, ConfigError, DoorConfig
 from discoagent.config.settings import DOORS
 from discoagent.errors import InvalidRequest
 from discoagent.system import logs, streams
 from discoagent.system.extras import missing
 
 
-def command(table: str, needs: str, text: str) -> click.Command:
+def command(
+    table: str,
+    needs: str,
+    text: str,
+    own_options: Sequence[Callable[[Any], Any]] = (),
+    run: Callable[[DoorConfig], int] | None = None,
+) -> click.Command:
     """Return the program `discoagent-TABLE`, which runs `serve` of `doors/TABLE/server.py`.
 
     `table` is the door's table of the configuration and its extra, `needs` the module that the
-    extra installs, and `text` the help.
+    extra installs, and `text` the help. `own_options` set keys of the table. `run` is for a door
+    without a follower; it returns the exit code.
     """
     name = f"discoagent-{table}"
 
@@ -29,17 +37,19 @@ def command(table: str, needs: str, text: str) -> click.Command:
         streams.have_all()
         if problem := missing(needs):
             _end(name, [problem])
-        given = {"listen": f"{table}.listen"}
-        named = {given.get(key, key): value for key, value in flags.items()}
+        named = {key if key in SHARED else f"{table}.{key}": it for key, it in flags.items()}
         try:
             loaded = config.load_door(table, config_file, named, os.environ)
         except ConfigError as error:
             _end(name, error.problems)
         logs.set_up(loaded.log_level, loaded.log_format)
-        sys.exit(_run(table, loaded))
+        # No door speaks TLS. asyncio and aiohttp work without `ssl`, and take megabytes less.
+        sys.modules.setdefault("ssl", None)  # type: ignore[arg-type]
+        sys.exit(run(loaded) if run else _run(table, loaded))
 
     main.__doc__ = text
     options = (
+        *own_options,
         click.option(
             "--config",
             "config_file",
@@ -76,8 +86,6 @@ def _end(name: str, problems: list[str]) -> Never:
 
 def _run(table: str, loaded: DoorConfig) -> int:
     """Import a door and run it; return the exit code."""
-    # No door speaks TLS. asyncio and aiohttp work without `ssl`, and with it take megabytes more.
-    sys.modules.setdefault("ssl", None)  # type: ignore[arg-type]
     from discoagent.doors.program import run
 
     return run(loaded, import_module(f"discoagent.doors.{table}.server").serve)

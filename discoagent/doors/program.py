@@ -1,4 +1,4 @@
-"""The parts that both doors share: the follower, signals, exit codes, systemd.
+"""The parts that the doors share: the follower, signals, exit codes, systemd.
 
 exit 0   stopped                        exit 6   the port is taken
 exit 2   configuration                  exit 7   internal
@@ -12,7 +12,7 @@ import logging
 import os
 import resource
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from typing import Any
@@ -20,6 +20,7 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import DoorConfig
+from discoagent.config.settings import ContainersSettings
 from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, Refused
 from discoagent.system import network
@@ -33,6 +34,8 @@ SIGN_SECONDS = 0.25  # between two reports to the service manager
 Serve = Callable[[Follower, Any], AbstractAsyncContextManager[str]]
 """Listen and answer from a follower, with the settings of the door, until the block ends. The value
 is the address for the log. Until the follower is synced, the answer to each request is an error."""
+Work = Callable[[Manager, asyncio.Event], Coroutine[Any, Any, None]]
+"""All that a door does, until the event is set."""
 
 _log = logging.getLogger("discoagent")
 _BY_ERRNO = {
@@ -58,11 +61,16 @@ def connections_max() -> int:
 
 
 def run(loaded: DoorConfig, serve: Serve) -> int:
-    """Run a door until SIGTERM or SIGINT; return the exit code."""
+    """Run a door that answers from a follower until SIGTERM or SIGINT; return the exit code."""
+    return run_work(loaded, partial(_run, loaded, serve))
+
+
+def run_work(loaded: DoorConfig, work: Work) -> int:
+    """Run any door until SIGTERM or SIGINT; return the exit code."""
     gc.collect()
     gc.freeze()  # a full collection need not walk the modules
     try:
-        asyncio.run(_run(loaded, serve, Manager(os.environ)))
+        asyncio.run(_with_signals(work, Manager(os.environ)))
     except DiscoError as error:
         _log.error("%s", error)
         return error.code if isinstance(error, InvalidRequest | Refused) else INTERNAL
@@ -79,11 +87,30 @@ def run(loaded: DoorConfig, serve: Serve) -> int:
     return 0
 
 
-async def _run(loaded: DoorConfig, serve: Serve, manager: Manager) -> None:
+async def _with_signals(work: Work, manager: Manager) -> None:
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stopped.set)
+    await work(manager, stopped)
+
+
+async def until_first(manager: Manager, *jobs: Coroutine[Any, Any, object]) -> None:
+    """Run jobs until one of them ends; raise its exception, if any."""
+    tasks = [asyncio.create_task(it) for it in jobs]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+    finally:
+        manager.stopping("stopping")
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyncio.Event) -> None:
+    assert not isinstance(loaded.door, ContainersSettings)
     listen = endpoints.parse(loaded.door.listen, any_port=True, port_max=65_535)
     look = partial(network.listenable, listen, "listen")
     if await network.wait_for(look, manager, stopped.is_set) is None:
@@ -91,20 +118,8 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager) -> None:
     async with AsyncDisco(loaded.socket) as disco:
         follower = Follower(disco, max_stale=loaded.door.max_stale, socket=loaded.socket)
         async with serve(follower, loaded.door) as address:
-            tasks = [
-                asyncio.create_task(follower.run()),
-                asyncio.create_task(_attend(follower, manager, address)),
-                asyncio.create_task(stopped.wait()),
-            ]
-            try:
-                done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
-                    task.result()
-            finally:
-                manager.stopping("stopping")
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+            attending = _attend(follower, manager, address)
+            await until_first(manager, follower.run(), attending, stopped.wait())
 
 
 async def _attend(follower: Follower, manager: Manager, address: str) -> None:

@@ -38,7 +38,7 @@ LOOK_AGAIN = 0.02
 DAEMON = "discoagent.agent"
 FRESH = "discoagent.agent.__main__"  # the same program, never started by fork
 # `doctor` would examine whatever has the default ports, such as the doors of another test.
-NO_DOORS = {"http.listen": "127.0.0.1:1", "dns.listen": "127.0.0.1:1"}
+NO_DOORS = {f"{door}.listen": "127.0.0.1:1" for door in ("http", "dns", "containers")}
 
 T = TypeVar("T")
 

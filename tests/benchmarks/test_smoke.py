@@ -11,6 +11,7 @@ from tests.benchmarks import (
     browsers,
     checks,
     consul,
+    containers,
     crowd,
     doors,
     encryption,
@@ -61,6 +62,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),
         ["3 checks, share of a core"],
+    ),
+    "containers": (
+        partial(containers.main, containers=2, idle_seconds=0.1, deaths=0),
+        ["2 containers, share of a core", "2 containers, memory"],
     ),
     "crowd": (
         partial(crowd.main, agents=3, seconds=1.0, settle=0.1),

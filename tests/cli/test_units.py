@@ -87,7 +87,7 @@ def test_a_door_is_installed_if_it_is_named(
     assert "discoagent-dns" in (tmp_path / door).read_text()
     ask("uninstall-units", "--root", tmp_path)
     assert set(tree(tmp_path)) == {str(CONFIG)}
-    assert "use one of dns, http" in ask("install-units", "--door", "tcp").err
+    assert "use one of containers, dns, http" in ask("install-units", "--door", "tcp").err
 
 
 def test_the_units_have_the_programs_paths(
@@ -167,7 +167,7 @@ def test_the_commented_configuration() -> None:
     """It has all settings, each with its default unless that is none."""
     text = units.configuration()
     assert units.is_unset(text)
-    shown = dict(_flat(tomllib.loads(re.sub(r"(?m)^#(?=\w+ = )", "", text))))
+    shown = dict(_flat(tomllib.loads(re.sub(r"(?m)^#(?=[\w.]+ = )", "", text))))
     assert set(shown) == settings.KEYS.keys() - set(settings.TABLES) | {"labels.zone"}
 
     defaults = {"": Config(""), **{table: kind() for table, kind in DOORS.items()}}
@@ -317,3 +317,13 @@ def test_the_wheel_has_them(tmp_path: Path) -> None:
     data = [*ROOT.glob("discoagent/cli/*.toml"), *ROOT.glob("discoagent/cli/schemas/*.json")]
     assert units_in_it == {path.name for path in UNITS.iterdir()}
     assert {str(path.relative_to(ROOT)) for path in data} <= files
+
+
+def test_the_door_for_containers(tmp_path, ask) -> None:
+    unit = tmp_path / ETC / "discoagent-containers.service"
+    assert ask("install-units", "--root", str(tmp_path)).code == 0
+    assert not unit.exists()
+
+    assert ask("install-units", "--root", str(tmp_path), "--door", "containers").code == 0
+    assert "/discoagent-containers\n" in unit.read_text()
+    assert (tmp_path / "usr/local/share/man/man8/discoagent-containers.8").exists()

@@ -1,11 +1,13 @@
 """The doors and rendered files as units, on a host with a real systemd."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.lab.installed import Installed, installed
+from tests.doors.containers import mock_engine
+from tests.lab.installed import Installed, installed, python
 from tests.lab.waiting import until
 
 pytestmark = pytest.mark.lab
@@ -68,3 +70,26 @@ def test_names_and_files() -> None:
         assert host.property("MainPID", "discoagent-dns") == door
         host.check("systemctl", "stop", "discoagent-dns", "discoagent-render@web")
         assert host.property("Result", "discoagent-dns") == "success"
+
+
+def test_containers() -> None:
+    """Its sandbox lets it reach the engine and the agent, and register another user's process."""
+    engine = (
+        "from mock_engine import MockEngine\n"
+        "engine = MockEngine('/run/docker.sock')\n"
+        "engine.run('box', {'SERVICE_NAME': 'web'}, user='nobody')\n"
+        "engine.start()\n"
+    )
+    tree = {
+        "/opt/engine/mock_engine.py": Path(mock_engine.__file__).read_text(encoding="utf-8"),
+        "/opt/engine/main.py": engine,
+    }
+    with installed(tree=tree) as host:
+        host.check("systemctl", "enable", "--now", "discoagent-containers")  # without an engine
+        host.check("systemd-run", python(), "/opt/engine/main.py")
+
+        (box,) = until(lambda: host.told("list"), "the container")
+        assert (box["id"], box["owner"]["uid"]) == ("box", int(host.check("id", "-u", "nobody")))
+        assert "discoagent-containers follows the engine" in host.ctl("doctor").stdout
+        host.check("systemctl", "stop", "discoagent-containers")
+        assert host.property("Result", "discoagent-containers") == "success"

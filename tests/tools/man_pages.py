@@ -15,6 +15,7 @@ from discoagent.agent.command import main as agent
 from discoagent.cli import main as discoctl
 from discoagent.cli.app import GROUPS
 from discoagent.cli.command import EXITS, Subcommand
+from discoagent.doors.containers.__main__ import main as containers
 from tests.house.project import ROOT
 
 PAGES = ROOT / "discoagent" / "manual" / "man"
@@ -39,6 +40,12 @@ AGENT_FILES = {
     "/run/discoagent/agent.sock": "The socket for the applications of this host.",
     "/var/lib/discoagent": "The state across restarts.",
 }
+CONTAINERS_EXITS = {
+    "0": "It was stopped. The instances stay until their containers end.",
+    "2": "The configuration is invalid, or the engine is not on this host.",
+    "4": "It may not use the socket of the engine or of the agent.",
+    "7": "Internal error.",
+}
 CTL_VARIABLES = {
     "DISCO_SOCKET": "The agent's socket, like --socket.",
     "DISCO_TIMEOUT": "The longest wait for an answer, like --timeout.",
@@ -52,6 +59,9 @@ def pages() -> dict[str, str]:
     return {
         "discoctl.1": _page("discoctl", 1, "find and register services", _discoctl()),
         "discoagent.8": _page("discoagent", 8, "service discovery without servers", _agent()),
+        "discoagent-containers.8": _page(
+            "discoagent-containers", 8, "register containers as services", _containers()
+        ),
         "agent.toml.5": _page("agent.toml", 5, "configuration of discoagent", _configuration()),
     }
 
@@ -100,6 +110,15 @@ def _agent() -> Iterator[str]:
     yield from (".SH EXIT STATUS", *_list(AGENT_EXITS))
     yield from (".SH FILES", *_list(AGENT_FILES))
     yield from (".SH SEE ALSO", ".BR discoctl (1),", ".BR agent.toml (5)")
+
+
+def _containers() -> Iterator[str]:
+    context = click.Context(containers, info_name=containers.name)
+    yield from (".SH SYNOPSIS", r".B discoagent\-containers", r"[\fIOPTIONS\fR]")
+    yield from (".SH DESCRIPTION", *_paragraphs(containers.help or ""))
+    yield from (".SH OPTIONS", *_options(containers, context))
+    yield from (".SH EXIT STATUS", *_list(CONTAINERS_EXITS))
+    yield from (".SH SEE ALSO", ".BR discoagent (8),", ".BR agent.toml (5)")
 
 
 def _configuration() -> Iterator[str]:

@@ -1,9 +1,10 @@
-"""Diagnosis of the doors of this host, `discoagent-http` and `discoagent-dns`: do they answer?
+"""Diagnosis of the doors of this host: do they answer?
 
 A door that should not run and does not has no finding: a host needs none.
 """
 
 import asyncio
+import json
 import os
 import re
 import struct
@@ -22,10 +23,20 @@ LABEL_BYTES_MAX = 63  # of a name in DNS; that of a node may be longer
 ENABLED = "/etc/systemd/system/multi-user.target.wants/discoagent-{}.service"
 
 _HTTP_REQUEST = b"GET /v1/status/leader HTTP/1.0\r\nHost: localhost\r\n\r\n"
+_HEALTH_REQUEST = b"GET /health HTTP/1.0\r\nHost: localhost\r\n\r\n"
 _STALE = re.compile(rb"(?im)^x-disco-stale-ms: *(\d+)")
 _UNAVAILABLE = re.compile(rb"HTTP/1[.]. 503")
 _OURS = re.compile(rb"(?im)^server: *discoagent")
 _NOERROR, _SERVFAIL = 0, 2
+
+
+class ContainerFacts(NamedTuple):
+    """The answer of `discoagent-containers`: what it waits for, and its counts."""
+
+    waits_for: str
+    containers: int
+    instances: int
+    problems: int
 
 
 class DoorFacts(NamedTuple):
@@ -43,6 +54,7 @@ class DoorFacts(NamedTuple):
     stale: float = 0.0
     resolved: bool = True
     foreign: bool = False
+    containers: ContainerFacts | None = None
 
 
 async def examine_doors(node: str, places: Iterable[DoorPlace]) -> list[Finding]:
@@ -68,6 +80,25 @@ def diagnose_door(facts: DoorFacts) -> list[Finding]:
         text = f"{program} should run, but another program listens on {place.listen}"
         advice = f"stop that program, or set another `listen` in [{place.name}]"
         return [Finding(program, State.PROBLEM, text, advice)] if facts.expected else []
+    if facts.containers is not None:
+        return [_diagnose_containers(program, facts.containers)]
+    return _diagnose_answers(program, facts)
+
+
+def _diagnose_containers(program: str, facts: ContainerFacts) -> Finding:
+    if facts.waits_for:
+        advice = "start it, or set `engine` in [containers]; until then changes are not shown"
+        return Finding(program, State.PROBLEM, f"{program} waits for {facts.waits_for}", advice)
+    text = f"{program} follows the engine: containers {facts.containers}"
+    text += f", instances {facts.instances}"
+    if not facts.problems:
+        return Finding(program, State.OK, text)
+    text += f", containers with a problem {facts.problems}"
+    return Finding(program, State.WARNING, text, f"`journalctl -u {program}` names each")
+
+
+def _diagnose_answers(program: str, facts: DoorFacts) -> list[Finding]:
+    place = facts.place
     if not facts.serves:
         text = f"{program} listens on {place.listen}, but has received no data from the agent"
         advice = "its log shows whether it may use the agent's socket"
@@ -89,6 +120,8 @@ def diagnose_door(facts: DoorFacts) -> list[Finding]:
 
 async def _look_at_door(node: str, place: DoorPlace) -> DoorFacts:
     expected = _expected(place)
+    if place.name == "containers":
+        return await _look_at_containers(place, expected=expected)
     fits = all(0 < len(label) <= LABEL_BYTES_MAX for label in node.split("."))
     name = f"{node}.node.{place.domain}" if fits else place.domain
     try:
@@ -113,15 +146,32 @@ async def _look_at_door(node: str, place: DoorPlace) -> DoorFacts:
     )
 
 
-async def _exchange(listen: str, request: bytes) -> bytes:
-    """Send a request to a door, and return the beginning of the answer."""
+async def _look_at_containers(place: DoorPlace, *, expected: bool) -> DoorFacts:
+    try:
+        async with asyncio.timeout(DOOR_ANSWER_SECONDS):
+            answer = await _exchange(place.listen, _HEALTH_REQUEST, to_end=True)
+    except (OSError, TimeoutError):
+        return DoorFacts(place, expected, listens=False)
+    with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
+        said = json.loads(answer.partition(b"\r\n\r\n")[2])
+        waits_for = " and ".join(said["waits_for"])
+        counts = (int(said[name]) for name in ContainerFacts._fields[1:])
+        if _OURS.search(answer) and waits_for.isprintable():
+            return DoorFacts(place, expected, containers=ContainerFacts(waits_for, *counts))
+    return DoorFacts(place, expected, foreign=True)
+
+
+async def _exchange(listen: str, request: bytes, *, to_end: bool = False) -> bytes:
+    """Send a request to a door; return the beginning of the answer, or all of a short one."""
     host, port = parse(listen, any_port=True, port_max=65_535)
     if is_wildcard(host):
         host = "::1" if ":" in host else "127.0.0.1"
     reader, writer = await asyncio.open_connection(host, port)
     try:
         writer.write(request)
-        return await reader.read(ANSWER_BYTES_MAX)
+        return await (reader.readexactly if to_end else reader.read)(ANSWER_BYTES_MAX)
+    except asyncio.IncompleteReadError as short:
+        return short.partial
     finally:
         writer.close()
 

@@ -14,7 +14,6 @@ from discoagent.client import prometheus
 from discoagent.client.prometheus import Family, Sample
 from discoagent.doors.follower import Follower
 
-TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 DOOR = {"door": "http"}
 
@@ -44,7 +43,7 @@ class Metrics:
         follower = self._follower
         families = [] if follower.stale_ms else list(prometheus.families(follower.status))
         text = prometheus.exposition([*families, *self._families()]) + self._histogram()
-        return web.Response(body=text.encode(), headers={"Content-Type": TEXT_TYPE})
+        return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})
 
     def _families(self) -> Iterator[Family]:
         codes: list[Sample] = [

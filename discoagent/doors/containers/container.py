@@ -1,0 +1,110 @@
+"""A container as Docker's API describes it. Pure.
+
+Engines send null, "" or nothing for a field without a value.
+"""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import NamedTuple, Self
+
+from discoagent.model.check import CRITICAL, PASSING, PENDING
+from discoagent.model.instance import JsonView
+
+PREFIX = "SERVICE_"
+RUNNING, PAUSED, STOPPING = "running", "paused", "stopping"  # only podman has the last
+WITH_PROCESS = frozenset({RUNNING, PAUSED, STOPPING})
+STARTING, UNHEALTHY = "starting", "unhealthy"
+NOT_HEALTHY = (STARTING, UNHEALTHY)
+
+
+class Binding(NamedTuple):
+    """A published port: `inner` in the container, `address` and `port` on the host."""
+
+    inner: int
+    protocol: str
+    address: str
+    port: int
+
+
+class Summary(NamedTuple):
+    """The facts in a list of containers whose change calls for an inspection.
+
+    `health` is one of NOT_HEALTHY, or "".
+    """
+
+    names: tuple[str, ...]
+    status: str
+    health: str
+    ports: frozenset[tuple[object, ...]]
+
+    @classmethod
+    def of(cls, row: JsonView, health: str) -> Self:
+        """Read a row of `/containers/json`."""
+        ports = frozenset(tuple(it.values()) for it in row.get("Ports") or ())
+        return cls(tuple(row.get("Names") or ()), row["State"], health, ports)
+
+
+class Container(NamedTuple):
+    """An inspected container.
+
+    `started` is in seconds since the epoch. `health` is "" without a HEALTHCHECK. `settings` are
+    the labels and variables that begin with PREFIX, without it and in upper case.
+    """
+
+    id: str
+    name: str
+    status: str
+    pid: int
+    started: float
+    health: str
+    settings: Mapping[str, str]
+    bindings: tuple[Binding, ...]
+    host_network: bool
+
+    @classmethod
+    def of(cls, answer: JsonView) -> Self:
+        """Read the answer of `/containers/ID/json`."""
+        state, config = answer["State"], answer.get("Config") or {}
+        health = (state.get("Health") or {}).get("Status") or ""
+        variables = (it.partition("=")[::2] for it in config.get("Env") or ())
+        given = (*variables, *(config.get("Labels") or {}).items())  # a label wins
+        ports = (answer.get("NetworkSettings") or {}).get("Ports") or {}
+        started = state.get("StartedAt")
+        return cls(
+            id=answer["Id"],
+            name=answer["Name"].removeprefix("/"),
+            status=state["Status"],
+            pid=int(state.get("Pid") or 0),
+            started=datetime.fromisoformat(started).timestamp() if started else 0.0,
+            health="" if health == "none" else health,
+            settings={
+                name.removeprefix(PREFIX).upper(): (value or "").strip()
+                for name, value in given
+                if name.startswith(PREFIX)
+            },
+            bindings=tuple(
+                _binding(inner, it)
+                for inner, published in ports.items()
+                for it in published or ()
+                if int(it.get("HostPort") or 0)
+            ),
+            host_network=(answer.get("HostConfig") or {}).get("NetworkMode") == "host",
+        )
+
+    @property
+    def condition(self) -> str:
+        """One word for its status and its health."""
+        return self.health if self.status == RUNNING and self.health else self.status
+
+    @property
+    def state(self) -> str:
+        """The state of its instances."""
+        if self.status != RUNNING or self.health == UNHEALTHY:
+            return CRITICAL
+        return PENDING if self.health == STARTING else PASSING
+
+
+def _binding(inner: str, published: JsonView) -> Binding:
+    number, _, protocol = inner.partition("/")
+    address = published.get("HostIp") or ""
+    return Binding(int(number), protocol or "tcp", address, int(published["HostPort"]))

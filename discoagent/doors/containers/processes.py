@@ -1,0 +1,53 @@
+"""Whether the pids that an engine reports are those of its containers on this host.
+
+They are not if the engine has another pid namespace, or runs on another machine behind a forwarded
+socket. And an engine reports a pid for a while after its process has ended, when another process
+may have it.
+"""
+
+import os
+import socket
+import struct
+import time
+from pathlib import Path
+
+from discoagent.doors.containers.container import Container
+
+# An engine creates the process, sets it up, and then notes the time.
+SET_UP_SECONDS, ROUNDING_SECONDS = 10.0, 0.05
+_UCRED = struct.Struct("3i")  # unix(7)
+
+
+def shares_our_pids(connection: socket.socket) -> bool:
+    """Return whether the server of a local connection is in the pid namespace of this process."""
+    pid, _, _ = _UCRED.unpack(
+        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    )
+    # The process that made the socket may have ended, and then there is nothing to read.
+    pids = _read(pid, "status").partition(b"\nNSpid:")[2].partition(b"\n")[0].split()
+    return pid != 0 and len(pids) <= 1
+
+
+def start_of(pid: int) -> int | None:
+    """Return when a process started, in clock ticks since the boot; None if it is not running."""
+    fields = _read(pid, "stat").rpartition(b")")[2].split()
+    return int(fields[19]) if fields and fields[0] not in b"ZX" else None
+
+
+def is_of(container: Container, start: int) -> bool:
+    """Return whether the process with the container's pid, which began at `start`, is its own.
+
+    Engines name a control group after the container. Without one the times must agree, which they
+    no longer do after a step of the clock.
+    """
+    if container.id.encode() in _read(container.pid, "cgroup"):
+        return True
+    age = time.clock_gettime(time.CLOCK_BOOTTIME) - start / os.sysconf("SC_CLK_TCK")
+    return -ROUNDING_SECONDS <= container.started - (time.time() - age) <= SET_UP_SECONDS
+
+
+def _read(pid: int, name: str) -> bytes:
+    try:
+        return Path(f"/proc/{pid}/{name}").read_bytes()
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return b""

@@ -1,0 +1,162 @@
+"""The loop that compares the engine's containers with the agent's instances.
+
+Events are lost, late or early, so they only begin the next round sooner. A round lists both sides,
+and inspects the containers that have changed or that the agent does not show as it should.
+"""
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from contextlib import suppress
+
+from discoagent.aio import AsyncDisco
+from discoagent.doors.containers.container import NOT_HEALTHY, WITH_PROCESS, Summary
+from discoagent.doors.containers.engine import Engine, EngineError, GoneError
+from discoagent.doors.containers.registrar import Held, Registrar
+from discoagent.errors import AgentUnavailable, TimeoutExpired
+
+ROUND_SECONDS = 2.0  # from the start of one round to the next, without an event
+PAUSE_SECONDS = 0.05  # between two rounds, so that a burst of events shares one
+RETRY_SECONDS = 0.5  # while the engine or the agent is away
+PATIENCE_SECONDS = 0.5  # of a round for its containers; slower ones go on beside the next
+
+_log = logging.getLogger("discoagent")
+
+
+class Reconciler:
+    """Keeps the instances of all containers current."""
+
+    def __init__(self, engine: Engine, disco: AsyncDisco) -> None:
+        self._engine = engine
+        self._disco = disco
+        self._registrars: dict[str, Registrar] = {}  # by the id of the container, as the next two
+        self._applied: dict[str, Summary] = {}
+        self._busy: dict[str, asyncio.Task[None]] = {}
+        self._woken = asyncio.Event()
+        self._held: Held = {}
+        self.waits_for: dict[str, str] = {"engine": "the engine", "agent": "the agent"}
+        """The sides that do not answer, each with a description."""
+        self.synced = False
+        """True once a round has been completed."""
+
+    def counts(self) -> Counter[str]:
+        """Return the numbers of `containers` that run, their `instances`, and `problems`."""
+        known = self._registrars.values()
+        return Counter(
+            containers=sum(it.container is not None for it in known),
+            instances=sum(len(it.shown(self._held)) for it in known),
+            problems=sum(it.has_problem for it in known),
+        )
+
+    async def run(self) -> None:
+        """Work until this is cancelled, also over restarts of the engine and the agent.
+
+        Raises DiscoError if either cannot be used at all.
+        """
+        loop = asyncio.get_running_loop()
+        try:
+            while True:
+                began = loop.time()
+                self._woken.clear()
+                await self._round()
+                await asyncio.sleep(PAUSE_SECONDS)
+                with suppress(TimeoutError):
+                    seconds = RETRY_SECONDS if self.waits_for else ROUND_SECONDS
+                    async with asyncio.timeout_at(began + seconds):
+                        await self._woken.wait()
+        finally:
+            for task in self._busy.values():
+                task.cancel()
+            await asyncio.gather(*self._busy.values(), return_exceptions=True)
+
+    async def follow_events(self) -> None:
+        """Begin a round at each event, until this is cancelled."""
+        while True:
+            if "engine" not in self.waits_for:
+                with suppress(EngineError):  # the rounds report an engine that is away
+                    async for _ in self._engine.changes():
+                        self._woken.set()
+            await asyncio.sleep(RETRY_SECONDS)
+
+    async def _round(self) -> None:
+        for key in [key for key, task in self._busy.items() if task.done()]:
+            self._busy.pop(key).result()
+        listed, held = await self._containers(), await self._instances()
+        if listed is None or held is None:
+            return
+        self._held = held
+        for key in self._registrars.keys() - listed.keys():
+            del self._registrars[key]
+        self._applied = {key: it for key, it in self._applied.items() if key in listed}
+        due = [key for key, summary in listed.items() if self._is_due(key, summary)]
+        for key in due:
+            self._busy[key] = asyncio.create_task(self._update(key, listed[key], held))
+        if due:
+            await asyncio.wait([self._busy[key] for key in due], timeout=PATIENCE_SECONDS)
+        self.synced = True
+
+    def _is_due(self, key: str, summary: Summary) -> bool:
+        if key in self._busy:
+            return False
+        if summary.status not in WITH_PROCESS:
+            if key in self._registrars:
+                self._registrars[key].stopped()
+            return False
+        if key not in self._registrars:
+            name = summary.names[0].removeprefix("/") if summary.names else key
+            self._registrars[key] = Registrar(self._disco, name)
+        return self._applied.get(key) != summary or not self._registrars[key].is_settled(self._held)
+
+    async def _update(self, key: str, summary: Summary, held: Held) -> None:
+        self._applied.pop(key, None)
+        registrar = self._registrars[key]
+        try:
+            container = await self._engine.inspect(key)
+            await registrar.apply(container, held)
+        except (GoneError, TimeoutExpired):
+            return  # the next round finds out
+        except AgentUnavailable as error:
+            if error.kind == "limit":
+                registrar.complain(f"the agent refuses it: {error.message}")
+            return
+        except EngineError as error:
+            registrar.complain(f"cannot be inspected: {error}")
+            return
+        # The inspection is newer than the list. If they differ, the next round looks again.
+        health = container.health if container.health in NOT_HEALTHY else ""
+        self._applied[key] = summary._replace(status=container.status, health=health)
+
+    async def _containers(self) -> dict[str, Summary] | None:
+        known = (it.container for it in self._registrars.values())
+        try:
+            if "engine" in self.waits_for:
+                await self._engine.connect()
+            listed = await self._engine.containers(
+                with_health=any(it and it.health for it in known)
+            )
+        except EngineError as error:
+            self._lost("engine", f"the engine at {self._engine}: {error}")
+            return None
+        self._found("engine")
+        return listed
+
+    async def _instances(self) -> Held | None:
+        try:
+            found = await self._disco.list(node=(await self._disco.hello()).node, all=True)
+        except (AgentUnavailable, TimeoutExpired) as error:
+            self._lost("agent", f"the agent: {error.message}")
+            return None
+        self._found("agent")
+        held = defaultdict(list)
+        for it in found:
+            held[it.lifetime.pid].append(it)
+        return dict(held)
+
+    def _lost(self, side: str, description: str) -> None:
+        if self.waits_for.get(side) != description:
+            _log.warning("waiting for %s", description)
+        self.waits_for[side] = description
+
+    def _found(self, side: str) -> None:
+        if self.waits_for.pop(side, None) and self.synced:
+            _log.info("the %s is back", side)

@@ -1,0 +1,215 @@
+"""The instances of one container at the agent.
+
+An instance is the door's if it ends with the container's process and has the door's `ttl` check.
+No other is changed or replaced, so the doors of two engines can share an agent.
+
+Each condition of the container has a check with an id of its own, which begins in the right state.
+Reports to one check would not do: none leads to `pending`, or from there to `critical`. And after
+four pauses that check would count as flapping, for many times its long interval.
+"""
+
+import logging
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from discoagent.aio import AsyncDisco
+from discoagent.doors.containers import processes, settings
+from discoagent.doors.containers.container import STOPPING, WITH_PROCESS, Container
+from discoagent.doors.containers.settings import Wanted
+from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused
+from discoagent.model.check import PASSING, PENDING, PORT, Check, of
+from discoagent.model.instance import DRAINING, MAINT, Instance, Json
+
+CHECK_PREFIX = "container-"
+PLAIN = Check.ttl("23h")  # agents up to 0.2.0 have no ids, so there the interval marks the check
+RENEW_SECONDS = 600.0
+NOTICE_SECONDS = 5.0  # for an engine to notice that a process has ended
+ELSEWHERE = "; an engine on another machine cannot be used"
+
+Key = tuple[str, str]  # service and id
+Held = Mapping[int | None, Sequence[Instance]]  # this node's instances by the pid of their lifetime
+
+_log = logging.getLogger("discoagent")
+
+
+class Registrar:
+    """Makes the agent show one container. Its methods raise if the agent does not answer."""
+
+    def __init__(self, disco: AsyncDisco, name: str) -> None:
+        self._disco = disco
+        self._name = name
+        self._wanted: list[Wanted] = []
+        self._logged: set[str] = set()
+        self._reported = 0.0
+        self._no_process_since: float | None = None
+        self.container: Container | None = None
+        self.has_problem = False
+        """True if the last attempt did not give the container all that it asks for."""
+
+    def shown(self, held: Held) -> dict[Key, Instance]:
+        """Return the door's instances of the container."""
+        found = held.get(self.container.pid, ()) if self.container else ()
+        return {(it.service, it.id): it for it in found if _own_check(it)}
+
+    def is_settled(self, held: Held) -> bool:
+        """Return whether the agent shows the container as it was last inspected.
+
+        After a restart of the container it does not, because the process has ended.
+        """
+        if self.container is None or not self._wanted:
+            return self.container is not None
+        shown = self.shown(held)
+        return (
+            shown.keys() == {(it.service, it.id) for it in self._wanted}
+            and all(_shows(_own_check(it), self.container) for it in shown.values())
+            and time.monotonic() - self._reported < RENEW_SECONDS
+        )
+
+    def complain(self, problem: str) -> None:
+        """Log a problem, unless this container has had it before."""
+        self.has_problem = True
+        if problem not in self._logged:
+            self._logged.add(problem)
+            _log.warning("container %s: %s", self._name, problem)
+
+    def stopped(self) -> None:
+        """Forget all but what has been logged: the container may start again."""
+        self.container, self.has_problem, self._no_process_since = None, False, None
+
+    async def apply(self, container: Container, held: Held) -> None:
+        """Register, change and deregister instances until they are as the container asks."""
+        if container.status not in WITH_PROCESS or not container.pid:
+            self.stopped()
+            return
+        self.container, self._name, self.has_problem = container, container.name, False
+        self._wanted, problems = settings.instances(container)
+        for problem in problems:
+            self.complain(problem)
+        shown = self.shown(held)
+        if not (self._wanted or shown) or (start := self._process(container)) is None:
+            return
+        for wanted in self._wanted:
+            key = wanted.service, wanted.id
+            present = shown.pop(key, None)
+            if not present and any(
+                (it.service, it.id) == key for it in held.get(container.pid, ())
+            ):
+                self.complain(_taken(wanted))  # the agent would take us for its owner
+            else:
+                await self._try(container, start, wanted, present)
+        for left in shown.values():  # the container has another name, or fewer ports
+            with suppress(NoInstance):
+                await self._disco.deregister(left.name)
+        self._reported = time.monotonic()
+
+    def _process(self, container: Container) -> int | None:
+        """Return the start time of the container's process; None if this host does not have it."""
+        start, now = processes.start_of(container.pid), time.monotonic()
+        if start is None:
+            self._no_process_since = self._no_process_since or now
+            if now - self._no_process_since > NOTICE_SECONDS:
+                self.complain(f"this host has no process {container.pid}{ELSEWHERE}")
+            return None
+        self._no_process_since = None
+        if not processes.is_of(container, start):
+            self.complain(f"process {container.pid} of this host is not the container's{ELSEWHERE}")
+            return None
+        return start
+
+    async def _try(
+        self, container: Container, start: int, wanted: Wanted, present: Instance | None
+    ) -> None:
+        try:
+            await self._apply_one(container, start, wanted, present)
+        except NoInstance:
+            pass  # the process has just ended
+        except (Conflict, InvalidRequest, Refused) as error:
+            is_taken = isinstance(error, Conflict) and error.field == "id"
+            refusal = f"the agent refuses {wanted.service}/{wanted.id}: {error.message}"
+            self.complain(_taken(wanted) if is_taken else refusal)
+
+    async def _apply_one(
+        self, container: Container, start: int, wanted: Wanted, present: Instance | None
+    ) -> None:
+        if present is None and container.status == STOPPING:
+            return
+        if (
+            not present
+            or present.port != wanted.port
+            or wanted.address not in (None, present.address)
+        ):
+            present = await self._register(container, wanted)
+            if processes.start_of(container.pid) != start:  # the pid may have been reused meanwhile
+                await self._disco.deregister(present.name)
+                return
+        await self._show_state(container, present)
+
+    async def _show_state(self, container: Container, present: Instance) -> None:
+        own, check = _own_check(present), _check_for(container)
+        if "id" not in own:
+            await self._report_without_id(container, present)
+        elif own["id"] != check.id:
+            others = [of(it) for it in present.checks if it != own and it["kind"] != PORT]
+            await self._disco.update(present.name, check=[check, *others])
+        elif container.state == PASSING:  # in the other states an expiry changes nothing
+            await self._disco.ttl(present.name, "pass", check=check.id)
+
+    async def _report_without_id(self, container: Container, present: Instance) -> None:
+        """Make an instance of an agent up to 0.2.0 usable or not."""
+        is_up = container.state == PASSING
+        after = await self._disco.ttl(present.name, "pass" if is_up else "fail")
+        # The next round adds it again; a maintenance would be lost by that.
+        if is_up and _own_check(after).get("flapping") and after.state not in (MAINT, DRAINING):
+            await self._disco.deregister(present.name)
+
+    async def _register(self, container: Container, wanted: Wanted) -> Instance:
+        async def register(*checks: Check | None) -> Instance:
+            made = await self._disco.register(
+                wanted.service,
+                id=wanted.id,
+                address=wanted.address,
+                port=wanted.port,
+                tags=wanted.tags,
+                meta=wanted.meta,
+                pid=container.pid,
+                check=[it for it in checks if it is not None],
+                hold=False,
+            )
+            return made.instance
+
+        http = wanted.check
+        try:
+            return await register(_check_for(container), http)
+        except InvalidRequest as error:
+            if "has no key" not in error.message:
+                raise
+        # An agent up to 0.2.0. Its `http` check would follow a redirect to any address.
+        if http is None:
+            return await register(PLAIN)
+        self.complain("SERVICE_CHECK_HTTP needs an agent of 0.3.0: only the port is checked")
+        return await register(PLAIN, Check.tcp()._replace(interval_ms=http.interval_ms))
+
+
+def _own_check(instance: Instance) -> Json:
+    """Return the door's check of an instance; nothing if it has none."""
+    for it in instance.checks:
+        is_marked = it["kind"] == "ttl" and it["interval_ms"] == PLAIN.interval_ms
+        if is_marked and it.get("id", CHECK_PREFIX).startswith(CHECK_PREFIX):
+            return it
+    return {}
+
+
+def _check_for(container: Container) -> Check:
+    initial = None if container.state == PENDING else container.state
+    return PLAIN._replace(id=CHECK_PREFIX + container.condition, initial=initial)
+
+
+def _shows(own: Json, container: Container) -> bool:
+    if "id" not in own:
+        return bool((own["state"] == PASSING) == (container.state == PASSING))
+    return (own["id"], own["state"]) == (CHECK_PREFIX + container.condition, container.state)
+
+
+def _taken(wanted: Wanted) -> str:
+    return f"{wanted.service}/{wanted.id} is registered by someone else, and is left as it is"
