@@ -190,17 +190,18 @@ unused() { for key in $(installed); do [ "$key" = "$(used)" ] || echo "$key"; do
 
 def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
     """Those of the manual, in order: each succeeds. The README has some of them."""
-    script = commands(MANUAL / "operating.md")
-    assert set(commands(README)) <= set(script)
+    script = commands((MANUAL / "operating.md").read_text())
+    in_readme = commands(README.read_text().partition("\n## On your hosts\n")[2])
+    assert set() < set(in_readme) <= set(script)
     with prepared(tmp_path, f"{Path(str(msgpack.__file__)).parents[1]}:{LIBRARIES}") as host:
         host.check(f"{BIN}/pip", "install", "-qI", *FROM_WHEELS, "discoagent")
         host.check("bash", "-c", "\n".join([STAND_INS, *script]))
         assert host.check("systemctl", "is-active", "discoagent") == "active\n"
 
 
-def commands(path: Path) -> list[str]:
+def commands(page: str) -> list[str]:
     """Return the commands in the `sh` blocks, except for pip: the package is from a wheel here."""
-    blocks = re.findall(r"^```sh\n(.*?)^```", path.read_text(), re.MULTILINE | re.DOTALL)
+    blocks = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     lines = "".join(blocks).replace("FINGERPRINT", '"$(unused)"').splitlines()
     return [
         re.sub(r" {2,}#.*", "", it)
