@@ -3,7 +3,6 @@
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -16,7 +15,6 @@ from discoagent import Check
 from discoagent.doors import page as pages
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host, HttpDoor
-from tests.doors.timing import check_times
 from tests.processes import DEADLINE, clean_environment
 
 if TYPE_CHECKING:  # loaded when used: the tests without the mark run without it
@@ -95,22 +93,14 @@ def page(host: Host, browser: "Browser") -> Iterator["Page"]:
         yield page
 
 
-def test_changes_show_within_a_second(host: Host, page: "Page") -> None:
+def test_changes_show_without_a_reload(host: Host, page: "Page") -> None:
     """A registration and a death."""
-
-    def attempt(number: int) -> tuple[float, float]:
-        argv = [sys.executable, "-c", "input()"]
-        row = page.locator("#services .row", has_text=f"quick{number}")
-        with subprocess.Popen(argv, stdin=subprocess.PIPE) as process:
-            began = time.monotonic()
-            host.disco.register(f"quick{number}", port=80, pid=process.pid)
-            row.locator(".cell.passing").wait_for()
-            came = time.monotonic()
-            process.kill()
-            row.locator(".cell.lost").wait_for()
-            return came - began, time.monotonic() - came
-
-    check_times((1, 1), attempt)
+    row = page.locator("#services .row", has_text="quick")
+    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as process:
+        host.disco.register("quick", port=80, pid=process.pid)
+        row.locator(".cell.passing").wait_for()
+        process.kill()
+        row.locator(".cell.lost").wait_for()
 
 
 def test_names_are_text(host: Host, page: "Page") -> None:

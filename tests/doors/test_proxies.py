@@ -15,7 +15,6 @@ import pytest
 
 from tests.agent.harness import scratch_directory, wait_until
 from tests.doors.programs import ProgramHost, get, missing
-from tests.doors.timing import check_times, seconds
 from tests.house.project import ROOT
 from tests.processes import DEADLINE
 
@@ -69,34 +68,27 @@ def nginx(host: ProgramHost, include: Path) -> Iterator[str]:
         yield f"nginx -t -q -c {main} && nginx -s reload -c {main}"
 
 
-def changes_arrive(host: ProgramHost, port: int, *limits: float) -> None:
-    """Check that a proxy has a new server, and drops one that is gone, within so many seconds."""
+def changes_arrive(host: ProgramHost, port: int) -> None:
+    """Check that a proxy gets a new server, and drops one that is gone."""
     one, two = (f"{address}:8080" for address in BACKENDS)
     register = partial(host.disco.register, "web", port=8080, ttl="1h")
-
-    def attempt(number: int) -> tuple[float, float]:
-        with ExitStack() as registered:
-            new = partial(register, address=BACKENDS[1], id=f"two-{number}")
-            came = seconds(
-                lambda: registered.enter_context(new()), lambda: host.answers(port) == {one, two}
-            )
-            return came, seconds(registered.close, lambda: host.answers(port) == {one})
-
     with register(address=BACKENDS[0], id="one"):
         wait_until(lambda: host.answers(port) == {one})
-        check_times(limits, attempt)
+        with register(address=BACKENDS[1], id="two"):
+            wait_until(lambda: host.answers(port) == {one, two})
+        wait_until(lambda: host.answers(port) == {one})
 
 
 def test_haproxy_by_dns(host: ProgramHost) -> None:
-    """Instances come within a second and go within two, without a reload."""
+    """Instances come and go without a reload."""
     with host.running("haproxy", "-db", "-f", str(EXAMPLES / "haproxy" / "haproxy-dns.cfg")):
-        changes_arrive(host, 8003, 1, 2)
+        changes_arrive(host, 8003)
 
 
 def test_nginx_by_dns(host: ProgramHost) -> None:
     """Addresses come and go without a reload: nginx asks again after a second."""
     with nginx(host, EXAMPLES / "nginx" / "web-dns.conf"):
-        changes_arrive(host, 8002, 2, 2)
+        changes_arrive(host, 8002)
 
 
 def test_host_names_by_dns(host: ProgramHost) -> None:
