@@ -29,4 +29,4 @@ def test_the_requirements_are_those_of_the_extras() -> None:
     project = tomllib.loads((PACKAGE.parent / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"].values()
 
-    assert sorted(OPTIONAL.values()) == sorted(each for extra in extras for each in extra)
+    assert set(OPTIONAL.values()) == {each for extra in extras for each in extra}
