@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeAlias
 
 from discoagent.consul.go_strings import unescaped
-from discoagent.errors import FilterError, InvalidRequest, shorten
-from discoagent.model.filters import DEPTH_MAX, LENGTH_MAX
+from discoagent.errors import FilterError, shorten
+from discoagent.model.filters import DEPTH_MAX, Token, check_length
 from discoagent.system.extras import missing
 
 PATTERN_SIZE_MAX = 2_000  # RE2's instructions, for all patterns: the work for each byte of a text
@@ -54,29 +54,14 @@ _BOOLEANS |= dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False)
 
 def parse(expression: str, shape: Shape) -> Test:
     """Return the test for rows of this shape; all pass an empty filter. Raises InvalidRequest."""
-    if len(expression) > LENGTH_MAX:
-        raise InvalidRequest(
-            f"filter: must be at most {LENGTH_MAX} characters, not {len(expression)}",
-            field="filter",
-        )
+    check_length(expression)
     return _Parser(expression, shape).whole() if expression else lambda _: True
-
-
-class _Token(NamedTuple):
-    """A token of an expression; `kind` is text, number, word, mark or end."""
-
-    kind: str
-    text: str
-    at: int
-
-    def __str__(self) -> str:
-        return "the end" if self.kind == "end" else shorten(self.text)
 
 
 class _Term(NamedTuple):
     """A selector or a value. Only the operator after it tells which a bare word is."""
 
-    first: _Token
+    first: Token
     parts: list[str]
 
     @property
@@ -101,7 +86,7 @@ class _Parser:
             raise self._error(f"expected `and`, `or` or the end, not {self._token}")
         return test
 
-    def _cut(self) -> list[_Token]:
+    def _cut(self) -> list[Token]:
         tokens, at = [], 0
         while at < len(self._expression):
             match = _TOKEN.match(self._expression, at)
@@ -110,12 +95,12 @@ class _Parser:
                 advice = 'put a value in "double quotes", and a key as in Meta["a-b"]'
                 raise self._error(f"cannot read {rest}; {advice}", at)
             if match.lastgroup != "space":
-                tokens.append(_Token(str(match.lastgroup), match[0], at))
+                tokens.append(Token(str(match.lastgroup), match[0], at))
             at = match.end()
-        return [*tokens, _Token("end", "", at)]
+        return [*tokens, Token("end", "", at)]
 
     @property
-    def _token(self) -> _Token:
+    def _token(self) -> Token:
         return self._tokens[self._next]
 
     def _sees(self, *texts: str) -> bool:

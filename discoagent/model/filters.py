@@ -93,15 +93,20 @@ class Filter(NamedTuple):
 @lru_cache(maxsize=64)  # the same filter for the same expression: equal watches share their work
 def parse(expression: str) -> Filter:
     """Parse an expression. Raises FilterError with the column of the mistake."""
+    check_length(expression)
+    return Filter(expression, _Parser(expression).whole())
+
+
+def check_length(expression: str) -> None:
+    """Raise InvalidRequest if an expression is too long to be parsed."""
     if len(expression) > LENGTH_MAX:
         raise InvalidRequest(
             f"filter: must be at most {LENGTH_MAX} characters, not {len(expression)}",
             field="filter",
         )
-    return Filter(expression, _Parser(expression).whole())
 
 
-class _Token(NamedTuple):
+class Token(NamedTuple):
     """A token of an expression; `kind` is text, number, word, mark or end."""
 
     kind: str
@@ -143,7 +148,7 @@ class _Parser:
 
     # -- words
 
-    def _cut(self) -> list[_Token]:
+    def _cut(self) -> list[Token]:
         tokens, at, end = [], 0, len(self._expression)
         while at < end:
             if self._expression[at].isspace():
@@ -153,9 +158,9 @@ class _Parser:
             if match is None:
                 raise self._error(self._no_word(self._expression[at]), at)
             assert match.lastgroup is not None
-            tokens.append(_Token(match.lastgroup, match[0], at))
+            tokens.append(Token(match.lastgroup, match[0], at))
             at = match.end()
-        return [*tokens, _Token("end", "", end)]
+        return [*tokens, Token("end", "", end)]
 
     @staticmethod
     def _no_word(character: str) -> str:
@@ -171,7 +176,7 @@ class _Parser:
         return f"{shorten(character)} has no meaning in a filter; texts are quoted"
 
     @property
-    def _token(self) -> _Token:
+    def _token(self) -> Token:
         return self._tokens[self._next]
 
     def _take(self, *texts: str) -> str | None:
@@ -299,7 +304,7 @@ class _Parser:
             values.append(self._literal("a text, a number or null")[0])
         return tuple(values)
 
-    def _field(self, token: _Token) -> _Value:
+    def _field(self, token: Token) -> _Value:
         if token.text in _FIELDS:
             kind, read = _FIELDS[token.text]
             return _Value(read, kind, token.at, field=token.text)
@@ -308,7 +313,7 @@ class _Parser:
             return _Value(lambda it: it.meta.get(key), TEXT, token.at)
         raise self._error(_no_field(token.text), token.at)
 
-    def _unquoted(self, token: _Token) -> str:
+    def _unquoted(self, token: Token) -> str:
         body, quote = token.text[1:-1], token.text[0]
         wrong = re.search(r"\\[^\\\"']", body.replace("\\\\", "\0\0"))
         if wrong:
