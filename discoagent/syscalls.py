@@ -1,14 +1,17 @@
-"""System calls that Linux has, but a Python may lack.
+"""System calls that Linux has, but a Python may lack, or offers only as raw bytes.
 
-`os` offers them only if Python was built with new headers. Builds that run on many distributions,
+`os` offers some only if Python was built with new headers. Builds that run on many distributions,
 such as those of conda-forge, use old ones.
 """
 
 import os
+import socket
+import struct
 from typing import IO
 
 SYS_PIDFD_OPEN = 434  # the same on all architectures but Alpha and MIPS
 MFD_CLOEXEC = 1
+_UCRED = struct.Struct("3i")  # unix(7)
 
 
 def pidfd_open(pid: int) -> int:
@@ -30,6 +33,11 @@ def memory_file(name: str) -> IO[bytes]:
         from tempfile import TemporaryFile
 
         return TemporaryFile()
+
+
+def peer_credentials(connection: socket.socket) -> tuple[int, int, int]:
+    """Return pid, uid and gid of the other end of a local connection. Raises OSError."""
+    return _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
 
 
 def _call(function: str, *arguments: object) -> int:

@@ -7,13 +7,13 @@ gets no processor. So a marker takes the same way as they do, over a local conne
 import contextlib
 import os
 import socket
-import struct
 import time
 
 import zmq
 
+from discoagent.syscalls import peer_credentials
+
 CONNECT_SECONDS_MAX = 60.0  # libzmq does not report that its attempt has failed
-_CREDENTIALS = struct.Struct("3i")  # `struct ucred`: pid, uid, gid
 
 
 class LagGauge:
@@ -57,7 +57,6 @@ def _accept_own(listener: socket.socket) -> socket.socket:
     """Accept the connection of this process: any other may connect to an abstract name as well."""
     while True:
         end, _ = listener.accept()
-        credentials = end.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        if _CREDENTIALS.unpack(credentials)[0] == os.getpid():
+        if peer_credentials(end)[0] == os.getpid():
             return end
         end.close()

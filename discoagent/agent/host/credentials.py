@@ -9,7 +9,6 @@ import errno
 import os
 import re
 import socket
-import struct
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,10 +18,10 @@ from discoagent.core.entry import Entry
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import DiscoError, Refused
 from discoagent.model.instance import Owner, pack_actor, pack_owner, unpack_owner
+from discoagent.syscalls import peer_credentials
 
 _is_unit = re.compile(r"_?[^/]+\.(?:service|scope|socket|mount|swap)").fullmatch
 FILE = "file"  # the kind of owner for service files, which no client has
-_UCRED = struct.Struct("3i")  # unix(7)
 
 NOBODY = 65_534  # the kernel's own number for users that a namespace does not know
 
@@ -41,8 +40,7 @@ class ClientCredentials(NamedTuple):
         Root and the agent's own user may do everything, but not from a container: there they count
         as the unprivileged user `NOBODY`. Raises DiscoError if no file descriptor is left.
         """
-        raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-        pid, uid, gid = _UCRED.unpack(raw)
+        pid, uid, gid = peer_credentials(connection)
         if uid in (0, os.geteuid()) and not in_our_pid_namespace(pid):
             return cls(NOBODY, NOBODY, pid)
         return cls(uid, gid, pid)

@@ -7,22 +7,19 @@ may have it.
 
 import os
 import socket
-import struct
 import time
 from pathlib import Path
 
 from discoagent.doors.containers.container import Container
+from discoagent.syscalls import peer_credentials
 
 # An engine creates the process, sets it up, and then notes the time.
 SET_UP_SECONDS, ROUNDING_SECONDS = 10.0, 0.05
-_UCRED = struct.Struct("3i")  # unix(7)
 
 
 def shares_our_pids(connection: socket.socket) -> bool:
     """Return whether the server of a local connection is in the pid namespace of this process."""
-    pid, _, _ = _UCRED.unpack(
-        connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    )
+    pid, _, _ = peer_credentials(connection)
     # The process that made the socket may have ended, and then there is nothing to read.
     pids = _read(pid, "status").partition(b"\nNSpid:")[2].partition(b"\n")[0].split()
     return pid != 0 and len(pids) <= 1
