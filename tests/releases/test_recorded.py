@@ -14,7 +14,7 @@ from discoagent.wire import decode, encode
 from tests.agent.harness import scratch_directory, start_agent
 from tests.releases.application import Application
 from tests.releases.comparing import differences
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.messages import plain
 from tests.releases.running import KEY
 
@@ -71,6 +71,8 @@ def test_a_state_directory_opens_whole(release):
                 (state / member.name).chmod(member.mode)
         node_key = [it.read_bytes() for it in state.glob("node.key")]
         flags = ["--set", "history.days=3650"]
+        if release not in UP_TO_0_2:  # its instances would move to another address of their node
+            flags += ["--bind", f"{before['shown']['instances']['last/last@a']['address']}:0"]
         if release.keys:
             write_new(directory / "cluster.key", KEY)
             flags += ["--key-file", str(directory / "cluster.key")]
