@@ -8,7 +8,7 @@ import pytest
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
 from tests.agent.harness import wait_until
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
@@ -46,7 +46,7 @@ def test_the_options_for_tls(code_of, release):
             assert "refused" in new.ask("get", id=name)["checks"][0]["output"]
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2, ids=str)
 def test_headers(code_of, release):
     """Its agent refuses them, and does not publish those in the store after a rollback."""
     code = code_of(release)
@@ -76,7 +76,7 @@ def test_headers(code_of, release):
         assert "s3cret" not in repr(site.logs)
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2, ids=str)
 def test_grpc_and_long_intervals(code_of, release):
     """Its agent replicates them. After a rollback it connects to the port of a `grpc` check."""
     code = code_of(release)
@@ -99,7 +99,7 @@ def test_grpc_and_long_intervals(code_of, release):
             assert "shop/shop@a" in old.names()
 
 
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+@pytest.mark.parametrize("release", [it for it in UP_TO_0_2 if it.rollback], ids=str)
 def test_a_check_cannot_write_through_its_door(code_of, release):
     """The door is not restarted with the agent, and does not know the header of today's checks."""
     with Site() as site:

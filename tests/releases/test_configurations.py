@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.agent.harness import Raw, wait_until
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Host, Site
 
 pytestmark = pytest.mark.releases
@@ -44,14 +44,14 @@ def test_the_same_settings_and_services(code_of, release):
                 (web,) = wait_until(raw.list)
                 checks = [(it["kind"], it["interval_ms"]) for it in web.checks]
                 seen.append((raw.ask("settings")["settings"], web.tags, web.meta, checks))
-            assert (TODAY.discoctl(host, "reload", "-o", "json").count("20.yaml")) == (
-                each is TODAY
-            )
+            warns = each is TODAY or release not in UP_TO_0_2
+            assert TODAY.discoctl(host, "reload", "-o", "json").count("20.yaml") == warns
             host.stop()
 
     (before, *old), (after, *new) = seen
     assert new == old
-    del after["policy"]["maintainers"]  # the releases have no such setting
+    if release in UP_TO_0_2:
+        del after["policy"]["maintainers"]  # they have no such setting
     kept = ("node", "labels", "log_level", "history", "policy", "services_dir")
     assert [after[it] for it in kept] == [before[it] for it in kept]
     assert (after["log_level"], after["labels"]) == ("debug", {"zone": "a"})

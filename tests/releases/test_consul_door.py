@@ -1,4 +1,4 @@
-"""Consul's writing routes, with a door and an agent of different releases."""
+"""Consul's writing routes, with a door and an agent of which one is up to 0.2.0."""
 
 import signal
 
@@ -8,12 +8,12 @@ from discoagent.client import Disco
 from tests.agent.harness import wait_until
 from tests.doors.door import ask
 from tests.processes import Running
-from tests.releases.known import RELEASES
+from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
 pytestmark = pytest.mark.releases
 
-WITH_DOORS = [it for it in RELEASES if it.rollback]
+WITH_DOORS = [it for it in UP_TO_0_2 if it.rollback]
 BEAT = {"CheckID": "beat", "TTL": "1h", "DeregisterCriticalServiceAfter": "720h"}
 SERVICE = {"Name": "web", "ID": "web:1", "Port": 80, "Check": BEAT}
 
@@ -44,7 +44,7 @@ def instances(host):
         return disco.list(all=True)
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2, ids=str)
 def test_a_new_door_beside_a_released_agent(code_of, release):
     """It takes what that release's door took, and refuses the rest with the agent's version."""
     with Site() as site:

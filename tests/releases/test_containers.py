@@ -1,4 +1,4 @@
-"""`discoagent-containers` beside a released agent, whose checks have no ids."""
+"""`discoagent-containers` beside an agent up to 0.2.0, whose checks have no ids."""
 
 import socket
 
@@ -7,13 +7,13 @@ import pytest
 from tests.agent.harness import Raw, wait_until
 from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
-from tests.releases.known import RELEASES
+from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
 pytestmark = pytest.mark.releases
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2[1:], ids=str)
 def test_containers_are_registered_with_a_release(code_of, release):
     with Site() as site:
         host = site.host("a").start(code_of(release))

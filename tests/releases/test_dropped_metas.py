@@ -5,13 +5,13 @@ import pytest
 from discoagent import Disco
 from discoagent.store.rows import EVENTS_LEAST
 from tests.agent.harness import DEADLINE
-from tests.releases.known import RELEASES
+from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
 pytestmark = pytest.mark.releases
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2[1:], ids=str)
 def test_a_rollback_and_the_next_upgrade(code_of, release):
     with Site() as site:
         with (site.directory / "agent.toml").open("a") as config:

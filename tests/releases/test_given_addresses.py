@@ -1,20 +1,22 @@
-"""A release has not stored which addresses were given."""
+"""Releases up to 0.2.0 have not stored which addresses were given; later ones have."""
 
 import pytest
 
 from tests.agent.harness import Raw
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
 pytestmark = pytest.mark.releases
 
 
-def test_the_instances_of_a_release_stay_until_they_are_registered_again(code_of):
+@pytest.mark.parametrize("release", [UP_TO_0_2[-1], RELEASES[-1]], ids=str)
+def test_an_instance_moves_with_its_node_only_if_known_to_have_no_given_address(code_of, release):
     with Site() as site:
-        host = site.host("a").start(code_of(RELEASES[-1]))
+        host = site.host("a").start(code_of(release))
         before = host.bind.partition(":")[0]
         host.ask("register", service="given", address=before, lifetime=["static"])
-        host.ask("register", service="again", lifetime=["static"])
+        for service in ("again", "once"):
+            host.ask("register", service=service, lifetime=["static"])
         host.stop()
         host.start(TODAY).ask("register", service="again", lifetime=["static"])
         host.stop()
@@ -23,4 +25,5 @@ def test_the_instances_of_a_release_stay_until_they_are_registered_again(code_of
         with Raw(host.start(TODAY).socket) as raw:
             addresses = {it.service: it.address for it in raw.list()}
 
-    assert addresses == {"given": before, "again": "127.0.0.1"}
+    once = before if release in UP_TO_0_2 else "127.0.0.1"
+    assert addresses == {"given": before, "again": "127.0.0.1", "once": once}

@@ -1,6 +1,7 @@
 """Releases replicate, show and store checks with ids, and instances with extras."""
 
 import json
+from contextlib import nullcontext
 
 import pytest
 
@@ -9,7 +10,7 @@ from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
 from tests.agent.harness import DEADLINE, wait_until
 from tests.agent.registry.test_named_checks import EXTRAS, ttl
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
@@ -39,8 +40,8 @@ def test_a_mixed_cluster_and_a_rollback(code_of, release):
             assert disco.list("shop") == [made]
             disco.register("plain", check=Check.ttl("1h")).ttl("pass")
             for option in ({"keep_checks": True}, {"check": CHECKS[0]}, {"tag_override": True}):
-                with pytest.raises(InvalidRequest):
-                    disco.register("refused", **option)
+                with pytest.raises(InvalidRequest) if release in UP_TO_0_2 else nullcontext():
+                    disco.register("optional", **option).close()
 
         for then in (code, TODAY) if release.rollback else ():
             new.stop()
@@ -50,7 +51,7 @@ def test_a_mixed_cluster_and_a_rollback(code_of, release):
             send_change(new, "later" if then is code else "latest", [old])
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2, ids=str)
 def test_its_library_registers_again_without_harm_to_checks_that_it_cannot_name(code_of, release):
     """The library has seen the added checks, and repeats them without their ids."""
     with Site() as site:

@@ -10,7 +10,7 @@ import pytest
 from discoagent.model.check import Check
 from tests.agent.harness import DEADLINE, Raw, wait_until
 from tests.processes import Running
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
@@ -63,7 +63,7 @@ def test_a_release_drops_the_instances(code_of, release):
         assert old.dropped() == new.dropped() == {}
 
 
-@pytest.mark.parametrize("release", RELEASES[-1:], ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2[-1:], ids=str)
 def test_a_newcomer_that_has_the_record_from_a_release(code_of, release):
     """The release passes it on without the health, so the node repeats it."""
     with Site() as site:
@@ -81,7 +81,7 @@ def test_a_newcomer_that_has_the_record_from_a_release(code_of, release):
 
 
 @pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=lambda it: it.name)
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+@pytest.mark.parametrize("release", [it for it in UP_TO_0_2 if it.rollback], ids=str)
 def test_a_rollback(code_of, release, end):
     """The checks no longer count, and the maintenance becomes that of each instance."""
     code = code_of(release)

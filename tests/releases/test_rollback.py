@@ -6,7 +6,7 @@ import pytest
 
 from discoagent.model.cluster_key import ClusterKey
 from tests.releases.comparing import differences
-from tests.releases.known import RELEASES
+from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
@@ -48,9 +48,11 @@ def test_a_release_takes_back_the_state_of_a_former_name(code_of, release):
         host.ask("register", service="web", lifetime=["static"])
         names = host.names()
         host.stop()
+        key = (host.state / "node.key").read_bytes()
         host.node = "z"
         host.start(TODAY).stop()
-        key = (host.state / "node.key").read_bytes()
+        if release in UP_TO_0_2:  # they do not know that the key of the name was set aside
+            key = (host.state / "node.key").read_bytes()
 
         host.node = "a"
         host.start(code_of(release))

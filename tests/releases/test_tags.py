@@ -8,7 +8,7 @@ import pytest
 
 from tests.doors.door import ask
 from tests.processes import DEADLINE
-from tests.releases.known import RELEASES
+from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.releases
 TAGS = ["rule=" + "x" * 5_000, *(f"t{n}" for n in range(1_500))]
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", UP_TO_0_2, ids=str)
 def test_its_agent_client_doors_and_store(code_of, release):
     code = code_of(release)
 
