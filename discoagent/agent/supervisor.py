@@ -24,7 +24,7 @@ from discoagent.agent.incarnation import Incarnation
 from discoagent.agent.keyring import Keyring
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.reachability import AddressChanged
-from discoagent.config.config import LIVE, Config, ConfigError, differences
+from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
@@ -261,9 +261,7 @@ class Supervisor:
             _log_reload(problems, warnings, changed, restart)
         if not problems:
             if not dry_run:
-                self.config = replace(
-                    self.config, **{key: getattr(new, key) for key in (*LIVE, "warnings")}
-                )
+                self.config = reloaded(self.config, new)
                 self._keyring.use_file(keys, insecure=self.config.insecure)
                 logs.set_level(self.config.log_level)
                 incarnation.reconfigure(self.config)

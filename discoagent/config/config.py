@@ -3,7 +3,8 @@
 `settings.py` has the keys, and how each is read. This module combines the sources. Each value
 carries its source, so that every error names it, and all errors are reported together.
 
-The doors read the same sources. The agent ignores their tables, and they ignore the agent's keys.
+The doors read the same sources. The agent ignores their tables, and they ignore the agent's keys;
+only `http.datacenter` is also the default of `datacenter`.
 """
 
 import os
@@ -15,8 +16,14 @@ from typing import Any, NamedTuple
 
 from discoagent import endpoints
 from discoagent.config import settings
+from discoagent.config.datacenters import (
+    DEFAULT_NAME,
+    GatewaySettings,
+    RemoteGateways,
+    RemoteSettings,
+)
 from discoagent.config.policy import Policy
-from discoagent.config.settings import DOORS, DnsSettings, DoorSettings
+from discoagent.config.settings import DOORS, REMOTES, DnsSettings, DoorSettings, HttpSettings
 from discoagent.core import limits
 from discoagent.core.limits import DEFAULT_BUDGETS, Budgets
 from discoagent.core.timing import Timing
@@ -33,6 +40,7 @@ LOOKUPS_MAX = 64  # of them: each takes a thread
 SHARED = frozenset({"socket", "log_level", "log_format"})  # keys that the doors read, too
 # The keys that a reload can change.
 LIVE = frozenset({"labels", "join", "log_level", "policy", "insecure", "key_file"})
+LIVE |= {"remote", "gateway"}
 
 
 class ConfigError(Exception):
@@ -60,7 +68,7 @@ class Config:
     """A complete and valid configuration. Durations are in seconds, endpoints are `host:port`.
 
     `advertise`, `socket` and `state_dir` are None if the agent should choose them. Without a
-    `key_file` there is no cluster key.
+    `key_file` there is no cluster key. Without a `datacenter` its name is "dc1".
     """
 
     node: str
@@ -85,6 +93,9 @@ class Config:
     doors: Sequence[DoorPlace] = field(default=(), compare=False)  # for `discoctl doctor`
     warnings: tuple[str, ...] = field(default=(), compare=False)  # about ignored files and keys
     key_file_tried: str | None = field(default=None, compare=False)  # where it was sought first
+    datacenter: str | None = None
+    remote: RemoteSettings = field(default_factory=RemoteSettings)
+    gateway: GatewaySettings | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +120,7 @@ class Given:
     source: str
     forms: tuple[object, ...]
     in_file: bool = False
+    parts: Sequence[str] = ()  # the source of each table in a list of them, if it has its own
 
 
 def load(config_file: Path | None, flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
@@ -122,26 +134,27 @@ def load(config_file: Path | None, flags: Mapping[str, Any], environ: Mapping[st
     warnings: list[str] = []
     host = {"node": Given("this host's name (set --node)", (socket.gethostname(),))}
     given = host | _gathered(
-        lambda key: key not in DOORS,
+        lambda key: _top(key) not in DOORS or key == "http.datacenter",
         config_file,
         flags,
         environ,
         problems=problems,
         warnings=warnings,
     )
-    tried = _seek(given, "key_file", config_file)
+    # A mistake in [http] is for its door to report, and does not stop the agent.
+    of_door = {key: given.pop(key) for key in ["http.datacenter"] if key in given}
+    files = [key for key in given if key.endswith("key_file") and _top(key) != "labels"]
+    tried = {f"{key}_tried": _seek(given, key, config_file) for key in files}
     values, broken = _read(given, problems)
-    config = _assembled(values)
+    if "datacenter" not in given:
+        ignored = warnings if _table(values, "gateway") else []
+        values["datacenter"] = _read(of_door, ignored)[0].get("http.datacenter")
+    config = _assembled(values | tried)
     problems += _broken_relations(config, broken)
     if problems:
         raise ConfigError(problems)
     main = (config_file or DEFAULT_FILE).absolute()
-    return replace(
-        config,
-        services_dir=str(main.parent / "services.d"),
-        warnings=tuple(warnings),
-        key_file_tried=tried,
-    )
+    return replace(config, services_dir=str(main.parent / "services.d"), warnings=tuple(warnings))
 
 
 def load_door(
@@ -154,7 +167,7 @@ def load_door(
     """
     problems: list[str] = []
     given = _gathered(
-        lambda key: key == table or key in SHARED, config_file, flags, environ, problems=problems
+        lambda key: _top(key) in (table, *SHARED), config_file, flags, environ, problems=problems
     )
     tried = _seek(given, "http.token_file", config_file)
     values, broken = _read(given, problems)
@@ -162,9 +175,11 @@ def load_door(
         source = given["http.token_file"].source
         problems.append(f"{source}: there is neither {clipped(tried)} nor {clipped(token_file)}")
     door = DOORS[table](**_table(values, table))
+    if isinstance(door, HttpSettings):
+        door = replace(door, datacenter_is_set="http.datacenter" in values)
     if isinstance(door, DnsSettings):
         # Mistakes in [http] are for its own door to report, and do not stop this one.
-        http = _gathered(lambda key: key == "http", config_file, flags, environ, problems=[])
+        http = _gathered(lambda key: _top(key) == "http", config_file, flags, environ, problems=[])
         door = replace(door, datacenter=_read(http, [])[0].get("http.datacenter"))
     if not broken:
         problems += door.problems()
@@ -185,13 +200,31 @@ def unknown_names(environ: Mapping[str, str]) -> list[str]:
 def differences(old: Config, new: Config) -> list[str]:
     """Return the keys in which two configurations differ, sorted."""
     names = [each.name for each in fields(Config) if each.compare and each.name != "timing"]
-    changed = [name for name in names if getattr(old, name) != getattr(new, name)]
+    live = _with_listen_of(old, new)
+    changed = [name for name in names if getattr(old, name) != getattr(live, name)]
+    changed += ["gateway.listen"] if live.gateway != new.gateway else []
     changed += [
         f"timing.{each.name}"
         for each in fields(Timing)
         if getattr(old.timing, each.name) != getattr(new.timing, each.name)
     ]
     return sorted(changed)
+
+
+def reloaded(running: Config, new: Config) -> Config:
+    """Return the running configuration with those changes that need no restart."""
+    new = _with_listen_of(running, new)
+    if new.gateway is not None:  # another datacenter may have the name that this one gives up
+        own = (running.datacenter or DEFAULT_NAME).lower()
+        others = tuple(each for each in new.gateway.remote if each.name != own)
+        new = replace(new, gateway=replace(new.gateway, remote=others))
+    return replace(running, **{key: getattr(new, key) for key in (*LIVE, "warnings")})
+
+
+def _with_listen_of(old: Config, new: Config) -> Config:
+    if old.gateway is None or new.gateway is None:
+        return new
+    return replace(new, gateway=replace(new.gateway, listen=old.gateway.listen))
 
 
 def exposed(config: Config) -> bool:
@@ -210,20 +243,73 @@ def _gathered(
 ) -> dict[str, Given]:
     """Return the value of each key, from the best source that has it.
 
-    `wanted` decides by a key, or by the name of its table.
+    `wanted` decides by the dotted name of a key.
     """
     given: dict[str, Given] = {}
     warnings = [] if warnings is None else warnings
+
+    def add(source: dict[str, Given]) -> None:
+        if (remotes := source.pop(REMOTES, None)) and wanted(REMOTES):
+            given.update(_of_remotes(remotes, problems))
+        given.update(source)
+
     for path in _files(config_file, problems, warnings):
-        given |= _from_file(path, wanted, problems, warnings)
-    given |= _from_environment(environ)
-    given |= _from_sets(flags.get("set") or (), problems)
+        add(_from_file(path, wanted, problems, warnings))
+    add(_from_environment(environ))
+    add(_from_sets(flags.get("set") or (), problems))
     given |= {
         key: Given("--" + key.rpartition(".")[2].replace("_", "-"), (value,))
         for key, value in flags.items()
         if key != "set" and value not in (None, False, ())
     }
-    return {key: value for key, value in given.items() if wanted(key.partition(".")[0])}
+    return {key: value for key, value in given.items() if wanted(key)}
+
+
+def _top(key: str) -> str:
+    """Return the table of a key, or the key itself."""
+    return key.partition(".")[0]
+
+
+def _of_remotes(how: Given, problems: list[str]) -> dict[str, Given]:
+    """Return the keys of each `[[gateway.remote]]` under its name.
+
+    So a further source adds datacenters, or changes single keys, as it does with labels.
+    """
+    tables = _read({REMOTES: how}, problems)[0].get(REMOTES, ())
+    sources = how.parts if len(how.parts) == len(tables) else [how.source] * len(tables)
+    given: dict[str, Given] = {}
+    names, found = set(), []
+    for source, table in zip(sources, tables, strict=True):
+        found += _unknown_of_remote(source, table)
+        try:
+            name = settings.datacenter(table["name"])
+        except (KeyError, ValueError) as error:
+            cause = "is required" if isinstance(error, KeyError) else error
+            found.append(f"{source}.name {cause}")
+            continue
+        if name in names:
+            found.append(f"{source} has {name} twice; put all its addresses into one table")
+        names.add(name)
+        for key in settings.REMOTE_KEYS:
+            if key in table:
+                part = Given(f"{source}.{key} of {name}", (table[key],), how.in_file)
+                given[f"{REMOTES}.{name}.{key}"] = part
+        if "addresses" not in table:
+            found.append(f"{source}.addresses of {name} is required")
+    problems += found[:REPORTS_MAX]
+    return given
+
+
+def _unknown_of_remote(source: str, table: Mapping[str, object]) -> Iterator[str]:
+    known = ["name", *settings.REMOTE_KEYS]
+    for key in sorted(table.keys() - known)[:REPORTS_MAX]:
+        if key in settings.KEYS:
+            advice = "; move it above the first table"
+        elif f"gateway.{key}" in settings.KEYS:
+            advice = "; move it above, into [gateway]"
+        else:
+            advice = _nearest(key, known)
+        yield f"{source} has the unknown key {shorten(key)}{advice}"
 
 
 def _files(config_file: Path | None, problems: list[str], warnings: list[str]) -> list[Path]:
@@ -267,12 +353,15 @@ def _from_file(
         for key, value in _flat({top: content}):
             line = lines.get(key) or lines.get(top)
             place = f"{name}:{line}" if line else name
-            if wanted(top) and settings.key_of(key) is None:
+            if wanted(key) and settings.key_of(key) is None:
                 unknown.append((place, key))
-            elif wanted(top):
+            elif wanted(key):
                 given[key] = Given(f"{place}: {key}", (value,), in_file=True)
             elif top in DOORS and (advice := _misplaced(key)):
                 misplaced.append(f"{place}: {advice}")
+    if REMOTES in given:
+        parts = [f"{name}:{line}: {REMOTES}" for line in toml_files.table_lines(text, REMOTES)]
+        given[REMOTES] = replace(given[REMOTES], parts=parts)
     warnings += misplaced[:REPORTS_MAX]
     problems += _unknown(name, unknown)
     return given
@@ -290,7 +379,7 @@ def _unknown(file: str, keys: Sequence[tuple[str, str]]) -> Iterator[str]:
 def _misplaced(key: str) -> str | None:
     """Return the advice for a key of the agent that stands in a table, as if appended to a file."""
     table, _, name = key.partition(".")
-    if table not in settings.TABLES or name.lower() not in settings.KEYS:
+    if key in settings.KEYS or table not in settings.TABLES or name.lower() not in settings.KEYS:
         return None
     return (
         f"unknown key {shorten(key)}: {name.lower()} has no effect below [{table}]; "
@@ -354,7 +443,7 @@ def _from_sets(texts: Iterable[str], problems: list[str]) -> dict[str, Given]:
         if not equals:
             problems.append(f"--set must be KEY=VALUE, not {text!r}")
             continue
-        read = _as_toml(value)
+        read = settings.as_toml(value)
         for name, inner in _flat({key: read}):
             row = settings.key_of(name)
             if row is None:
@@ -365,17 +454,10 @@ def _from_sets(texts: Iterable[str], problems: list[str]) -> dict[str, Given]:
     return given
 
 
-def _as_toml(text: str) -> object:
-    try:
-        return toml_files.parse(f"value = {text}", "--set")["value"]
-    except TextFileError:
-        return text
-
-
-def _nearest(key: str) -> str:
+def _nearest(key: str, known: Iterable[str] = settings.KEYS) -> str:
     import difflib  # only a mistake needs its memory
 
-    close = difflib.get_close_matches(key[:100].lower(), settings.KEYS, n=1, cutoff=0.7)
+    close = difflib.get_close_matches(key[:100].lower(), known, n=1, cutoff=0.7)
     return f" (did you mean {close[0]}?)" if close else ""
 
 
@@ -416,7 +498,19 @@ def _assembled(values: Mapping[str, Any]) -> Config:
         policy=Policy(**_table(values, "policy")),
         history=Bounds(**_table(values, "history")),
         limits=Budgets(**_table(values, "limits")),
+        remote=RemoteSettings(**_table(values, "remote")),
+        gateway=_gateway(_table(values, "gateway")),
     )
+
+
+def _gateway(values: Mapping[str, Any]) -> GatewaySettings | None:
+    remotes: dict[str, dict[str, Any]] = {}
+    for dotted, value in _table(values, "remote").items():
+        name, _, key = dotted.partition(".")
+        remotes.setdefault(name, {"addresses": ()})[key] = value
+    plain = {key: value for key, value in values.items() if "." not in key}
+    remote = tuple(RemoteGateways(name, **keys) for name, keys in remotes.items())
+    return GatewaySettings(**{"key_file": "", **plain}, remote=remote) if values else None
 
 
 def _table(values: Mapping[str, Any], name: str) -> dict[str, Any]:
@@ -436,6 +530,11 @@ def _broken_relations(config: Config, broken: Collection[str]) -> Iterator[str]:
         yield from config.timing.problems()
     if not {"bind", "join", "advertise", "insecure", "key_file"} & set(broken):
         yield from _address_problems(config)
+    own = config.datacenter or DEFAULT_NAME
+    if not any(_top(key) in ("datacenter", "remote") for key in broken):
+        yield from config.remote.problems(own)
+    if config.gateway and not any(_top(key) in ("datacenter", "gateway", "bind") for key in broken):
+        yield from config.gateway.problems(own, config.bind)
 
 
 def _address_problems(config: Config) -> Iterator[str]:

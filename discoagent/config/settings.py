@@ -19,7 +19,8 @@ begins with the key: "must be ...". `config.py` adds the source, and collects al
     allow = []                     # networks, besides loopback, that may ask
     max_stale = "5m"
 
-The agent ignores both tables; `discoagent --check-config` checks them.
+The agent ignores both tables, but for a valid `http.datacenter`; `discoagent --check-config` checks
+them.
 """
 
 import os
@@ -31,22 +32,32 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.api import socket_path
 from discoagent.api.rules import LOG_LEVELS
-from discoagent.config import policy
+from discoagent.config import datacenters, policy
 from discoagent.core import limits
 from discoagent.core.limits import NUMBER_MAX
-from discoagent.core.names import is_name
+from discoagent.core.names import has_control, is_name
 from discoagent.core.timing import Timing
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
 from discoagent.store.rows import EVENTS_LEAST
+from discoagent.system import toml_files
+from discoagent.system.text_files import TextFileError
 
 LABEL_VALUE_BYTES_MAX = 1_024
-TABLES = ("timing", "labels", "policy", "history", "limits", "http", "dns", "containers")
+TABLES = (
+    *("timing", "labels", "policy", "history", "limits", "remote", "gateway"),
+    *("http", "dns", "containers"),
+)
+REMOTES = "gateway.remote"  # a list of tables; each becomes the keys `gateway.remote.NAME.KEY`
+PATTERNS_MAX = 1_000
+PATTERN_CHARACTERS_MAX = 1_024
 HISTORY_ROWS_MAX = 10_000_000
 HISTORY_DAYS_MAX = 3_650
 LOG_FORMATS = ("text", "json", "journal")
 
 _DOMAIN_LABEL = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)", re.ASCII)
+_SERVICE_PATTERN = re.compile(r"[A-Za-z0-9._*?!\[\]-]+")
+_SET = re.compile(r"\[!?.[^]]*\]")  # of characters, in a pattern
 _UNITS = {"KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
 _SIZE = re.compile(rf"([0-9]{{1,9}}) ?({'|'.join(_UNITS)})")
 _MODE = re.compile(r"(?:0o|0)?[0-7]{3}", re.ASCII)
@@ -63,8 +74,15 @@ class HttpSettings:
     token_file: str = ""
     write: bool = True
     hosts: tuple[str, ...] = ()
-    datacenter: str = "dc1"
+    datacenter: str = datacenters.DEFAULT_NAME
     max_stale: float = MAX_STALE
+    datacenter_is_set: bool = False  # not a key: is `datacenter` given, even as the default?
+
+    @property
+    def explicit_datacenter(self) -> str | None:
+        """Return `datacenter` if it is set; None if the name is the agent's."""
+        is_set = self.datacenter_is_set or self.datacenter != datacenters.DEFAULT_NAME
+        return self.datacenter if is_set else None
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each combination of values that cannot be used."""
@@ -159,19 +177,82 @@ def _listen(value: object) -> str:
     return str(_endpoint(value, any_port=True, port_max=65_535))
 
 
-def _reachable(value: object) -> str:
-    endpoint = _endpoint(value)
+def _fixed_listen(value: object) -> str:
+    return str(_endpoint(value, port_max=65_535))
+
+
+def _reachable(value: object, port_max: int = endpoints.PORT_MAX) -> str:
+    endpoint = _endpoint(value, port_max=port_max)
     if endpoints.is_wildcard(endpoint.host):
         raise SettingError(f"must name one host, not every address: {shorten(value)}")
     return str(endpoint)
 
 
-def _endpoints(value: object) -> tuple[str, ...]:
-    if not isinstance(value, list | tuple):
-        raise SettingError(f"must be a list of HOST:PORT, not {shorten(value)}")
-    if len(value) > limits.NODES_MAX:
-        raise SettingError(f"must have at most {limits.NODES_MAX} addresses, not {len(value)}")
-    return tuple(dict.fromkeys(_reachable(each) for each in value))
+def _list(
+    reader: Callable[[object], str], form: str, most: int, plural: str
+) -> Callable[[object], tuple[str, ...]]:
+    """Return the reader of a list, which drops repeated items."""
+
+    def read(value: object) -> tuple[str, ...]:
+        if not isinstance(value, list | tuple):
+            raise SettingError(f"must be a list of {form}, not {shorten(value)}")
+        if len(value) > most:
+            raise SettingError(f"must have at most {most} {plural}, not {len(value)}")
+        return tuple(dict.fromkeys(map(reader, value)))
+
+    return read
+
+
+def _endpoints(
+    most: int, port_max: int = endpoints.PORT_MAX
+) -> Callable[[object], tuple[str, ...]]:
+    return _list(lambda it: _reachable(it, port_max), "HOST:PORT", most, "addresses")
+
+
+def datacenter(value: object) -> str:
+    """Return the name of a datacenter, in lower case. Raises SettingError."""
+    text = _text(value)
+    if not datacenters.is_label(text):
+        raise SettingError(
+            "must be a DNS label, 1 to 63 characters of a-z 0-9 _ - with no - at an end, "
+            f"not {shorten(text)}"
+        )
+    return text.lower()
+
+
+def _pattern(value: object) -> str:
+    text = _text(value)
+    if not 1 <= len(text) <= PATTERN_CHARACTERS_MAX or has_control(text):
+        raise SettingError(
+            f"must have patterns of 1 to {PATTERN_CHARACTERS_MAX} printable characters, "
+            f"not {shorten(text)}"
+        )
+    if "[" in _SET.sub("", text):
+        raise SettingError(f"has the pattern {shorten(text)}, in which a [ is not closed")
+    return text
+
+
+def _service_pattern(value: object) -> str:
+    text = _pattern(value)
+    if not _SERVICE_PATTERN.fullmatch(text):
+        raise SettingError(
+            f"has the pattern {shorten(text)}, which no service can match: names consist of "
+            "A-Z a-z 0-9 . _ -, and the wildcards are * ? [...]"
+        )
+    return text
+
+
+def _patterns(reader: Callable[[object], str]) -> Callable[[object], tuple[str, ...]]:
+    return _list(reader, 'patterns such as ["web", "api-*"]', PATTERNS_MAX, "patterns")
+
+
+def _remotes(value: object) -> Sequence[Mapping[str, object]]:
+    """Read the list of tables; their keys are read one by one."""
+    if not isinstance(value, list) or not all(isinstance(each, Mapping) for each in value):
+        raise SettingError(
+            f"must be a list of tables, each below a line [[{REMOTES}]], not {shorten(value)}"
+        )
+    return value
 
 
 def _socket_path(value: object) -> str:
@@ -278,6 +359,16 @@ def _duration(value: object) -> float:
     return duration.parse(value)
 
 
+def _stale_after(value: object) -> float:
+    seconds = _duration(value)
+    if seconds < datacenters.STALE_AFTER_MIN:
+        raise SettingError(
+            f"must be at least {datacenters.STALE_AFTER_MIN:g}s, or a healthy datacenter would be "
+            f"stale between two answers, not {shorten(value)}"
+        )
+    return seconds
+
+
 def _whole(low: int, high: int) -> Callable[[object], int]:
     def read(value: object) -> int:
         value = _number(value) if isinstance(value, str) else value
@@ -330,6 +421,14 @@ def _listed(text: str) -> object:
     return [part.strip() for part in text.split(",") if part.strip()]
 
 
+def as_toml(text: str) -> object:
+    """Return the value that a text has in TOML; the text itself if it has none."""
+    try:
+        return toml_files.parse(f"value = {text}", "--set")["value"]
+    except TextFileError:
+        return text
+
+
 def _number(text: str) -> object:
     text = text.strip()
     return int(text) if text.isascii() and text.isdigit() and len(text) < 16 else text
@@ -353,9 +452,10 @@ class Key:
 KEYS: Mapping[str, Key] = {
     "node": Key(_name),
     "cluster": Key(_name),
+    "datacenter": Key(datacenter),
     "bind": Key(_bind),
     "advertise": Key(_reachable),
-    "join": Key(_endpoints, _listed),
+    "join": Key(_endpoints(limits.NODES_MAX), _listed),
     "socket": Key(_socket_path),
     "socket_mode": Key(_mode),
     "socket_group": Key(_group),
@@ -376,6 +476,14 @@ KEYS: Mapping[str, Key] = {
     "limits.node_bytes": Key(_size),
     "limits.memory": Key(_size),
     "limits.node_messages": Key(_whole(100, 1_000_000)),
+    "remote.stale_after": Key(_stale_after),
+    "remote.hide_after": Key(_duration),
+    "remote.failover": Key(_list(datacenter, "names", datacenters.REMOTES_MAX, "names"), _listed),
+    "gateway.listen": Key(_fixed_listen),
+    "gateway.key_file": Key(_file),
+    "gateway.export": Key(_patterns(_service_pattern), _listed),
+    "gateway.export_topics": Key(_patterns(_pattern), _listed),
+    REMOTES: Key(_remotes, as_toml),
     "http.listen": Key(_listen),
     "http.token_file": Key(_optional_file),
     "http.write": Key(_flag, _worded),
@@ -393,10 +501,17 @@ KEYS: Mapping[str, Key] = {
     **{f"timing.{each.name}": Key(_duration) for each in fields(Timing)},
 }
 LABEL = Key(_label)  # for each `labels.NAME`
+REMOTE_KEYS: Mapping[str, Key] = {  # for each `gateway.remote.NAME`
+    "addresses": Key(_some(_endpoints(datacenters.ADDRESSES_MAX, 65_535)), _listed),
+    "key_file": Key(_file),
+}
 
 
 def key_of(name: str) -> Key | None:
     """Return the key with this dotted name, or None."""
     if name.startswith("labels."):
         return LABEL if is_name(name.removeprefix("labels.")) else None
+    if name.startswith(f"{REMOTES}."):
+        remote, _, key = name.removeprefix(f"{REMOTES}.").partition(".")
+        return REMOTE_KEYS.get(key) if _DOMAIN_LABEL.fullmatch(remote) else None
     return KEYS.get(name)

@@ -91,6 +91,12 @@ def key_lines(text: str) -> dict[str, int]:
     return lines
 
 
+def table_lines(text: str, name: str) -> list[int]:
+    """Return the line of each `[[name]]`."""
+    found = enumerate(map(_STATEMENT.match, text.split("\n")), 1)
+    return [number for number, it in found if it and it[1] == "[[" and it[2] == name]
+
+
 def clipped(message: str) -> str:
     """Return a message that quotes a file: without control characters, and of a few lines."""
     return printable(message if len(message) <= 400 else f"{message[:250]}...{message[-140:]}")

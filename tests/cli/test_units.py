@@ -15,6 +15,7 @@ import pytest
 from discoagent.cli import programs, units
 from discoagent.config import settings
 from discoagent.config.config import Config, _flat, load
+from discoagent.config.datacenters import GatewaySettings
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import parse_keys
@@ -32,6 +33,7 @@ CONFIG = Path("etc/discoagent/agent.toml")
 EXAMPLES = {  # settings without a default
     "node", "advertise", "join", "key_file", "labels.zone", "socket", "state_dir", "log_format",
     "policy.register", "policy.operators", "policy.check_networks",
+    "datacenter", "gateway.key_file", "gateway.listen", "gateway.remote",
 }  # fmt: skip
 
 
@@ -170,7 +172,10 @@ def test_the_commented_configuration() -> None:
     shown = dict(_flat(tomllib.loads(re.sub(r"(?m)^#(?=[\w.]+ = )", "", text))))
     assert set(shown) == settings.KEYS.keys() - set(settings.TABLES) | {"labels.zone"}
 
-    defaults = {"": Config(""), **{table: kind() for table, kind in DOORS.items()}}
+    defaults = {
+        "": Config("", gateway=GatewaySettings("")),
+        **{table: kind() for table, kind in DOORS.items()},
+    }
     differ = set()
     for key, value in shown.items():
         table, _, name = key.rpartition(".")

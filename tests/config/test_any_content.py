@@ -22,6 +22,8 @@ from tests.processes import DEADLINE, agent, clean_environment
 SERVICE = '[[service]]\nname = "web"\n'
 # Without the addresses, whose host names would be looked up.
 SETTINGS = sorted(settings.KEYS.keys() - {"bind", "join", "advertise"})
+RELATED = ("timing.", "http.", "dns.", "remote.", "gateway")
+REMOTE = "[[gateway.remote]]\n"
 FIELDS = ["id", "port", "address", "tags", "meta", "meta.a", "user", "check", r'"k\u001b\n"']
 OPTIONS = ["http", "tcp", "exec", "ttl", "interval", "timeout", "rise", "match", "header"]
 ATOMS = ["0", "-1", "5000", "1.5", "inf", "nan", "true", "0x" + "f" * 900, "1979-05-27", "07:32:00"]
@@ -46,6 +48,7 @@ TEXTS = st.one_of(
     tables(SETTINGS, VALUES, "\n"),
     tables(FIELDS, VALUES, "\n").map(SERVICE.__add__),
     tables(OPTIONS, VALUES, "\n").map(f"{SERVICE}port = 1\n[[service.check]]\n".__add__),
+    tables(["name", "addresses", "key_file", *FIELDS], VALUES, "\n").map(REMOTE.__add__),
     st.text().map(PREFIX.__add__),
     st.text("[]{}\"'\\#.=, \r\n\ufeffa1"),
 )
@@ -78,7 +81,7 @@ def test_only_refusals_that_name_their_input(content):
         file.write_bytes(content)
         for said in refusals(file):
             # A rule between several settings names these, since they may be of several files.
-            assert str(file) in said or said.startswith(("timing.", "http.", "dns."))
+            assert str(file) in said or said.startswith(RELATED)
             assert said.isprintable()
             assert len(said) < 600
             assert "cannot be read: " not in said  # the last resort, for a bug in a reader
