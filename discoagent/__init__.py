@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from discoagent.errors import (
         AgentUnavailable,
         Conflict,
+        DatacenterUnreachable,
         DiscoError,
         FilterError,
         InvalidRequest,
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
         TimeoutExpired,
     )
     from discoagent.model.check import Check
+    from discoagent.model.datacenter import Datacenter
     from discoagent.model.instance import Event, Instance, Lifetime, Member, Owner
     from discoagent.model.presence import PresenceEvent, Tracked
 
@@ -33,6 +35,8 @@ __all__ = [
     "AgentUnavailable",
     "Check",
     "Conflict",
+    "Datacenter",
+    "DatacenterUnreachable",
     "Disco",
     "DiscoError",
     "Event",
@@ -51,6 +55,7 @@ __all__ = [
 
 _HOMES = {
     "Check": "discoagent.model.check",
+    "Datacenter": "discoagent.model.datacenter",
     "Disco": "discoagent.client",
     **dict.fromkeys(
         ("Event", "Instance", "Lifetime", "Member", "Owner"), "discoagent.model.instance"

@@ -4,6 +4,7 @@
     ├── InvalidRequest          2  a field is invalid: nothing was changed
     ├── AgentUnavailable        3  no agent listens on the socket
     ├── Refused                 4  permission, ownership or key
+    ├── DatacenterUnreachable   5  another datacenter does not answer
     ├── Conflict                6  the id, name or port is in use
     ├── NoInstance              1  no instance was found
     └── TimeoutExpired        124  the agent did not answer in time
@@ -69,6 +70,13 @@ class Refused(DiscoError):
     default_kind = "refused"
 
 
+class DatacenterUnreachable(DiscoError):
+    """Another datacenter has not answered for too long, or never; the message has the reason."""
+
+    code = 5
+    default_kind = "dc-unreachable"
+
+
 class Conflict(DiscoError):
     """The id, name or port belongs to another running process; the message describes it."""
 
@@ -97,6 +105,7 @@ BY_CODE: dict[int, type[DiscoError]] = {
         InvalidRequest,
         AgentUnavailable,
         Refused,
+        DatacenterUnreachable,
         Conflict,
         NoInstance,
         TimeoutExpired,

@@ -28,7 +28,7 @@ class Listing:
         known = {} if before is None else before._by_row  # noqa: SLF001 - of this class
         self.rows = rows
         self._by_row: dict[tuple[Any, ...], Instance] = {
-            row: known.get(row) or Instance.from_row(row) for row in (tuple(it[:7]) for it in rows)
+            row: known.get(row) or Instance.from_row(row) for row in (tuple(it[:9]) for it in rows)
         }
         self.services = {it.service for it in self._by_row.values()}
         self._choices: dict[tuple[object, ...], tuple[list[Instance], list[Instance]]] = {}
@@ -66,7 +66,9 @@ class Answer(NamedTuple, Generic[V]):
     def quality_at(self, now: float) -> Quality:
         """Return its quality for a caller that gets it later."""
         age_ms = max(round((now - self.at) * 1000), 1)
-        return self.quality._replace(stale_ms=age_ms + (self.quality.stale_ms or 0))
+        return self.quality._replace(
+            stale_ms=age_ms + (self.quality.stale_ms or self.quality.age_ms or 0)
+        )
 
 
 class Recent(Generic[K, V]):

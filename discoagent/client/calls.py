@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
-from discoagent.client.session import FOREVER_MS, Call
+from discoagent.client.session import FOREVER_MS, Call, Quality
 from discoagent.errors import InvalidRequest, Refused, shorten
 from discoagent.model import duration
 from discoagent.model.instance import (
@@ -28,6 +28,7 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
 
     from discoagent.model import results
     from discoagent.model.check import Check
+    from discoagent.model.datacenter import Datacenter
     from discoagent.model.presence import Tracked
 
 T = TypeVar("T")
@@ -40,6 +41,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 EXAMINATION_SECONDS = 30.0  # the agent dials many peers
 RELOAD_SECONDS = 30.0  # the service files may have thousands of services
 CONVERGE_SECONDS = 1.0
+FIRST_VIEW_SECONDS = 1.5  # the agent's longest wait for its first answer from another datacenter
 MOMENT_RULE = "a time such as 2026-01-31T12:00:00Z, or -10m for ten minutes ago"
 
 
@@ -171,7 +173,41 @@ def ping() -> Call[str]:
 def status(*, ready_seconds: float = 0.0) -> "Call[results.StatusResult]":
     """Ask for the agent's status, at once or when it is ready, at most after `ready_seconds`."""
     ready_ms = milliseconds(ready_seconds, "ready")
-    return Call("status", {"ready_ms": ready_ms}, _whole, extra_seconds=ready_seconds)
+
+    def read(_: list[Any], body: Any) -> Any:
+        later = {"datacenter": body.get("datacenter"), "gateways": body.get("gateways", [])}
+        return {**body, **later}  # agents up to 0.3.0 have neither
+
+    return Call("status", {"ready_ms": ready_ms}, read, extra_seconds=ready_seconds)
+
+
+def datacenters() -> "Call[list[Datacenter]]":
+    """Ask for the datacenters: the own, then the nearest."""
+    from discoagent.model.datacenter import Datacenter
+
+    def read(_: list[Any], body: Any) -> list[Datacenter]:
+        return [Datacenter(*(it[key] for key in Datacenter._fields)) for it in body["datacenters"]]
+
+    return Call("datacenters", {}, read, waits=True)
+
+
+def _query(
+    operation: str, arguments: Json, read: Callable[[list[Any], Any], T], dc: str | None
+) -> Call[T]:
+    """Return a query. Only one that has `dc` sends it: agents up to 0.3.0 refuse that argument."""
+    if dc is None:
+        return Call(operation, arguments, read, waits=True)
+    remote = {**arguments, "dc": dc}
+    return Call(operation, remote, read, waits=True, extra_seconds=FIRST_VIEW_SECONDS)
+
+
+def with_quality(call: Call[T]) -> Call[tuple[T, Quality]]:
+    """Return the call with the quality of its answer, such as the age, beside its value."""
+
+    def read(pages: list[Any], body: Any) -> tuple[T, Quality]:
+        return call.read(pages, body), Quality.of(body)
+
+    return Call(call.operation, call.arguments, read, call.waits, call.extra_seconds)
 
 
 def checked_filter(expression: str) -> str:
@@ -190,6 +226,8 @@ def instances(
     node: str | None = None,
     all: bool = False,  # noqa: A002 - the contract's word
     filter: str | None = None,  # noqa: A002 - the contract's word
+    dc: str | None = None,
+    failover: bool = False,
 ) -> Call[list[Instance]]:
     """Ask for the instances of some services, or of all; see `Disco.list`."""
     arguments: dict[str, Any] = {
@@ -200,12 +238,31 @@ def instances(
     }
     if filter is not None:
         arguments["filter"] = checked_filter(filter)
-    return Call("list", arguments, _each(Instance.from_row), waits=True)
+    if not failover:
+        return _query("list", arguments, _each(Instance.from_row), dc)
+    if dc is not None:
+        raise InvalidRequest("failover: cannot be combined with `dc`", field="failover")
+    arguments["failover"] = True
+    # The agent may wait for the list of datacenters, and then for their instances.
+    longer = 2 * FIRST_VIEW_SECONDS
+    return Call("list", arguments, _each(Instance.from_row), waits=True, extra_seconds=longer)
 
 
-def get(name: str) -> Call[Instance]:
+def candidates(
+    service: str,
+    *,
+    tag: str | Iterable[str] | None = None,
+    dc: str | None = None,
+    failover: bool = False,
+) -> Call[list[Instance]]:
+    """Ask for the instances among which `resolve` chooses; one without a port stops no failover."""
+    with_port = "port > 0" if failover else None
+    return instances([service], tag=tag, filter=with_port, dc=dc, failover=failover)
+
+
+def get(name: str, *, dc: str | None = None) -> Call[Instance]:
     """Ask for one instance; if it is of this node, its checks have their last results."""
-    return Call("get", {"id": name}, _detailed, waits=True)
+    return _query("get", {"id": name}, _detailed, dc)
 
 
 def checks() -> Call[list[Instance]]:
@@ -213,9 +270,9 @@ def checks() -> Call[list[Instance]]:
     return Call("checks", {}, _each(lambda pair: _with_details(*pair[:2])))
 
 
-def services() -> "Call[list[results.ServiceSummary]]":
+def services(*, dc: str | None = None) -> "Call[list[results.ServiceSummary]]":
     """Ask for the names of the services with counts by state."""
-    return Call("services", {}, lambda _, body: summaries(body["services"]), waits=True)
+    return _query("services", {}, lambda _, body: summaries(body["services"]), dc)
 
 
 def members() -> Call[list[Member]]:
@@ -223,14 +280,14 @@ def members() -> Call[list[Member]]:
     return Call("members", {}, lambda _, body: list(map(_member, body["members"])), waits=True)
 
 
-def presence(topic: str) -> "Call[list[Tracked]]":
+def presence(topic: str, *, dc: str | None = None) -> "Call[list[Tracked]]":
     """Ask for the metas of a topic."""
     from discoagent.model.presence import Tracked
 
-    return Call("presence", {"topic": topic}, _each(Tracked.from_row), waits=True)
+    return _query("presence", {"topic": topic}, _each(Tracked.from_row), dc)
 
 
-def topics() -> "Call[list[results.TopicSummary]]":
+def topics(*, dc: str | None = None) -> "Call[list[results.TopicSummary]]":
     """Ask for the topics with counts of their keys and metas."""
 
     def read(_: list[Any], body: Any) -> "list[results.TopicSummary]":
@@ -239,7 +296,7 @@ def topics() -> "Call[list[results.TopicSummary]]":
             for topic, keys, metas, *_ in body["topics"]
         ]
 
-    return Call("topics", {}, read, waits=True)
+    return _query("topics", {}, read, dc)
 
 
 def at(ms: int, asked: Call[list[Instance]]) -> Call[list[Instance]]:
@@ -392,6 +449,7 @@ def watch(
     *,
     topics: Iterable[str] | None = None,
     filter: str | None = None,  # noqa: A002 - the contract's word
+    dc: str | None = None,
 ) -> Call[None]:
     """Ask for the current rows, or the changes since a point, and all later changes; as a stream.
 
@@ -405,6 +463,8 @@ def watch(
     }
     if since is not None:
         arguments.update(since._asdict())
+    elif dc is not None:  # a watch that has got a token is of the own datacenter
+        arguments["dc"] = dc
     if filter is not None:
         arguments["filter"] = filter
     return Call("watch", arguments, _nothing)

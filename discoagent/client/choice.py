@@ -73,18 +73,23 @@ def resolved(
     members: Sequence[Member],
     *,
     near: bool = False,
+    unreachable: Sequence[str] = (),
 ) -> Instance:
-    """Choose an instance to connect to. Raises NoInstance if there is none."""
+    """Choose an instance to connect to. Raises NoInstance, which names what was `unreachable`."""
     found = resolvable(instances)
     if not found:
-        raise NoInstance(f"{service}: no usable instance with a port")
+        unasked = f"; unreachable datacenters: {', '.join(unreachable)}" if unreachable else ""
+        raise NoInstance(f"{service}: no usable instance with a port{unasked}")
     return choose(found, prefer, members, near=near)
 
 
 def distance(members: Iterable[Member]) -> Callable[[Instance], float]:
-    """Return a sort key for instances: the round trip to their node, 0 for this node."""
+    """Return a sort key for instances: the round trip to their node, 0 for this node.
+
+    A node of another datacenter is not measured, even if a member has its name.
+    """
     known = {it.node: it.rtt_ms for it in members if it.rtt_ms is not None}
-    return lambda it: known.get(it.node, math.inf)
+    return lambda it: math.inf if it.node_address else known.get(it.node, math.inf)
 
 
 def _worth(
@@ -95,7 +100,7 @@ def _worth(
     labels = {member.node: member.labels for member in members}
 
     def fitting(it: Instance) -> int:
-        of_node = labels.get(it.node, NO_META)
+        of_node = it.node_labels if it.node_address else labels.get(it.node, NO_META)
         return sum(value in (it.meta.get(key), of_node.get(key)) for key, value in prefer)
 
     return lambda it: (_rank(it.state), -fitting(it), far(it))

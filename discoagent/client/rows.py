@@ -19,7 +19,7 @@ def key_of(row: Row) -> RowKey:
 
 
 @lru_cache(maxsize=4096)
-def _shared(value: str | bytes) -> str | bytes:
+def _shared(value: str | bytes | None) -> str | bytes | None:
     """Return an equal value that other rows hold already. `sys.intern` may never free a name."""
     return value
 
@@ -51,7 +51,8 @@ class Rows:
 
     def put(self, row: Row) -> Row:
         """Add or replace a row; return it as it is kept."""
-        kept: Row = (_shared(row[0]), row[1], _shared(row[2]), row[3], _shared(row[4]), *row[5:])
+        rest = row[5:] if len(row) < 8 else (row[5], row[6], *map(_shared, row[7:9]))
+        kept: Row = (_shared(row[0]), row[1], _shared(row[2]), row[3], _shared(row[4]), *rest)
         key = key_of(kept)
         self.services.setdefault(key[0], {})[key] = kept
         self._nodes.setdefault(key[2], {})[key] = kept

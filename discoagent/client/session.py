@@ -26,7 +26,7 @@ _STATUSES = {it.value: it for it in Status}
 FOREVER_MS = 2**31  # longer than any agent takes to become ready
 CHANGES_NOTHING = frozenset(
     {"at", "get", "hello", "history", "keys", "list", "members", "ping", "presence", "services"}
-    | {"checks", "node-checks", "settings", "status", "topics", "why"}
+    | {"checks", "datacenters", "node-checks", "settings", "status", "topics", "why"}
 )
 CHANGES_INSTANCES = frozenset(
     {"add-check", "deregister", "drain", "maint", "register", "reload", "remove-check", "ttl"}
@@ -74,22 +74,32 @@ class Quality(NamedTuple):
 
     `partial`: the agent was not ready. `stale_ms`: the time since the last message of other nodes,
     if the agent may be cut off from them. `missing`: the gap in the event log that concerns it.
+
+    An answer from another datacenter has its name in `datacenter`, and its `age_ms`, which is also
+    `stale_ms` if it is too old. `unreachable`: those that a failover without result could not ask.
     """
 
     partial: bool = False
     stale_ms: int | None = None
     missing: RecordGap | None = None
+    datacenter: str | None = None
+    age_ms: int | None = None
+    unreachable: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, result: Mapping[str, Any]) -> "Quality":
         """Read the quality out of the body of a result."""
         stale_ms, missing = result.get("stale_ms"), result.get("missing_ms")
-        if stale_ms is missing is None and not result.get("partial"):
+        age_ms, unreachable = result.get("age_ms"), result.get("unreachable")
+        if stale_ms is missing is age_ms is unreachable is None and not result.get("partial"):
             return COMPLETE
         return cls(
             bool(result.get("partial")),
             None if stale_ms is None else int(stale_ms),
             None if missing is None else _gap(*missing[:2]),
+            None if age_ms is None else result["datacenter"],
+            None if age_ms is None else int(age_ms),
+            tuple(unreachable or ()),
         )
 
 
@@ -128,7 +138,7 @@ class Reply(NamedTuple):
         If the answer is malformed, the error is a DiscoError of the kind `protocol`.
         """
         if self.status is Status.ERROR:
-            return CallOutcome(error=error_of(self.body))
+            return CallOutcome(error=_explained(self.call, error_of(self.body)))
         try:
             value = self.call.read(self.bodies, self.body)
             quality = Quality.of(self.body if isinstance(self.body, dict) else {})
@@ -228,6 +238,18 @@ def error_of(body: Any) -> DiscoError:
         return protocol_error("its error is not a map with a message")
     kind = BY_CODE.get(body.get("code", 7), DiscoError)
     return kind(body["message"], kind=body.get("kind"), field=body.get("field"))
+
+
+def _explained(call: Call[Any], error: DiscoError) -> DiscoError:
+    """Return the error; if the agent knows nothing of datacenters, one that says so."""
+    lacks_argument = error.field in ("dc", "failover") and "is not an argument" in error.message
+    if lacks_argument or (call.operation == "datacenters" and error.field == "operation"):
+        return InvalidRequest(
+            "this agent is too old to ask other datacenters: upgrade it to 0.4.0 or later",
+            kind="old-agent",
+            field=error.field,
+        )
+    return error
 
 
 def protocol_error(problem: str) -> DiscoError:

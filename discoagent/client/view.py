@@ -25,6 +25,7 @@ from discoagent.api.token import doubted
 from discoagent.client.calls import Row, Since
 from discoagent.client.rows import RowKey, Rows, key_of
 from discoagent.client.session import Call, Reply, protocol_error
+from discoagent.model.instance import datacenter_of
 from discoagent.model.presence import is_meta
 
 MISSING_SECONDS_MAX = 15.0  # the end of dead services, even if the agent never catches up
@@ -57,6 +58,11 @@ class WatchView(Generic[E]):
         self._missing_of: Counter[str] = Counter()  # their number by node
         self._doubts: tuple[str, str] | None = None  # a token, and it with these nodes in doubt
         self._last_ms = 0
+
+    @property
+    def synced(self) -> bool:
+        """True once the watcher has got `synced`."""
+        return self._synced
 
     def begin(self) -> Since | None:
         """Return the point from which the agent should resume; None: it sends a snapshot."""
@@ -265,7 +271,10 @@ class WatchProgress(Generic[E]):
     def begin(self) -> Call[None]:
         """Return the request that starts the watch, or continues it with a restarted agent."""
         self._consumed = self.tries = 0
-        return self._call(self.view.begin())
+        call = self._call(self.view.begin())
+        if self.view.synced and "dc" in call.arguments:  # the datacenter may be unreachable now
+            return call._replace(arguments={**call.arguments, "resumed": True})
+        return call
 
     def receive(self, reply: Reply, now: float) -> bool:
         """Process a reply of the agent; return False if the agent has ended the watch.
@@ -319,7 +328,7 @@ def _another(one: Row, other: Row) -> bool:
 
 def _alike(one: Row, other: Row) -> bool:
     """Return whether two rows look the same to users. The time of the last update is ignored."""
-    if one[4] != other[4]:
+    if one[4] != other[4] or datacenter_of(one) != datacenter_of(other):
         return False
     if one[5] == other[5]:
         return True

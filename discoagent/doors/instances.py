@@ -136,7 +136,9 @@ class Instances:
 
     def _instance(self, row: Row) -> Instance:
         overlay = self._overlays.get(row[2])
-        return Instance.from_row(row if overlay is None else (*row[:3], overlay, *row[4:6]))
+        if overlay is not None:
+            row = (*row[:3], overlay, *row[4:6], None, *row[7:])
+        return Instance.from_row(row)
 
     def _state(self, row: Row) -> InstanceState:
         state = packed_state(row[5])

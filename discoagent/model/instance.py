@@ -22,6 +22,7 @@ _pack = msgpack.Packer().pack  # creating a packer costs more than packing a bod
 _new, _set = object.__new__, object.__setattr__
 
 MAINT, DRAINING = "maint", "draining"
+DEFAULT_DATACENTER = "dc1"  # of an agent without that setting
 OWNER_EXTRAS = ("display_name", "weights", "tagged_addresses", "tag_override")  # of `register`
 
 
@@ -286,6 +287,9 @@ class Instance:
 
     `maint` is the maintenance in effect: `own_maint`, else `node_maint`. `node_checks` are those of
     its node, without their targets and long notes.
+
+    Only an instance of another datacenter has `node_address` and `node_labels`, because its node is
+    not among the `members`.
     """
 
     service: str
@@ -312,10 +316,13 @@ class Instance:
     own_maint: MaintenanceShown | None = field(default_factory=lambda: None, kw_only=True)
     node_maint: MaintenanceShown | None = field(default_factory=lambda: None, kw_only=True)
     node_checks: tuple[Json, ...] = field(default_factory=tuple, kw_only=True)
+    datacenter: str = field(default_factory=lambda: DEFAULT_DATACENTER, kw_only=True)
+    node_address: str | None = field(default_factory=lambda: None, kw_only=True, compare=False)
+    node_labels: Mapping[str, str] = field(default_factory=dict, kw_only=True, compare=False)
 
     @property
     def name(self) -> str:
-        """`SERVICE/INSTANCE@NODE`, unique in the cluster."""
+        """`SERVICE/INSTANCE@NODE`, unique in its datacenter."""
         return f"{self.service}/{self.id}@{self.node}"
 
     @property
@@ -329,6 +336,7 @@ class Instance:
             "service": self.service,
             "id": self.id,
             "node": self.node,
+            "datacenter": self.datacenter,
             "address": self.address,
             "port": self.port,
             "tags": list(self.tags),
@@ -356,7 +364,8 @@ class Instance:
         """Read a row of the local API: [service, id, node, overlay, owner, body].
 
         `overlay` is "", or the state of the node, which replaces `passing` and `warning`. Then a
-        seventh field has the reason for it.
+        seventh field has the reason for it. The eighth is the datacenter, and the ninth the packed
+        address and labels of a node in another datacenter.
         """
         if not type(row[4]) is type(row[5]) is bytes:
             raise TypeError("owner and body are packed")
@@ -369,21 +378,35 @@ class Instance:
         def __getattr__(self, name: str) -> object:
             """Unpack the other attributes when the first of them is read."""
             known = vars(self)
-            if name in Instance.__dataclass_fields__ and "_row" in known:
-                known.update(_unpacked(*known["_row"][2:7]))
-                return known[name]
+            if (declared := Instance.__dataclass_fields__.get(name)) is not None:
+                if "_row" in known:
+                    known.update(_unpacked(known["_row"]))
+                    return known[name]
+                if callable(declared.default_factory):  # pickled by a release without this field
+                    return declared.default_factory()
             raise AttributeError(f"an instance has no {name!r}", name=name, obj=self)
 
 
-def _unpacked(node: str, overlay: str, owner: bytes, body: bytes, why: str | None = None) -> Json:
+def datacenter_of(row: Sequence[Any]) -> str:
+    """Return the datacenter of a row of the local API."""
+    return (row[7] if len(row) > 7 else None) or DEFAULT_DATACENTER
+
+
+def _unpacked(row: Sequence[Any]) -> Json:
     """Return all attributes of an instance except its name.
 
     Raises DiscoError (kind `protocol`) if they are malformed.
     """
+    node, overlay, owner, body = row[2:6]
+    why, datacenter, remote_node = (*row[6:9], None, None, None)[:3]
     try:
         it = Body.unpack(body)
         covered = bool(overlay) and it.state in OVERLAID_STATES
+        node_address, node_labels = msgpack.unpackb(remote_node)[:2] if remote_node else (None, {})
         return {
+            "datacenter": datacenter or DEFAULT_DATACENTER,
+            "node_address": node_address,
+            "node_labels": node_labels,
             "address": it.address,
             "port": it.port,
             "tags": it.tags,
@@ -532,6 +555,7 @@ class Member(NamedTuple):
     quarantined: str | None = None
     checks: tuple[Json, ...] = ()
     maint: MaintenanceShown | None = None
+    gateway: bool = False
 
     def to_json(self) -> Json:
         """Return the JSON value of the contract."""

@@ -28,6 +28,8 @@ class StatusResult(TypedDict):
     node: str
     incarnation: int
     cluster: str
+    datacenter: str | None
+    gateways: list[str]
     version: str
     wire: int
     ready: bool

@@ -9,9 +9,9 @@ from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool
 from discoagent.client._async.operating import AsyncOperatorMethods
 from discoagent.client._async.registering import AsyncRegistrationMethods
-from discoagent.client.calls import Greeting, Since
+from discoagent.client.calls import Greeting
 from discoagent.client.session import Call
-from discoagent.errors import TimeoutExpired
+from discoagent.errors import InvalidRequest, TimeoutExpired
 from discoagent.model.instance import NO_META, Instance, Json, Member
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
@@ -23,6 +23,7 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
         AsyncWatchBase,
     )
     from discoagent.model import results
+    from discoagent.model.datacenter import Datacenter
     from discoagent.model.presence import Tracked
 
 W = TypeVar("W", bound="AsyncWatchBase[Any]")
@@ -106,10 +107,16 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         """The possible age in seconds of the last answer to this task by `list` or `resolve`.
 
         None unless most other nodes are silent, so that the agent itself may be cut off, or
-        `resolve` has chosen from an earlier answer.
+        the answer is of another datacenter that is silent, or `resolve` has chosen from an earlier
+        answer.
         """
         ms = self._pool.quality.stale_ms
         return None if ms is None else ms / 1000
+
+    @property
+    def unreachable(self) -> tuple[str, ...]:
+        """The datacenters that were not reached, if this task's last `failover` found nothing."""
+        return self._pool.quality.unreachable
 
     async def hello(self) -> Greeting:
         """Return the agent's `node`, `incarnation`, `cluster`, `version`, `api`, `wire` and `pid`.
@@ -158,22 +165,24 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             if found.get("ready") or left <= chunk:
                 return found
 
-    async def get(self, id: str) -> Instance:  # noqa: A002 - the contract's word
+    async def get(self, id: str, *, dc: str | None = None) -> Instance:  # noqa: A002 - its usual name
         """Return one instance. If it is of this node, its checks have their last results.
 
         Args:
             id: SERVICE/INSTANCE@NODE, SERVICE/INSTANCE or INSTANCE; or SERVICE if it has one
                 instance. If several match, those of this node take precedence.
+            dc: the datacenter to ask; None: the own.
 
         Raises:
             NoInstance: there is no such instance, or the service has several.
             InvalidRequest: several instances have this id.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
             print((await disco.get("web/web-8080@a")).state)
         """
-        return await self._pool.ask(calls.get(id))
+        return await self._pool.ask(calls.get(id, dc=dc))
 
     async def resolve(
         self,
@@ -182,6 +191,8 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         tag: str | Iterable[str] | None = None,
         prefer: Mapping[str, str] = NO_META,
         near: bool = False,
+        dc: str | None = None,
+        failover: bool = False,
     ) -> Instance:
         """Return one usable instance to connect to, at random among the best.
 
@@ -194,9 +205,12 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             prefer: values such as {"zone": "a"}; of the instances in the best state, those that
                 have most of them, in their meta or as labels of their node, are the best.
             near: of these, prefer the nearest node; this node is the nearest.
+            dc: the datacenter to ask; None: the own.
+            failover: if the own datacenter has none, take one of another; see `list`.
 
         Raises:
             NoInstance: the service has no usable instance with a port.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -207,9 +221,14 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         pairs = tuple(calls.text_map(prefer, "prefer").items())
         if self._pool.require:
             members = await self.members() if pairs or near else ()
-            found = await self.list(service, tag=tag)
-            return choice.resolved(service, found, pairs, members, near=near)
-        return await self._resolver.resolve(service, tag, pairs, near=near)
+            asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
+            found = await self._pool.ask(asked)
+            return choice.resolved(
+                service, found, pairs, members, near=near, unreachable=self.unreachable
+            )
+        return await self._resolver.resolve(
+            service, tag, pairs, near=near, dc=dc, failover=failover
+        )
 
     @property
     def _resolver(self) -> "AsyncResolver":
@@ -221,16 +240,31 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         self._last_answers.pool = self._pool  # the child of a fork has its own
         return self._last_answers
 
-    async def services(self) -> "list[results.ServiceSummary]":
+    async def services(self, *, dc: str | None = None) -> "list[results.ServiceSummary]":
         """Return {"service", "total", "usable", "states": {state: count}} of each service, sorted.
 
+        Args:
+            dc: the datacenter to ask; None: the own.
+
         Raises:
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
             print({it["service"]: it["usable"] for it in await disco.services()})
         """
-        return await self._pool.ask(calls.services())
+        return await self._pool.ask(calls.services(dc=dc))
+
+    async def datacenters(self) -> "list[Datacenter]":
+        """Return the datacenters with their states: the own first, then the nearest.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            print([it.name for it in await disco.datacenters() if it.state == "reachable"])
+        """
+        return await self._pool.ask(calls.datacenters())
 
     async def members(self) -> "list[Member]":
         """Return the nodes of the cluster, sorted, this one included.
@@ -262,24 +296,26 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         return await self._pool.ask(calls.converged(wait, self.timeout))
 
     @overload
-    async def presence(self) -> "list[results.TopicSummary]": ...
+    async def presence(self, *, dc: str | None = None) -> "list[results.TopicSummary]": ...
 
     @overload
-    async def presence(self, topic: str) -> "dict[str, list[Json]]": ...
+    async def presence(self, topic: str, *, dc: str | None = None) -> "dict[str, list[Json]]": ...
 
     async def presence(
-        self, topic: str | None = None
+        self, topic: str | None = None, *, dc: str | None = None
     ) -> "list[results.TopicSummary] | dict[str, list[Json]]":
         """Return the keys that are present in a topic with their metas, or all topics.
 
         Args:
             topic: the topic; None: all topics, with the numbers of their keys and metas.
+            dc: the datacenter to ask; None: the own.
 
         Returns: {KEY: [meta with "ref"...]}, sorted by key and ref; for all topics [{"topic",
             "keys", "metas"}].
 
         Raises:
             InvalidRequest: `topic` breaks its rule.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -289,19 +325,21 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         from discoagent.model.presence import by_key
 
         if topic is None:
-            return await self._pool.ask(calls.topics())
-        return by_key(await self._pool.ask(calls.presence(topic)))
+            return await self._pool.ask(calls.topics(dc=dc))
+        return by_key(await self._pool.ask(calls.presence(topic, dc=dc)))
 
-    async def tracked(self, topic: str) -> "list[Tracked]":
+    async def tracked(self, topic: str, *, dc: str | None = None) -> "list[Tracked]":
         """Return the metas of a topic as `presence` does, each with owner, lifetime and times.
 
         Args:
             topic: the topic.
+            dc: the datacenter to ask; None: the own.
 
         Returns: the metas, sorted by key and ref.
 
         Raises:
             InvalidRequest: `topic` breaks its rule.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -309,7 +347,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         """
         from discoagent.model.presence import in_order
 
-        return in_order(await self._pool.ask(calls.presence(topic)))
+        return in_order(await self._pool.ask(calls.presence(topic, dc=dc)))
 
     async def wait(
         self,
@@ -361,6 +399,8 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         node: str | None = None,
         all: bool = False,  # noqa: A002 - the contract's word
         filter: str | None = None,  # noqa: A002 - the contract's word
+        dc: str | None = None,
+        failover: bool = False,
     ) -> Instances:
         """Return the usable instances, sorted by service, id and node.
 
@@ -372,13 +412,18 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             node: only instances of this node.
             all: also instances that are not usable.
             filter: an expression, such as 'port > 8000 and meta.zone != "a"'.
+            dc: the datacenter to ask; None: the own.
+            failover: for one service: if no usable instance of the own datacenter matches, return
+                those of the first other one that has some; see `remote.failover` of the agent.
 
         Returns: the instances. Afterwards `disco.partial` is true if they may be incomplete, and
-            `disco.stale` is their possible age in seconds if the agent may be cut off.
+            `disco.stale` is their possible age in seconds if the agent may be cut off, or if
+            the other datacenter is silent.
 
         Raises:
             FilterError: `filter` is not a valid expression.
             InvalidRequest: a value breaks its rule; `field` names it.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -386,7 +431,9 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
                 print(db.address, db.port)
         """
         return await self._pool.ask(
-            calls.instances(services, tag=tag, node=node, all=all, filter=filter)
+            calls.instances(
+                services, tag=tag, node=node, all=all, filter=filter, dc=dc, failover=failover
+            )
         )
 
     # -- watches -----------------------------------------------------------------------------------
@@ -398,6 +445,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         filter: str | None = None,  # noqa: A002 - the contract's word
         timeout: str | float | None = None,
         on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
     ) -> "AsyncWatch":
         """Watch services: the current instances as `added`, then `synced`, then each change.
 
@@ -415,12 +463,14 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
                 no limit.
             on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own. Events of another one have no token.
 
         Returns: an iterator of events with `kind`, `instance`, `before`, `cause` and `token`.
 
         Raises:
             FilterError: `filter` is not a valid expression.
             InvalidRequest: a value breaks its rule; the first event raises it.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
 
         Example:
@@ -431,7 +481,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
 
         sifted = None if filter is None else calls.checked_filter(filter)
         call = partial(calls.watch, services, filter=sifted)
-        return self._watch(AsyncWatch, call, from_token, timeout, on_link)
+        return self._watch(AsyncWatch, call, from_token, timeout, on_link, dc=dc)
 
     def watch_presence(
         self,
@@ -439,6 +489,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         from_token: str | None = None,
         timeout: str | float | None = None,
         on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
     ) -> "AsyncPresenceWatch":
         """Watch topics: the current metas as `added`, then `synced`, then each change.
 
@@ -451,12 +502,14 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
                 no limit.
             on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own. Events of another one have no token.
 
         Returns: an iterator of events with `kind`, `topic`, `key`, `meta`, `before` and `cause`.
             `before` is the meta that was replaced or removed.
 
         Raises:
             InvalidRequest: a value breaks its rule; the first event raises it.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
 
         Example:
@@ -466,7 +519,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         from discoagent.client._async.watch import AsyncPresenceWatch
 
         call = partial(calls.watch, None, topics=topics)
-        return self._watch(AsyncPresenceWatch, call, from_token, timeout, on_link)
+        return self._watch(AsyncPresenceWatch, call, from_token, timeout, on_link, dc=dc)
 
     def watch_mixed(
         self,
@@ -477,6 +530,7 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         from_token: str | None = None,
         timeout: str | float | None = None,
         on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
     ) -> "AsyncMixedWatch":
         """Watch services and topics together, as `watch` and `watch_presence` do.
 
@@ -488,12 +542,14 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
                 no limit.
             on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own. Events of another one have no token.
 
         Returns: an iterator of the events of `watch` and of `watch_presence`.
 
         Raises:
             FilterError: `filter` is not a valid expression.
             InvalidRequest: a value breaks its rule; the first event raises it.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
 
         Example:
@@ -505,17 +561,25 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         sifted = None if filter is None else calls.checked_filter(filter)
         named = calls.words(services, "services")
         call = partial(calls.watch, named, topics=calls.words(topics, "topics"), filter=sifted)
-        return self._watch(AsyncMixedWatch, call, from_token, timeout, on_link)
+        return self._watch(AsyncMixedWatch, call, from_token, timeout, on_link, dc=dc)
 
     def _watch(
         self,
         kind: type[W],
-        call: Callable[[Since | None], Call[None]],
+        call: Callable[..., Call[None]],
         from_token: str | None,
         timeout: str | float | None,
         on_link: Callable[[bool], None] | None,
+        *,
+        dc: str | None,
     ) -> W:
         self._pool.check()
+        if dc is not None and from_token is not None:
+            raise InvalidRequest(
+                "from_token: cannot be combined with `dc`, whose events have no token",
+                field="from_token",
+            )
+        call = partial(call, dc=dc)
         limit = calls.longest(timeout, "timeout")
         watch = kind(self._pool, call, from_token=from_token, timeout=limit, on_link=on_link)
         self._state.watches.add(watch)

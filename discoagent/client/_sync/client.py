@@ -10,9 +10,9 @@ from discoagent.client import calls
 from discoagent.client._sync.connection import Closing, ConnectionPool
 from discoagent.client._sync.operating import OperatorMethods
 from discoagent.client._sync.registering import RegistrationMethods
-from discoagent.client.calls import Greeting, Since
+from discoagent.client.calls import Greeting
 from discoagent.client.session import Call
-from discoagent.errors import TimeoutExpired
+from discoagent.errors import InvalidRequest, TimeoutExpired
 from discoagent.model.instance import NO_META, Instance, Json, Member
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
@@ -24,6 +24,7 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
         WatchBase,
     )
     from discoagent.model import results
+    from discoagent.model.datacenter import Datacenter
     from discoagent.model.presence import Tracked
 
 W = TypeVar("W", bound="WatchBase[Any]")
@@ -104,10 +105,16 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         """The possible age in seconds of the last answer to this thread by `list` or `resolve`.
 
         None unless most other nodes are silent, so that the agent itself may be cut off, or
-        `resolve` has chosen from an earlier answer.
+        the answer is of another datacenter that is silent, or `resolve` has chosen from an earlier
+        answer.
         """
         ms = self._pool.quality.stale_ms
         return None if ms is None else ms / 1000
+
+    @property
+    def unreachable(self) -> tuple[str, ...]:
+        """The datacenters that were not reached, if this task's last `failover` found nothing."""
+        return self._pool.quality.unreachable
 
     def hello(self) -> Greeting:
         """Return the agent's `node`, `incarnation`, `cluster`, `version`, `api`, `wire` and `pid`.
@@ -156,22 +163,24 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             if found.get("ready") or left <= chunk:
                 return found
 
-    def get(self, id: str) -> Instance:  # noqa: A002 - the contract's word
+    def get(self, id: str, *, dc: str | None = None) -> Instance:  # noqa: A002 - its usual name
         """Return one instance. If it is of this node, its checks have their last results.
 
         Args:
             id: SERVICE/INSTANCE@NODE, SERVICE/INSTANCE or INSTANCE; or SERVICE if it has one
                 instance. If several match, those of this node take precedence.
+            dc: the datacenter to ask; None: the own.
 
         Raises:
             NoInstance: there is no such instance, or the service has several.
             InvalidRequest: several instances have this id.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
             print(disco.get("web/web-8080@a").state)
         """
-        return self._pool.ask(calls.get(id))
+        return self._pool.ask(calls.get(id, dc=dc))
 
     def resolve(
         self,
@@ -180,6 +189,8 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         tag: str | Iterable[str] | None = None,
         prefer: Mapping[str, str] = NO_META,
         near: bool = False,
+        dc: str | None = None,
+        failover: bool = False,
     ) -> Instance:
         """Return one usable instance to connect to, at random among the best.
 
@@ -192,9 +203,12 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             prefer: values such as {"zone": "a"}; of the instances in the best state, those that
                 have most of them, in their meta or as labels of their node, are the best.
             near: of these, prefer the nearest node; this node is the nearest.
+            dc: the datacenter to ask; None: the own.
+            failover: if the own datacenter has none, take one of another; see `list`.
 
         Raises:
             NoInstance: the service has no usable instance with a port.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -205,9 +219,12 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         pairs = tuple(calls.text_map(prefer, "prefer").items())
         if self._pool.require:
             members = self.members() if pairs or near else ()
-            found = self.list(service, tag=tag)
-            return choice.resolved(service, found, pairs, members, near=near)
-        return self._resolver.resolve(service, tag, pairs, near=near)
+            asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
+            found = self._pool.ask(asked)
+            return choice.resolved(
+                service, found, pairs, members, near=near, unreachable=self.unreachable
+            )
+        return self._resolver.resolve(service, tag, pairs, near=near, dc=dc, failover=failover)
 
     @property
     def _resolver(self) -> "Resolver":
@@ -219,16 +236,31 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         self._last_answers.pool = self._pool  # the child of a fork has its own
         return self._last_answers
 
-    def services(self) -> "list[results.ServiceSummary]":
+    def services(self, *, dc: str | None = None) -> "list[results.ServiceSummary]":
         """Return {"service", "total", "usable", "states": {state: count}} of each service, sorted.
 
+        Args:
+            dc: the datacenter to ask; None: the own.
+
         Raises:
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
             print({it["service"]: it["usable"] for it in disco.services()})
         """
-        return self._pool.ask(calls.services())
+        return self._pool.ask(calls.services(dc=dc))
+
+    def datacenters(self) -> "list[Datacenter]":
+        """Return the datacenters with their states: the own first, then the nearest.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            print([it.name for it in disco.datacenters() if it.state == "reachable"])
+        """
+        return self._pool.ask(calls.datacenters())
 
     def members(self) -> "list[Member]":
         """Return the nodes of the cluster, sorted, this one included.
@@ -260,24 +292,26 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         return self._pool.ask(calls.converged(wait, self.timeout))
 
     @overload
-    def presence(self) -> "list[results.TopicSummary]": ...
+    def presence(self, *, dc: str | None = None) -> "list[results.TopicSummary]": ...
 
     @overload
-    def presence(self, topic: str) -> "dict[str, list[Json]]": ...
+    def presence(self, topic: str, *, dc: str | None = None) -> "dict[str, list[Json]]": ...
 
     def presence(
-        self, topic: str | None = None
+        self, topic: str | None = None, *, dc: str | None = None
     ) -> "list[results.TopicSummary] | dict[str, list[Json]]":
         """Return the keys that are present in a topic with their metas, or all topics.
 
         Args:
             topic: the topic; None: all topics, with the numbers of their keys and metas.
+            dc: the datacenter to ask; None: the own.
 
         Returns: {KEY: [meta with "ref"...]}, sorted by key and ref; for all topics [{"topic",
             "keys", "metas"}].
 
         Raises:
             InvalidRequest: `topic` breaks its rule.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -287,19 +321,21 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         from discoagent.model.presence import by_key
 
         if topic is None:
-            return self._pool.ask(calls.topics())
-        return by_key(self._pool.ask(calls.presence(topic)))
+            return self._pool.ask(calls.topics(dc=dc))
+        return by_key(self._pool.ask(calls.presence(topic, dc=dc)))
 
-    def tracked(self, topic: str) -> "list[Tracked]":
+    def tracked(self, topic: str, *, dc: str | None = None) -> "list[Tracked]":
         """Return the metas of a topic as `presence` does, each with owner, lifetime and times.
 
         Args:
             topic: the topic.
+            dc: the datacenter to ask; None: the own.
 
         Returns: the metas, sorted by key and ref.
 
         Raises:
             InvalidRequest: `topic` breaks its rule.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -307,7 +343,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         """
         from discoagent.model.presence import in_order
 
-        return in_order(self._pool.ask(calls.presence(topic)))
+        return in_order(self._pool.ask(calls.presence(topic, dc=dc)))
 
     def wait(
         self,
@@ -359,6 +395,8 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         node: str | None = None,
         all: bool = False,  # noqa: A002 - the contract's word
         filter: str | None = None,  # noqa: A002 - the contract's word
+        dc: str | None = None,
+        failover: bool = False,
     ) -> Instances:
         """Return the usable instances, sorted by service, id and node.
 
@@ -370,20 +408,29 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             node: only instances of this node.
             all: also instances that are not usable.
             filter: an expression, such as 'port > 8000 and meta.zone != "a"'.
+            dc: the datacenter to ask; None: the own.
+            failover: for one service: if no usable instance of the own datacenter matches, return
+                those of the first other one that has some; see `remote.failover` of the agent.
 
         Returns: the instances. Afterwards `disco.partial` is true if they may be incomplete, and
-            `disco.stale` is their possible age in seconds if the agent may be cut off.
+            `disco.stale` is their possible age in seconds if the agent may be cut off, or if
+            the other datacenter is silent.
 
         Raises:
             FilterError: `filter` is not a valid expression.
             InvalidRequest: a value breaks its rule; `field` names it.
+            DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
             for db in disco.list("db", tag="primary"):
                 print(db.address, db.port)
         """
-        return self._pool.ask(calls.instances(services, tag=tag, node=node, all=all, filter=filter))
+        return self._pool.ask(
+            calls.instances(
+                services, tag=tag, node=node, all=all, filter=filter, dc=dc, failover=failover
+            )
+        )
 
     # -- watches -----------------------------------------------------------------------------------
 
@@ -394,6 +441,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         filter: str | None = None,  # noqa: A002 - the contract's word
         timeout: str | float | None = None,
         on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
     ) -> "Watch":
         """Watch services: the current instances as `added`, then `synced`, then each change.
 
@@ -411,12 +459,14 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
                 no limit.
             on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own. Events of another one have no token.
 
         Returns: an iterator of events with `kind`, `instance`, `before`, `cause` and `token`.
 
         Raises:
             FilterError: `filter` is not a valid expression.
             InvalidRequest: a value breaks its rule; the first event raises it.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
 
         Example:
@@ -427,7 +477,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
 
         sifted = None if filter is None else calls.checked_filter(filter)
         call = partial(calls.watch, services, filter=sifted)
-        return self._watch(Watch, call, from_token, timeout, on_link)
+        return self._watch(Watch, call, from_token, timeout, on_link, dc=dc)
 
     def watch_presence(
         self,
@@ -435,6 +485,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         from_token: str | None = None,
         timeout: str | float | None = None,
         on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
     ) -> "PresenceWatch":
         """Watch topics: the current metas as `added`, then `synced`, then each change.
 
@@ -447,12 +498,14 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
                 no limit.
             on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own. Events of another one have no token.
 
         Returns: an iterator of events with `kind`, `topic`, `key`, `meta`, `before` and `cause`.
             `before` is the meta that was replaced or removed.
 
         Raises:
             InvalidRequest: a value breaks its rule; the first event raises it.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
 
         Example:
@@ -462,7 +515,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         from discoagent.client._sync.watch import PresenceWatch
 
         call = partial(calls.watch, None, topics=topics)
-        return self._watch(PresenceWatch, call, from_token, timeout, on_link)
+        return self._watch(PresenceWatch, call, from_token, timeout, on_link, dc=dc)
 
     def watch_mixed(
         self,
@@ -473,6 +526,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         from_token: str | None = None,
         timeout: str | float | None = None,
         on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
     ) -> "MixedWatch":
         """Watch services and topics together, as `watch` and `watch_presence` do.
 
@@ -484,12 +538,14 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
                 no limit.
             on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own. Events of another one have no token.
 
         Returns: an iterator of the events of `watch` and of `watch_presence`.
 
         Raises:
             FilterError: `filter` is not a valid expression.
             InvalidRequest: a value breaks its rule; the first event raises it.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
 
         Example:
@@ -501,17 +557,25 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         sifted = None if filter is None else calls.checked_filter(filter)
         named = calls.words(services, "services")
         call = partial(calls.watch, named, topics=calls.words(topics, "topics"), filter=sifted)
-        return self._watch(MixedWatch, call, from_token, timeout, on_link)
+        return self._watch(MixedWatch, call, from_token, timeout, on_link, dc=dc)
 
     def _watch(
         self,
         kind: type[W],
-        call: Callable[[Since | None], Call[None]],
+        call: Callable[..., Call[None]],
         from_token: str | None,
         timeout: str | float | None,
         on_link: Callable[[bool], None] | None,
+        *,
+        dc: str | None,
     ) -> W:
         self._pool.check()
+        if dc is not None and from_token is not None:
+            raise InvalidRequest(
+                "from_token: cannot be combined with `dc`, whose events have no token",
+                field="from_token",
+            )
+        call = partial(call, dc=dc)
         limit = calls.longest(timeout, "timeout")
         watch = kind(self._pool, call, from_token=from_token, timeout=limit, on_link=on_link)
         self._state.watches.add(watch)

@@ -16,6 +16,7 @@ from discoagent.model.instance import Instance, Member
 
 S = TypeVar("S", bound=Sized)
 Names = tuple[str, ...]
+Key = tuple[object, ...]
 
 PATIENCE_SECONDS = 0.5  # for an answer, if there is an earlier one
 PAUSE_SECONDS = 2.0  # without a question, after one that was not answered in time
@@ -37,34 +38,50 @@ class Resolver:
 
     def __init__(self, pool: ConnectionPool) -> None:
         self.pool = pool
-        self._answers: Recent[Names, Answer[Any]] = Recent()
+        self._answers: Recent[Key, Answer[Any]] = Recent()
         self._hosts: Recent[Names, _Host] = Recent()
         self._paused_until: float | None = None  # None: the agent answered in time
 
     def resolve(
-        self, service: str, tag: str | Iterable[str] | None, prefer: choice.Pairs, *, near: bool
+        self,
+        service: str,
+        tag: str | Iterable[str] | None,
+        prefer: choice.Pairs,
+        *,
+        near: bool,
+        dc: str | None = None,
+        failover: bool = False,
     ) -> Instance:
         """Choose an instance; see `Disco.resolve`."""
-        # The last answer serves all tags, so the agent does not see them.
         tags = rules.tags(calls.words(tag or (), "tag"), "tags")
         members = self._members() if prefer or near else ()
-        listing = self._instances((rules.name(service, "services"),))
+        names = (rules.name(service, "services"),)
+        if failover:  # the tags decide which datacenter answers
+            asked = calls.candidates(service, tag=tags, dc=dc, failover=True)
+            listing = self._listing((names, "failover", *tags), asked)
+        else:  # the last answer serves all tags, so the agent does not see them
+            listing = self._instances(names, dc)
         usable, best = listing.choices(service, tags)
         if best and not prefer and not near:
             return choice.any_of(best)
-        return choice.resolved(service, usable, prefer, members, near=near)
+        unasked = self.pool.quality.unreachable
+        return choice.resolved(service, usable, prefer, members, near=near, unreachable=unasked)
 
-    def _instances(self, names: Names) -> Listing:
-        """Return the instances of services. Raises AgentUnavailable without a last answer."""
-        last: Answer[Listing] | None = self._last(names)
+    def _instances(self, names: Names, dc: str | None = None) -> Listing:
+        key = names if dc is None else (names, "dc", str(dc))
+        return self._listing(key, calls.instances(names, all=True, dc=dc))
+
+    def _listing(self, key: Key, asked: Call[list[Instance]]) -> Listing:
+        """Return the instances. Raises AgentUnavailable without a last answer."""
+        last: Answer[Listing] | None = self._last(key)
 
         def read(pages: list[Any], _: object) -> Listing:
             rows = [row for page in pages for row in page]
             before = None if last is None else last.value
             return before if before is not None and before.rows == rows else Listing(rows, before)
 
-        asked = calls.instances(names, all=True)
-        return self._ask(names, Call(asked.operation, asked.arguments, read, waits=True))
+        call = Call(asked.operation, asked.arguments, read, asked.waits, asked.extra_seconds)
+        return self._ask(key, call)
 
     def _members(self) -> Sequence[Member]:
         """Return the nodes, or none if they are unknown: they only serve preferences."""
@@ -98,11 +115,11 @@ class Resolver:
         self._hosts.put(names, _Host(asked, found, time.monotonic() + REUSE_SECONDS, change))
         return found
 
-    def _last(self, key: Names) -> Answer[Any] | None:
+    def _last(self, key: Key) -> Answer[Any] | None:
         last = self._answers.get(key)
         return last if last and time.monotonic() - last.at <= answers.AGE_SECONDS_MAX else None
 
-    def _ask(self, key: Names, call: Call[S]) -> S:
+    def _ask(self, key: Key, call: Call[S]) -> S:
         self.pool.check()
         last: Answer[S] | None = self._last(key)
         if last is None:
@@ -116,7 +133,7 @@ class Resolver:
         self.pool.quality = last.quality_at(time.monotonic())
         return last.value
 
-    def _keep(self, key: Names, value: S) -> S:
+    def _keep(self, key: Key, value: S) -> S:
         self._answers.put(key, Answer(value, self.pool.quality, time.monotonic()))
         return value
 
