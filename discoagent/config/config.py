@@ -278,7 +278,8 @@ def _of_remotes(how: Given, problems: list[str]) -> dict[str, Given]:
     tables = _read({REMOTES: how}, problems)[0].get(REMOTES, ())
     sources = how.parts if len(how.parts) == len(tables) else [how.source] * len(tables)
     given: dict[str, Given] = {}
-    names, found = set(), []
+    names: set[str] = set()
+    found: list[str] = []
     for source, table in zip(sources, tables, strict=True):
         found += _unknown_of_remote(source, table)
         try:
