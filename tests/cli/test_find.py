@@ -179,6 +179,7 @@ def test_an_instance_has_every_field(at_a: Agent, ask: Ask) -> None:
         "weights": None,
         "tagged_addresses": {},
         "tag_override": False,
+        "datacenter": "dc1",
     }
     assert ask("list", "web", "--node", "a", "-o", "json").json[0]["id"] == "web-8080"
 

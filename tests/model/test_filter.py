@@ -202,6 +202,7 @@ def test_every_json_field_can_be_asked() -> None:
     filled = dict.fromkeys(maints, maint) | {"weights": {"passing": 1, "warning": 1}}
     told = names(WEB.to_json() | filled) | names(lease, "lifetime.")
     told.remove("tag_override")  # the language has no booleans
+    told.remove("datacenter")  # all instances of an answer have the same one
 
     assert set(FIELDS) == told | {"meta.KEY"}
 
