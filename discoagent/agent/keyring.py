@@ -9,29 +9,25 @@ its first key. It listens without a key until a peer has accepted the key. That 
 longer is `insecure`, so the key is on all hosts, and this agent listens with it, too.
 """
 
-import errno
 import json
 import logging
 import os
-import stat
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from discoagent import durable
+from discoagent.agent.key_files import read_keys
 from discoagent.config.config import Config
 from discoagent.core.limits import KEY_BYTES
 from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.curve import Keys, NodeKey
-from discoagent.model.cluster_key import ClusterKey, parse_keys
+from discoagent.model.cluster_key import ClusterKey
 from discoagent.store.files import NODE_KEY, check_node_key
 from discoagent.store.versions import LaterReleaseError
 from discoagent.system import safe_paths
-from discoagent.system.text_files import TextFileError, read_text
-from discoagent.system.toml_files import clipped
 
 KEY_RING = "keyring"
 KEY_RING_VERSION = 1  # of a file that names none
@@ -226,39 +222,11 @@ def _read_ring(directory: Path | None) -> tuple[KeyRing, str, str]:
 def read_key_file(config: Config) -> tuple[ClusterKey, ...]:
     """Read the cluster keys, the one to listen with first; none if no file is named.
 
-    Raises Refused if the file cannot be read, or if other users may read or write it;
-    InvalidRequest if it has no keys.
+    Raises as `read_keys`.
     """
-    path = config.key_file
-    if path is None:
+    if config.key_file is None:
         return ()
-    try:
-        # A comment may be in any encoding.
-        text = read_text(path, errors="replace", check=partial(_check, path))
-    except TextFileError as error:
-        text = str(error)
-        if error.errno is not None:
-            text = f"{path} cannot be read by uid {os.geteuid()}: {error.cause}"
-        if error.errno == errno.ENOENT and config.key_file_tried:
-            text += f"; nor is there {config.key_file_tried}"
-        elif error.errno == errno.ENOENT and not os.path.islink(path):
-            text += f"; `discoctl keygen {path}` makes a key, and all hosts need the same one"
-        raise Refused(f"key_file: {clipped(text)}", kind="key", field="key_file") from None
-    return parse_keys(text, path)
-
-
-def _check(path: str, found: os.stat_result) -> None:
-    """Refuse a file whose secret other users may know, or may have planted."""
-    mode = stat.S_IMODE(found.st_mode)
-    if found.st_uid not in (0, os.geteuid()):
-        problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user: chown it"
-    elif mode & 0o007 or (mode & 0o040 and found.st_gid != os.getegid()):
-        problem = f"may be read by other users (mode {mode:04o}): chmod 600 it"
-    elif mode & 0o020:
-        problem = f"may be written by its group (mode {mode:04o}): chmod g-w it"
-    else:
-        return
-    raise Refused(f"key_file: {path} {problem}", kind="key", field="key_file")
+    return read_keys(config.key_file, "key_file", config.key_file_tried, "hosts")
 
 
 def _node_key(directory: Path | None) -> NodeKey:

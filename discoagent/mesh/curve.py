@@ -12,6 +12,7 @@ from these to a key in the same way as from one key to the next.
 import asyncio
 import contextlib
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from threading import Thread
@@ -115,9 +116,17 @@ class Authenticator(Thread):
     a busy agent would answer late. Its peers would connect again, and make each other busier.
     """
 
-    def __init__(self, context: "zmq.Context[zmq.Socket[bytes]]") -> None:
-        """Answer from `start` until the context ends. Before that, libzmq lets peers wait."""
+    def __init__(
+        self,
+        context: "zmq.Context[zmq.Socket[bytes]]",
+        admits: Callable[[str], bool] = lambda _: True,
+    ) -> None:
+        """Answer from `start` until the context ends. Before that, libzmq lets peers wait.
+
+        `admits` may refuse a peer by its address; it is called in this thread.
+        """
         super().__init__(name="authenticator", daemon=True)
+        self._admits = admits
         self._socket = context.socket(zmq.ROUTER)
         self._socket.set(zmq.LINGER, 0)
         self._socket.bind(ZAP_ADDRESS)
@@ -135,9 +144,10 @@ class Authenticator(Thread):
 
     def _admit(self, frames: list[bytes]) -> None:
         body = frames.index(b"") + 1
-        version, number, _domain, _address, _routing_id, mechanism, *credentials = frames[body:]
+        version, number, _domain, address, _routing_id, mechanism, *credentials = frames[body:]
         user = z85.encode(credentials[0]) if mechanism == b"CURVE" else b""
-        reply = [version, number, b"200", b"OK", user, b""]
+        status = (b"200", b"OK") if self._admits(address.decode()) else (b"400", b"barred")
+        reply = [version, number, *status, user, b""]
         self._socket.send_multipart([*frames[:body], *reply], zmq.NOBLOCK)
 
 
@@ -163,7 +173,7 @@ async def refused_outbound(
     keys = ", ".join(key.fingerprint for key in offered if key is not None)
     try:
         async with asyncio.timeout(GREETING_SECONDS):
-            mechanism = await _exchange_greetings(address, b"CURVE" if keys else b"NULL")
+            mechanism = await exchange_greetings(address, b"CURVE" if keys else b"NULL")
     except (OSError, EOFError):
         return None
     if mechanism == b"CURVE" and keys:
@@ -177,7 +187,7 @@ async def refused_outbound(
     return KeyRefusal(endpoint, f"{endpoint} {text}")
 
 
-async def _exchange_greetings(address: Endpoint, mechanism: bytes) -> bytes:
+async def exchange_greetings(address: Endpoint, mechanism: bytes) -> bytes:
     """Return the peer's security mechanism, and send it ours.
 
     libzmq hangs up as soon as it reads another mechanism, often before it has sent its own. Then

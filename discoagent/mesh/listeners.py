@@ -1,4 +1,4 @@
-"""The agent's two ports: listening sockets that the agent owns.
+"""The agent's ports: listening sockets that the agent owns.
 
 libzmq gets copies of them. So a port stays open, and the kernel queues new connections, while
 libzmq closes and reopens it.
@@ -81,17 +81,22 @@ def lend(listener: socket.socket, borrower: "zmq.Socket[bytes]", key: ClusterKey
     borrower.bind("tcp://127.0.0.1:0")  # libzmq reads the descriptor's own address
 
 
-def _bind_address(bind: Endpoint) -> str:
+def listen_alone(at: Endpoint, field: str) -> socket.socket:
+    """Listen on a single port, which the setting `field` names. Raises as `Listeners`."""
+    return _listen(_bind_address(at, field), at.port, "ROUTER", field)
+
+
+def _bind_address(bind: Endpoint, field: str = "bind") -> str:
     if is_literal(bind.host):
         return bind.host
     try:
         found = addresses(bind)
     except OSError as error:
-        raise InvalidRequest(f"bind: cannot listen on {bind}: {error}", field="bind") from error
+        raise InvalidRequest(f"{field}: cannot listen on {bind}: {error}", field=field) from error
     return preferred(found).host
 
 
-def _listen(host: str, port: int, role: str) -> socket.socket:
+def _listen(host: str, port: int, role: str, field: str = "bind") -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -104,17 +109,17 @@ def _listen(host: str, port: int, role: str) -> socket.socket:
         listener.listen(BACKLOG)
     except OSError as error:
         listener.close()
-        raise bind_error(Endpoint(host, port), role, error.errno or 0) from error
+        raise bind_error(Endpoint(host, port), role, error.errno or 0, field) from error
     return listener
 
 
-def bind_error(at: Endpoint, role: str, code: int) -> DiscoError:
+def bind_error(at: Endpoint, role: str, code: int, field: str = "bind") -> DiscoError:
     """Return the error for an address that the system refuses with this errno."""
-    text = f"bind: cannot listen on {at} ({role}): {os.strerror(code)}"
+    text = f"{field}: cannot listen on {at} ({role}): {os.strerror(code)}"
     match code:
         case errno.EADDRNOTAVAIL:
-            return InvalidRequest(text, field="bind")
+            return InvalidRequest(text, field=field)
         case errno.EACCES | errno.EPERM:
-            return Refused(text, kind="permission", field="bind")
+            return Refused(text, kind="permission", field=field)
         case _:
-            return BindError(text, field="bind")
+            return BindError(text, field=field)

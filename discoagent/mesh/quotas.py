@@ -182,8 +182,8 @@ class _Waiting:
 class UnreadAnswers:
     """The size of the answers that wait, by connection and by host."""
 
-    def __init__(self) -> None:
-        self._quota = Quota[bytes](UNREAD_BYTES_MAX)
+    def __init__(self, total: int | None = None) -> None:
+        self._quota = Quota[bytes](total or UNREAD_BYTES_MAX)
         self._waiting: dict[TcpConnection, _Waiting] = {}
         self._looked_at = 0.0
 

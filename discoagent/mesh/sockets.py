@@ -39,6 +39,9 @@ UNACKNOWLEDGED_MS_MAX = 5000  # closes connections to a vanished host, even with
 RECONNECT_INTERVAL_MS = 200  # libzmq draws each wait from [interval, 2 x interval)
 SMALL_FRAME_BYTES_MAX = 4096  # for heartbeats and handshakes
 SUBSCRIBER_FRAME_BYTES_MAX = 512  # the largest command of a handshake has about 280
+WAN_FRAME_BYTES_MAX = 1024 * 1024
+WAN_HANDSHAKE_TIMEOUT_MS = 10_000
+CURVE_BYTES = 33  # that encryption adds to a frame
 
 ACCEPTED = zmq.EVENT_ACCEPTED
 CONNECTED = zmq.EVENT_CONNECTED
@@ -116,6 +119,43 @@ def new_dealer(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]"
     socket.set(zmq.IMMEDIATE, 0)
     socket.set(zmq.SNDHWM, 512)
     return socket
+
+
+def _wan_socket(context: "zmq.Context[zmq.Socket[bytes]]", kind: int) -> "zmq.Socket[bytes]":
+    socket = context.socket(kind)
+    _tcp_options(socket)
+    socket.set(zmq.MAXMSGSIZE, WAN_FRAME_BYTES_MAX + CURVE_BYTES)
+    socket.set(zmq.HANDSHAKE_IVL, WAN_HANDSHAKE_TIMEOUT_MS)
+    socket.set(zmq.SNDHWM, 64)
+    return socket
+
+
+def new_wan_router(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]":
+    """Create the socket that answers other datacenters. libzmq names each connection."""
+    socket = _wan_socket(context, zmq.ROUTER)
+    socket.set(zmq.ROUTER_MANDATORY, 1)
+    return socket
+
+
+def new_wan_dealer(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]":
+    """Create the socket for one connection to a gateway of another datacenter."""
+    socket = _wan_socket(context, zmq.DEALER)
+    socket.set(zmq.RECONNECT_IVL, -1)
+    return socket
+
+
+def send_routed(router: "zmq.Socket[bytes]", name: bytes, frame: "bytes | zmq.Frame") -> str:
+    """Queue a frame for a connection; return the reason if it is dropped, else nothing."""
+    try:
+        router.send(name, zmq.SNDMORE | zmq.NOBLOCK)
+        router.send(frame, zmq.NOBLOCK, copy=isinstance(frame, bytes))
+    except zmq.Again:
+        return "full"
+    except zmq.ZMQError as error:
+        if error.errno != zmq.EHOSTUNREACH:
+            raise
+        return "unreachable"
+    return ""
 
 
 def new_publisher(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]":

@@ -60,6 +60,7 @@ from discoagent.mesh.sockets import (
     new_subscriber,
     peer_of,
     routing_id,
+    send_routed,
 )
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.codec import SUFFIXES, decode, encode, heartbeat_reader, of_wall_clock, topic
@@ -321,15 +322,8 @@ class Transport:
         if connection is not None and not self._unread.allows(connection, len(frame)):
             self._count("router", "unread")
             return
-        try:
-            self._router.send(route[0], zmq.SNDMORE | zmq.NOBLOCK)
-            self._router.send(frame, zmq.NOBLOCK, copy=isinstance(frame, bytes))
-        except zmq.Again:
-            self._count("router", "full")
-        except zmq.ZMQError as error:
-            if error.errno != zmq.EHOSTUNREACH:
-                raise
-            self._count("router", "unreachable")
+        if failure := send_routed(self._router, route[0], frame):
+            self._count("router", failure)
         self._router_drain.arm_if_readable()
 
     def _encode(self, socket: str, message: Message) -> bytes | zmq.Frame | None:

@@ -57,7 +57,7 @@ class ClusterKey:
         )
 
 
-def parse_keys(text: str, source: str) -> tuple[ClusterKey, ...]:
+def parse_keys(text: str, source: str, setting: str = "key_file") -> tuple[ClusterKey, ...]:
     """Read the keys of a file, the first one first; `source` names the file in errors.
 
     Raises InvalidRequest if a line is no key, if there is none, or if there are more than four.
@@ -66,26 +66,26 @@ def parse_keys(text: str, source: str) -> tuple[ClusterKey, ...]:
     for number, line in enumerate(_LINE_END.split(text), 1):
         # Files that were joined by `cat` have a byte order mark at the start of each.
         if (word := line.removeprefix("\ufeff").strip()) and not word.startswith("#"):
-            keys[_parse_key(word, f"{source}, line {number}")] = None
+            keys[_parse_key(word, f"{source}, line {number}", setting)] = None
     if not 1 <= len(keys) <= KEYS_MAX:
         raise InvalidRequest(
-            f"key_file: {source} has {len(keys) or 'no'} keys; it must have 1 to {KEYS_MAX}, one a "
-            "line, each made by `discoctl keygen`",
-            field="key_file",
+            f"{setting}: {source} has {len(keys) or 'no'} keys; it must have 1 to {KEYS_MAX}, one "
+            "a line, each made by `discoctl keygen`",
+            field=setting,
         )
     return tuple(keys)
 
 
-def _parse_key(word: str, where: str) -> ClusterKey:
+def _parse_key(word: str, where: str, setting: str) -> ClusterKey:
     secret = b""
     if word.startswith(PREFIX):
         with contextlib.suppress(ValueError):
             secret = base64.b64decode(word.removeprefix(PREFIX), validate=True)
     if len(secret) != KEY_BYTES:
         raise InvalidRequest(
-            f"key_file: {where} is not a cluster key; a key begins with {PREFIX} and is made by "
+            f"{setting}: {where} is not a cluster key; a key begins with {PREFIX} and is made by "
             "`discoctl keygen`",
-            field="key_file",
+            field=setting,
         )
     return ClusterKey(secret)
 

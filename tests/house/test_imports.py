@@ -20,7 +20,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 )
 AGENT: tuple[tuple[str, ...], ...] = (
     ("state_log",),
-    ("effect_log", "host"),
+    ("effect_log", "host", "key_files"),
     ("node_health", "private_options", "stored_checks"),
     ("lifetimes",),
     ("persistence",),
@@ -29,6 +29,7 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("health",),
     ("registry",),
     ("events", "operator", "peers"),
+    ("remote",),
     ("api_server", "door_processes"),
     ("keyring",),
     ("key_rotation",),

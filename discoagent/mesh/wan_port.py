@@ -1,0 +1,283 @@
+"""The port of a gateway: one ROUTER, on which the gateways of other datacenters ask.
+
+A connection is a stranger until its first valid message. Strangers are few, and a new one replaces
+the oldest of the host that has the most. So those without the key displace neither a gateway that
+is connected, nor one on another host that is connecting.
+
+A connection that floods is ended, but libzmq keeps its messages until they are read. Until then
+its host gets no new connection. If they pile up nevertheless, the ROUTER is replaced.
+"""
+
+import logging
+import resource
+import time
+from collections import defaultdict
+from collections.abc import Callable
+
+import zmq
+
+from discoagent.endpoints import Endpoint
+from discoagent.mesh.curve import Authenticator
+from discoagent.mesh.inflow import FRAMES_PER_SECOND, Inflow, cost_of, flooding
+from discoagent.mesh.listeners import lend, listen_alone
+from discoagent.mesh.quotas import Rates, UnreadAnswers, network
+from discoagent.mesh.sockets import (
+    ACCEPTED,
+    HANDSHAKE_FAILED,
+    Drain,
+    Monitor,
+    TcpConnection,
+    descriptor_of,
+    new_wan_router,
+    peer_of,
+    send_routed,
+)
+from discoagent.model.cluster_key import ClusterKey
+from discoagent.quota import Quota
+from discoagent.wire.fields import WireError
+
+STRANGERS_MAX = 256
+ASKERS_MAX = 4_096  # of which the hosts together get a little less
+ASKERS_PER_HOST_MAX = 512
+FILES_SHARE = 8  # strangers, and askers, each get at most one in so many of the descriptors
+IDLE_SECONDS = 20.0  # without a valid message; a gateway asks at least every 2 s
+UNREAD_BYTES_MAX = 64 * 1024 * 1024  # of the answers to all askers
+ABANDONED_BYTES_MAX = 128 * 1024 * 1024  # the backlogs of ended connections
+ACCEPT_TURN = 0.005  # seconds: libzmq accepts by itself, and the limits must keep up with it
+HOSTS_LOGGED_MAX = 256
+
+_log = logging.getLogger("discoagent")
+
+
+class _Caller(Inflow):
+    """A connection to the port. `name` is its routing id, once it has sent a valid message."""
+
+    def __init__(self, connection: TcpConnection) -> None:
+        super().__init__(connection)
+        self.host = network(connection.peer[0])
+        self.name = b""
+        self.heard_at = time.monotonic()
+
+
+class WanPort:
+    """The listening side of a gateway."""
+
+    def __init__(
+        self,
+        context: "zmq.Context[zmq.Socket[bytes]]",
+        listen: Endpoint,
+        key: ClusterKey,
+        *,
+        on_ask: Callable[[bytes, bytes], None],
+        count: Callable[[str], None],
+    ) -> None:
+        """Listen. Raises DiscoError as `listen_alone`, zmq.ZMQError if no descriptor is left.
+
+        `on_ask` gets the id of a connection and a frame, and may raise WireError. `count` gets the
+        reason of each dropped frame and failed connection.
+        """
+        self._context = context
+        self._key = key
+        self._on_ask = on_ask
+        self._count = count
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FILES_SHARE
+        self._strangers_max = min(STRANGERS_MAX, files)
+        self._quota = Quota[bytes](min(ASKERS_MAX, files), ASKERS_PER_HOST_MAX)
+        self._callers: dict[int, _Caller] = {}  # by descriptor
+        self._strangers = defaultdict[bytes, list[_Caller]](list)  # by host, the oldest first
+        self._askers: dict[bytes, _Caller] = {}  # by name
+        self._rates = Rates(FRAMES_PER_SECOND)
+        self._unread = UnreadAnswers(UNREAD_BYTES_MAX)
+        self._barred: set[bytes] = set()  # hosts; the authenticator's thread reads it
+        self._abandoned = 0  # bytes, since the ROUTER was last empty
+        self._logged: set[tuple[bytes, str]] = set()
+        self._listener = listen_alone(listen, "gateway.listen")
+        self.bound = Endpoint(*self._listener.getsockname()[:2])
+        try:
+            self._authenticator = Authenticator(context, self._admits)
+            self._authenticator.start()
+            self._open()
+        except BaseException:
+            self._listener.close()
+            raise
+
+    @property
+    def connections(self) -> int:
+        """The number of open connections."""
+        return len(self._callers)
+
+    def use_key(self, key: ClusterKey) -> None:
+        """Admit only gateways with this key. If it is another one, all connections end."""
+        if key != self._key:
+            self._key = key
+            lend(self._listener, self._router, key)
+            self._drain.arm()
+
+    def tell(self, name: bytes, frame: bytes) -> None:
+        """Queue a frame for an asker, unless it has gone or does not read."""
+        caller = self._askers.get(name)
+        if caller is None:
+            self._count("unreachable")
+        elif not self._unread.allows(caller.connection, len(frame)):
+            self._count("unread")
+        else:
+            if failure := send_routed(self._router, name, frame):
+                self._count(failure)
+            self._drain.arm_if_readable()
+
+    def look(self) -> None:
+        """Forget the connections that have ended, and end those that are idle or flood."""
+        now = time.monotonic()
+        for caller in list(self._callers.values()):
+            if not caller.look():
+                self._forget(caller)
+            elif now - caller.heard_at > IDLE_SECONDS:
+                self._end(caller, "refused")
+        for caller in flooding(self._callers.values()):
+            self._bar(caller, "flood", "it sends faster than this gateway reads")
+        if self._abandoned > ABANDONED_BYTES_MAX and self._drain.arm_if_readable():
+            self._replace_router()
+        elif self._barred or self._abandoned:
+            self._drain.arm()  # which lifts the bars if nothing waits
+
+    def close(self) -> None:
+        """Close everything. The authenticator ends with the context."""
+        self._close_router()
+        self._listener.close()
+
+    def _open(self) -> None:
+        router = new_wan_router(self._context)
+        try:
+            events = ACCEPTED | HANDSHAKE_FAILED
+            self._monitor = Monitor(self._context, router, events, self._on_event, ACCEPT_TURN)
+        except zmq.ZMQError:
+            router.close()
+            raise
+        self._router, self._drain = router, Drain(router, self._take)
+        self._skipping = False  # the further parts of a message
+        lend(self._listener, router, self._key)
+
+    def _close_router(self) -> None:
+        self._monitor.close()
+        self._drain.close()
+        self._router.close()
+
+    def _replace_router(self) -> None:
+        """Drop all queues at once. The askers connect again."""
+        monitor, drain, router = self._monitor, self._drain, self._router
+        try:
+            self._open()
+        except zmq.ZMQError:  # the next look tries again
+            self._count("descriptors")
+            return
+        monitor.close()
+        drain.close()
+        router.close()
+        self._abandoned = 0
+
+    # ---- connections
+
+    def _admits(self, address: str) -> bool:
+        return not self._barred or network(address) not in self._barred
+
+    def _on_event(self, event: int, descriptor: int, _: str) -> None:
+        if event & ACCEPTED:
+            self._caller_at(descriptor)
+        else:
+            self._count("handshake")
+
+    def _caller_at(self, descriptor: int) -> _Caller | None:
+        """Return the open connection with this descriptor, which may be new."""
+        peer = peer_of(descriptor, self.bound.port)
+        known = self._callers.get(descriptor)
+        if known is not None and known.connection.peer == peer:
+            return known
+        if known is not None:
+            self._forget(known)
+        if peer is None:
+            return None
+        if len(self._callers) - self._quota.taken >= self._strangers_max:
+            self._end(max(self._strangers.values(), key=len)[0], "refused")
+        caller = self._callers[descriptor] = _Caller(TcpConnection(descriptor, peer))
+        self._strangers[caller.host].append(caller)
+        return caller
+
+    def _prove(self, caller: _Caller) -> None:
+        """Count a stranger as an asker, or end it if its host has too many."""
+        if self._quota.take(caller.host):
+            self._remove_stranger(caller)
+            caller.proven = True
+        else:
+            self._end(caller, "refused")
+            self._warn(caller, "refused", "its host has too many connections")
+
+    def _remove_stranger(self, caller: _Caller) -> None:
+        self._strangers[caller.host].remove(caller)
+        if not self._strangers[caller.host]:
+            del self._strangers[caller.host]
+
+    def _forget(self, caller: _Caller) -> None:
+        del self._callers[caller.connection.descriptor]
+        self._abandoned += caller.backlog
+        if self._askers.get(caller.name) is caller:
+            del self._askers[caller.name]
+        if caller.proven:
+            self._quota.give_back(caller.host)
+        else:
+            self._remove_stranger(caller)
+
+    def _end(self, caller: _Caller, reason: str) -> None:
+        self._count(reason)
+        caller.connection.end()
+        self._forget(caller)
+
+    def _bar(self, caller: _Caller, reason: str, text: str) -> None:
+        self._end(caller, reason)
+        self._barred.add(caller.host)
+        self._warn(caller, reason, text)
+
+    def _warn(self, caller: _Caller, reason: str, text: str) -> None:
+        """Log each kind of fault once for each host."""
+        if (caller.host, reason) not in self._logged and len(self._logged) < HOSTS_LOGGED_MAX:
+            self._logged.add((caller.host, reason))
+            _log.warning("gateway: refused %s: %s", caller.connection.peer[0], text)
+
+    # ---- messages
+
+    def _take(self) -> None:
+        """Read one message, or one part of a message that has several."""
+        try:
+            first = self._router.recv(zmq.NOBLOCK, copy=False)
+        except zmq.Again:
+            self._barred.clear()
+            self._abandoned = 0
+            raise
+        if self._skipping:
+            self._skipping = first.more
+            return
+        frame = self._router.recv(zmq.NOBLOCK, copy=False)
+        self._skipping = frame.more
+        caller = self._caller_at(descriptor_of(frame))
+        if caller is None or not caller.read(len(frame)):
+            return
+        if frame.more:
+            self._bar(caller, "frames", "it sends messages of several parts")
+        elif caller.floods:
+            self._bar(caller, "flood", "it sends faster than this gateway reads")
+        elif self._rates.allows(caller.connection, cost_of(len(frame)), time.monotonic()):
+            self._deliver(caller, first.bytes, frame.bytes)
+        else:
+            self._count("rate")
+
+    def _deliver(self, caller: _Caller, name: bytes, frame: bytes) -> None:
+        if not caller.name:
+            caller.name, self._askers[name] = name, caller
+        try:
+            self._on_ask(name, frame)
+        except WireError as error:
+            self._count(error.reason)
+            self._warn(caller, "invalid", f"an invalid message ({error})")
+            return
+        caller.heard_at = time.monotonic()
+        if not caller.proven:
+            self._prove(caller)
