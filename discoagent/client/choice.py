@@ -78,9 +78,14 @@ def resolved(
     """Choose an instance to connect to. Raises NoInstance, which names what was `unreachable`."""
     found = resolvable(instances)
     if not found:
-        unasked = f"; unreachable datacenters: {', '.join(unreachable)}" if unreachable else ""
-        raise NoInstance(f"{service}: no usable instance with a port{unasked}")
+        raise none_usable(service, unreachable)
     return choose(found, prefer, members, near=near)
+
+
+def none_usable(service: str, unreachable: Sequence[str]) -> NoInstance:
+    """Return the error for a service to which no client can connect."""
+    unasked = f"; unreachable datacenters: {', '.join(unreachable)}" if unreachable else ""
+    return NoInstance(f"{service}: no usable instance with a port{unasked}")
 
 
 def distance(members: Iterable[Member]) -> Callable[[Instance], float]:

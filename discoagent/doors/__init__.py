@@ -3,12 +3,14 @@
 command      the command line and the configuration of a door
 follower     what the agent shows, held in the memory of a door by one watch
 instances    the follower's instances: packed, and unpacked for the services last asked for
+location     the names of the own datacenter
+remote       the instances of other datacenters, as the agent answers for them
 program      the parts that all doors share: service manager, signals, exit codes
 containers/  `discoagent-containers`: the containers of Docker or podman as instances
 dns/         `discoagent-dns`: services as names, for whatever can only look up a host
 http/        `discoagent-http`: an HTTP API, a part of Consul's, Prometheus, a page to look at
 
-The last two cost the agent one watch, however many questions they answer, and go on answering while
-the agent restarts. A door is a process of its own so that its clients cannot delay the agent; the
-profiles in `tests/benchmarks/README.md` show by how much they would.
+For the own datacenter the last two cost the agent one watch, however many questions they answer,
+and go on answering while the agent restarts. A door is a process of its own so that its clients
+cannot delay the agent; the profiles in `tests/benchmarks/README.md` show by how much they would.
 """

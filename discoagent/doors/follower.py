@@ -16,6 +16,7 @@ from discoagent.aio import AsyncDisco
 from discoagent.client import calls
 from discoagent.client._async.watch import keeping
 from discoagent.doors.instances import Instances
+from discoagent.doors.location import Location, located
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, TimeoutExpired
 from discoagent.model.instance import Event, Instance, JsonView, Member
 from discoagent.model.results import ServiceSummary
@@ -31,10 +32,17 @@ Subscriber = Callable[[Event], None]
 class Follower:
     """The instances and members of the agent. `run` updates them."""
 
-    def __init__(self, disco: AsyncDisco, *, max_stale: float, socket: str | None = None) -> None:
+    def __init__(
+        self,
+        disco: AsyncDisco,
+        *,
+        max_stale: float,
+        socket: str | None = None,
+        datacenter: str | None = None,
+    ) -> None:
         """`max_stale`: the seconds after the agent's last answer for which a door still answers.
 
-        `socket`: that of `disco`, for further clients.
+        `socket`: that of `disco`, for further clients. `datacenter`: `http.datacenter`, if set.
         """
         self.socket = socket
         self._stale_ms_max = max_stale * 1000
@@ -47,6 +55,11 @@ class Follower:
         """The nodes of the cluster, sorted, as of a second ago."""
         self.status: JsonView = {}
         """The status of the agent, as of a second ago; empty before its first answer."""
+        self.location = located(datacenter, {}, Location())
+        """The own datacenter, as of the status."""
+        self.on_location: list[Callable[[Location], None]] = []
+        """Called when that has changed."""
+        self._configured = datacenter
         self._held = Instances()
         self._synced = False
         self._indexes: dict[str, int] = {}  # by name in lower case
@@ -61,8 +74,8 @@ class Follower:
 
     @property
     def synced(self) -> bool:
-        """True once the agent has sent all instances. Until then answers would be incomplete."""
-        return self._synced
+        """True once the agent has sent all instances and its status, without which answers err."""
+        return self._synced and bool(self.status)
 
     @property
     def stale_ms(self) -> int:
@@ -78,6 +91,11 @@ class Follower:
     def node(self) -> str:
         """The name of this node; empty before the agent's first answer."""
         return str(self.status.get("node", ""))
+
+    @property
+    def datacenter(self) -> str:
+        """The name of the own datacenter."""
+        return self.location.name
 
     def service_index(self, name: str) -> int:
         """Return the index of the last change of a service, also after its last removal."""
@@ -223,7 +241,7 @@ class Follower:
     async def _follow_members(self) -> None:
         while True:
             with suppress(AgentUnavailable, TimeoutExpired):
-                self.status = await self.disco.status()
+                self._take_status(await self.disco.status())
                 members = await self.disco.members()
                 self._answered = time.monotonic()
                 self._away = not self._linked
@@ -241,6 +259,16 @@ class Follower:
         self._take_members(await self.disco.members())
         own = (it for it in self.members if it.node == self.node)
         return next((it for it in own if (it.checks, it.maint) not in before), None)
+
+    def _take_status(self, status: JsonView) -> None:
+        before, self.status = self.location, status
+        self.location = located(self._configured, status, before)
+        if self.location != before:
+            for call in self.on_location:
+                call(self.location)
+        if self.location.name != before.name:  # answers show it
+            for service in (None, *self.names()):
+                self._advance(service)
 
     def _take_members(self, members: Sequence[Member]) -> None:
         before, self.members = self.members, members

@@ -20,7 +20,7 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import DoorConfig
-from discoagent.config.settings import ContainersSettings
+from discoagent.config.settings import ContainersSettings, HttpSettings
 from discoagent.doors.follower import Follower
 from discoagent.errors import DiscoError, InvalidRequest, Refused
 from discoagent.system import network
@@ -115,9 +115,11 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyn
     look = partial(network.listenable, listen, "listen")
     if await network.wait_for(look, manager, stopped.is_set) is None:
         return
+    door = loaded.door
+    name = door.explicit_datacenter if isinstance(door, HttpSettings) else door.datacenter
     async with AsyncDisco(loaded.socket) as disco:
-        follower = Follower(disco, max_stale=loaded.door.max_stale, socket=loaded.socket)
-        async with serve(follower, loaded.door) as address:
+        follower = Follower(disco, max_stale=door.max_stale, socket=loaded.socket, datacenter=name)
+        async with serve(follower, door) as address:
             attending = _attend(follower, manager, address)
             await until_first(manager, follower.run(), attending, stopped.wait())
 

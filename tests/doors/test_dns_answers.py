@@ -14,6 +14,7 @@ from discoagent.doors.dns import zone as module
 from discoagent.doors.dns.aliases import Resolved
 from discoagent.doors.dns.responder import EDNS_BYTES, QUERY_BYTES_MAX, UDP_BYTES, Responder
 from discoagent.doors.dns.zone import Zone
+from discoagent.doors.location import Location
 from discoagent.model.instance import (
     Body,
     Instance,
@@ -60,7 +61,8 @@ class FedZone(Zone):
 
 def zone_of(*instances: Instance, datacenter: str | None = None) -> Zone:
     """Return a zone with these instances."""
-    zone = FedZone(["127.0.0.1"], datacenter)
+    zone = FedZone(["127.0.0.1"])
+    zone.take_location(Location((datacenter,) if datacenter else ()))
     for each in instances:
         zone.apply(ServiceEvent("added", "", each))
     zone.take_members(

@@ -9,7 +9,7 @@ from tests.doors.test_dns_answers import instance
 
 def test_a_name_stays_until_its_last_instance_at_the_address_ends(monkeypatch):
     monkeypatch.setattr(module, "BUCKETS", 1)
-    reverse = Reverse("dc1")
+    reverse = Reverse()
     first, second = instance("db", "1", "10.0.0.1"), instance("db", "2", "10.0.0.1")
     for each in (first, instance("web", "1", "10.0.0.1"), instance("api", "1", "a00:1::"), second):
         reverse.apply(ServiceEvent("added", "", each))

@@ -108,6 +108,16 @@ LIMITS = {
     "HTTP: time to read some of them; then it is closed": "BEHIND_SECONDS_MAX",
     "HTTP: `wait` of a blocking query, by default": "doors/http/WAIT_SECONDS",
     "HTTP: `wait` of a blocking query": "doors/http/WAIT_SECONDS_MAX",
+    "HTTP: remote services whose blocking queries have a watch of their own; others share one": (
+        "SERVICE_WATCHES_MAX"
+    ),
+    "remote names without instances for which a door asks its agent": "GUESSES_MAX",
+    "a door's reuse of an answer about another datacenter, for DNS and Consul's routes": (
+        "doors/SHARED_SECONDS_MAX"
+    ),
+    "DNS: waiting queries: for lookups, remote names in use, and other remote names, each": (
+        "doors/dns/WAITING_MAX"
+    ),
     "DNS: a query": "QUERY_BYTES_MAX",
     "DNS: an answer by UDP": "UDP_BYTES",
     "DNS: an answer by UDP with EDNS": "EDNS_BYTES",
@@ -129,6 +139,7 @@ SENTENCES = [
     ("dns", r"by UDP has at most (\S+ bytes)", "UDP_BYTES"),
     ("dns", r"offers, up to (\S+ bytes)", "EDNS_BYTES"),
     ("dns", r"by TCP has at most (\S+ bytes)", "TCP_BYTES"),
+    ("http", r"labels of a node within (\S+ s)", "doors/RECHECK_SECONDS"),
     ("http", r"for so long, at least (\S+ s)", "consul/GRACE"),
 ]
 

@@ -49,6 +49,7 @@ DNS_NAMES = (
     *(f"{it}.service" for it in ("web", "v1.web", "_web._tcp", "_web._v1")),
     *("web.service.dc1", "web.service.dc1.dc", "one.web.instance", "a.node", "a.node.dc1"),
     "7f000001.addr",
+    "web.query",
 )
 DNS_DOMAINS = ("disco.internal", "consul")
 # Answers without a schema, because other programs define their format.

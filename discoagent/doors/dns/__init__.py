@@ -2,9 +2,12 @@
 
 __main__   the program
 server     the sockets, UDP and TCP
+waiting    the queries that wait for lookups or for other datacenters, and their bounds
 responder  a query as bytes -> the answer as bytes. Pure
 aliases    the addresses behind instances whose address is a host name. Pure
 resolver   lookups by the host's resolver, in threads, and their cache
+remote     the hosts behind the names of other datacenters, and behind a failover
+forms      what the labels of a name may stand for, and in which datacenter. Pure
 reverse    the name of the node or of a service at an address. Pure
 zone       the names, and the addresses behind each, changed by each event. Pure
 

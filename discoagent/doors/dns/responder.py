@@ -5,8 +5,9 @@
 
 import random
 import struct
-from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache, partial
+from types import MappingProxyType
 from typing import NamedTuple, TypeVar
 
 import dns.exception
@@ -18,8 +19,9 @@ from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from discoagent.doors.dns.aliases import Aliases, Resolved
+from discoagent.doors.dns.forms import FAILOVER, Elsewhere, Labels
 from discoagent.doors.dns.reverse import Reverse, address_of
-from discoagent.doors.dns.zone import NO_HOSTS, Hosts, Zone, canonical
+from discoagent.doors.dns.zone import FAILED, NO_HOSTS, Hosts, Zone, canonical
 
 QUERY_BYTES_MAX = 1_232
 UDP_BYTES = 512  # of an answer to a client without EDNS
@@ -46,6 +48,9 @@ _ADDRESSES = frozenset({RdataType.A, RdataType.AAAA, RdataType.ANY})
 _FAMILIES = {4: RdataType.A, 16: RdataType.AAAA}  # by the bytes of an address
 
 T = TypeVar("T")
+Fetched = Mapping[Elsewhere, Hosts | None]
+"""The hosts behind the names of other datacenters, for one answer."""
+NOTHING: Fetched = MappingProxyType({})
 
 
 class Question(NamedTuple):
@@ -87,6 +92,14 @@ class UnresolvedError(Exception):
         self.names = names
 
 
+class ElsewhereError(Exception):
+    """An answer needs the hosts behind `names` from other datacenters."""
+
+    def __init__(self, names: Sequence[Elsewhere]) -> None:
+        super().__init__(names)
+        self.names = names
+
+
 class Responder:
     """Answers the queries for some domains from one zone."""
 
@@ -117,11 +130,18 @@ class Responder:
         self._parents = {it.labels[at:] for it in named for at in range(1, len(it.labels))}
 
     def answer(
-        self, query: bytes, *, tcp: bool = False, allowed: bool = True, final: bool = False
+        self,
+        query: bytes,
+        *,
+        tcp: bool = False,
+        allowed: bool = True,
+        final: bool = False,
+        fetched: Fetched = NOTHING,
     ) -> bytes | None:
         """Return the answer to a query, or None if there must be none.
 
-        Raises UnresolvedError if host names must be looked up first, unless `final` is set.
+        Unless `final` is set, raises ElsewhereError if more names must be `fetched` first, and
+        UnresolvedError if host names must be looked up.
         """
         if len(query) < _HEADER.size or query[2] & QR >> 8:
             return None  # an answer to an answer could cause a loop
@@ -131,7 +151,9 @@ class Responder:
             return query[:2] + cached
         self._zone.trim()
         question = parse(query[2:]) if len(query) <= QUERY_BYTES_MAX else MALFORMED
-        hosts, found = self._look_up(question, serial, tcp=tcp, allowed=allowed, final=final)
+        hosts, found = self._look_up(
+            question, serial, fetched, tcp=tcp, allowed=allowed, final=final
+        )
         flags = QR | (int.from_bytes(query[2:4]) & _REPEATED) | found.flags | (found.rcode & 0xF)
         answers, authorities, more = found.counts
         more += bool(question.opt)
@@ -142,9 +164,16 @@ class Responder:
         return query[:2] + answer
 
     def _look_up(
-        self, question: Question, serial: int | None, *, tcp: bool, allowed: bool, final: bool
+        self,
+        question: Question,
+        serial: int | None,
+        fetched: Fetched,
+        *,
+        tcp: bool,
+        allowed: bool,
+        final: bool,
     ) -> tuple[Hosts | None, Sections]:
-        """Return the hosts behind a name, if there is one, and the sections of the answer."""
+        """Return the hosts of the zone that alone decide the answer, if any, and its sections."""
         if question.rcode:
             return None, Sections(question.rcode)
         domain = self._domain(question.labels) if allowed else None
@@ -155,17 +184,30 @@ class Responder:
             return None, Sections(Rcode.SERVFAIL)
         names = question.labels[: -len(domain.labels)]
         hosts = self._zone.find(names) or (NO_HOSTS if question.labels in self._parents else None)
-        if hosts is None and domain.labels == CONSUL and self._zone.is_elsewhere(names):
-            return None, Sections(Rcode.SERVFAIL)
+        own = hosts
+        if hosts is None or FAILOVER in names:
+            hosts, own = self._elsewhere(names, domain, hosts, fetched, final=final)
         begin = _HEADER.size + len(question.wire)
         end = (TCP_BYTES if tcp else question.limit) - len(question.opt)
         packer = Packer(domain, begin, end, ttl=self._ttl, truncates=not tcp)
-        if hosts is not None and not self._add(packer, question.type, hosts, final=final):
+        if hosts is not None and not self._add(packer, question.type, hosts, fetched, final=final):
             return None, Sections(Rcode.SERVFAIL)
         if not names:
             packer.add_domain(question.type, serial)
         packer.add_soa_if_empty(serial)
-        return hosts, packer.packed(Rcode.NXDOMAIN if hosts is None else Rcode.NOERROR)
+        return own, packer.packed(Rcode.NXDOMAIN if hosts is None else Rcode.NOERROR)
+
+    def _elsewhere(
+        self, names: Labels, domain: Domain, own: Hosts | None, fetched: Fetched, *, final: bool
+    ) -> tuple[Hosts | None, Hosts | None]:
+        """Return the hosts of a name in any datacenter, and the `own` if no other has a say."""
+        other = self._zone.elsewhere(names, own)
+        if other is None:
+            no_path = own is None and domain.labels == CONSUL and self._zone.has_no_path(names)
+            return FAILED if no_path else own, own
+        if other not in fetched and not final:
+            raise ElsewhereError([other])
+        return fetched.get(other, FAILED) or own, None
 
     def _pointer(self, question: Question, address: bytes | None, serial: int | None) -> Sections:
         """Answer a reverse lookup. Other addresses are refused, so that resolvers ask elsewhere."""
@@ -181,36 +223,51 @@ class Responder:
         record = _QUESTION_NAME + _RECORD.pack(RdataType.PTR, RdataClass.IN, self._ttl, len(data))
         return Sections(Rcode.NOERROR, AA, (1, 0, 0), record + data)
 
-    def _add(self, packer: "Packer", wanted: int, hosts: Hosts, *, final: bool) -> bool:
-        """Add the records of hosts; return False if their host names give no answer."""
+    def _add(
+        self, packer: "Packer", wanted: int, hosts: Hosts, fetched: Fetched, *, final: bool
+    ) -> bool:
+        """Add the records of hosts; return False if they, or their host names, give no answer."""
         if not hosts.names:
             packer.add_hosts(wanted, hosts)
-            return True
-        aliases = Aliases(self._own, self._resolved)
+            return hosts is not FAILED
+        missing: list[Elsewhere] = []
+        own = partial(self._own, fetched, missing)
+        aliases = Aliases(own, self._resolved)
         answered = True
         if wanted in _ADDRESSES:
             chain = aliases.chain(hosts)
             found = list(dict.fromkeys(hosts.ipv4 + hosts.ipv6 + aliases.addresses(hosts.names)))
             # A CNAME is an answer even without addresses: some resolvers follow it themselves.
             answered = chain is not None and bool(chain or found or not aliases.failed)
-            outside = bool(chain and self._own(chain[-1]) is None)
+            outside = bool(chain and own(chain[-1]) is None)
             packer.add_chain(wanted, chain or (), found, outside=outside)
         else:
             packer.add_hosts(wanted, hosts)
             packer.add_named_targets(hosts.names, lambda name: aliases.addresses([name]))
+        if missing and not final:
+            raise ElsewhereError(list(dict.fromkeys(missing)))
         if aliases.due and not final:
             raise UnresolvedError(aliases.due)
         return answered
 
-    def _own(self, name: str) -> Hosts | None:
-        """Return the hosts behind a host name, or None if it is outside the domains."""
+    def _own(self, fetched: Fetched, missing: list[Elsewhere], name: str) -> Hosts | None:
+        """Return the hosts behind a host name, or None if it is outside the domains.
+
+        A name of another datacenter that is not `fetched` yet is added to `missing`.
+        """
         labels = tuple(canonical(name).split("."))
         domain = self._domain(labels)
         if domain is None:
             return None
-        return self._zone.find(labels[: -len(domain.labels)]) or NO_HOSTS
+        names = labels[: -len(domain.labels)]
+        hosts = self._zone.find(names)
+        if (other := self._zone.elsewhere(names, hosts)) is not None:
+            if other not in fetched:
+                missing.append(other)
+            hosts = fetched.get(other, FAILED)
+        return hosts or NO_HOSTS
 
-    def _domain(self, labels: tuple[str, ...]) -> Domain | None:
+    def _domain(self, labels: Labels) -> Domain | None:
         for domain in self._domains:
             if labels[-len(domain.labels) :] == domain.labels:
                 return domain

@@ -3,9 +3,9 @@
 from collections import defaultdict
 from collections.abc import Sequence
 
-from discoagent.config.settings import HttpSettings
 from discoagent.core.names import is_dns_name
 from discoagent.doors.dns.zone import PRESENT, host_of, packed
+from discoagent.doors.location import Location
 from discoagent.model.instance import Member, ServiceEvent
 
 BUCKETS = 1_024
@@ -42,8 +42,8 @@ class _Services:
 class Reverse:
     """The names by address. The events of the follower change them."""
 
-    def __init__(self, datacenter: str | None = None) -> None:
-        self._datacenter = datacenter or HttpSettings().datacenter
+    def __init__(self) -> None:
+        self._datacenter = Location().name
         self._services = _Services()
         self._members: Sequence[Member] = ()
         self._nodes: tuple[Sequence[Member], dict[str | bytes, list[str]]] = ((), {})
@@ -57,6 +57,10 @@ class Reverse:
     def take_members(self, members: Sequence[Member]) -> None:
         """Replace the nodes."""
         self._members = members
+
+    def take_location(self, location: Location) -> None:
+        """Replace the name of this datacenter."""
+        self._datacenter = location.name
 
     def name(self, address: bytes, domain: str) -> str | None:
         """Return the name of a node with this address, else of a service; of several the first."""

@@ -17,12 +17,15 @@ from typing import Any
 
 from discoagent import endpoints
 from discoagent.config.settings import DnsSettings
+from discoagent.doors.dns.remote import RemoteNames
 from discoagent.doors.dns.resolver import HostResolver
-from discoagent.doors.dns.responder import Responder, UnresolvedError
+from discoagent.doors.dns.responder import ElsewhereError, Responder, UnresolvedError
 from discoagent.doors.dns.reverse import Reverse
+from discoagent.doors.dns.waiting import Waiting
 from discoagent.doors.dns.zone import Zone
 from discoagent.doors.follower import Follower
 from discoagent.doors.program import connections_max
+from discoagent.doors.remote import Remotes
 from discoagent.model.instance import Instance
 
 BURST = 64  # datagrams that are answered before other tasks get their turn
@@ -30,7 +33,7 @@ DATAGRAM_BYTES = 4_096
 RECEIVE_BUFFER_BYTES = 1 << 20  # for queries that arrive while a large answer is packed
 IDLE_SECONDS = 10.0
 CONNECTIONS_MAX = 64  # of one client
-WAITING_MAX = 1_000  # queries by UDP that wait for lookups; others get what is known
+UNSENT_BYTES_MAX = 1 << 20  # of the answers that a connection gets out of turn
 
 _ANCILLARY_BYTES = socket.CMSG_SPACE(struct.calcsize("16sI"))
 _TRUNCATED = int(socket.MSG_TRUNC)  # `&` on an enum takes as long as a cached answer
@@ -48,10 +51,11 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         return [it for each in follower.spellings(name) for it in follower.instances(each)]
 
     own = [] if endpoints.is_wildcard(host) else [host]
-    zone = Zone(read, own, settings.datacenter, _warn_once())
-    reverse = Reverse(settings.datacenter)
-    follower.subscribe(zone.apply)
-    follower.subscribe(reverse.apply)
+    zone, reverse = Zone(read, own, _warn_once()), Reverse()
+    for names in (zone, reverse):
+        names.take_location(follower.location)
+        follower.on_location.append(names.take_location)
+        follower.subscribe(names.apply)
 
     def serial() -> int | None:
         if not follower.current:
@@ -69,7 +73,9 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         resolved=resolver.cached,
         reverse=reverse,
     )
-    door = DnsServer(responder, resolver, may_ask(settings.allow))
+    remotes = Remotes(follower.socket)
+    waiting = Waiting(responder, resolver, RemoteNames(remotes, settings.domains))
+    door = DnsServer(responder, waiting, may_ask(settings.allow))
     loop = asyncio.get_running_loop()
     server = await asyncio.start_server(door.converse, sock=listener)
     loop.add_reader(datagrams, door.answer_datagrams, datagrams)
@@ -80,6 +86,7 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         datagrams.close()
         server.close()
         door.close()
+        await remotes.close()
 
 
 def _warn_once() -> Callable[[str], None]:
@@ -91,8 +98,8 @@ def _warn_once() -> Callable[[str], None]:
         if not warned:
             warned = True
             _log.warning(
-                "a query names the datacenter %r, but http.datacenter is missing or invalid, so "
-                "every datacenter gets the instances of this cluster; set `datacenter` in [http]",
+                "a query names the datacenter %r, but neither the agent's `datacenter` nor a valid "
+                "http.datacenter is set, so every datacenter gets the instances of this cluster",
                 datacenter,
             )
 
@@ -115,11 +122,10 @@ class DnsServer:
     """Reads queries from the sockets, and sends the answers of a responder."""
 
     def __init__(
-        self, responder: Responder, resolver: HostResolver, allowed: Callable[[str], bool]
+        self, responder: Responder, waiting: Waiting, allowed: Callable[[str], bool]
     ) -> None:
         self._responder = responder
-        self._resolver = resolver
-        self._waiting: set[asyncio.Task[None]] = set()
+        self._waiting = waiting
         self._allowed = allowed
         self._connections: Counter[str] = Counter()
         self._most = connections_max()
@@ -127,8 +133,7 @@ class DnsServer:
 
     def close(self) -> None:
         """End all connections, and drop the queries that wait."""
-        for task in self._waiting:
-            task.cancel()
+        self._waiting.close()
         for writer in self._writers:
             writer.transport.abort()
 
@@ -145,40 +150,30 @@ class DnsServer:
                 continue
             try:
                 answer = self._responder.answer(query, allowed=self._allowed(client[0]))
-            except UnresolvedError as error:
-                self._answer_later(query, error, partial(_send, datagrams, ancillary, client))
+            except (UnresolvedError, ElsewhereError) as error:
+                self._waiting.add(query, error, partial(_send, datagrams, ancillary, client))
             else:
                 _send(datagrams, ancillary, client, answer)
 
-    def _answer_later(
-        self, query: bytes, error: UnresolvedError, send: Callable[[bytes | None], None]
-    ) -> None:
-        """Answer a query by UDP when its host names are looked up."""
-        lookups = self._resolver.start(error.names)
-
-        async def answer() -> None:
-            await asyncio.wait(lookups)
-            send(self._responder.answer(query, final=True))
-
-        if lookups and len(self._waiting) < WAITING_MAX:
-            task = asyncio.create_task(answer())
-            self._waiting.add(task)
-            task.add_done_callback(self._waiting.discard)
-        else:
-            send(self._responder.answer(query, final=True))
-
     async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer the queries of one connection, in their order."""
+        """Answer the queries of one connection, in their order.
+
+        Those that wait for another datacenter are answered out of turn (RFC 7766, 6.2.1.1).
+        """
         host = writer.get_extra_info("peername")[0]
         self._connections[host] += 1
         self._writers.add(writer)
+        late: set[asyncio.Task[None]] = set()
         try:
             if self._connections[host] <= CONNECTIONS_MAX and len(self._writers) <= self._most:
-                while await self._exchange(reader, writer, allowed=self._allowed(host)):
+                while await self._exchange(reader, writer, late, allowed=self._allowed(host)):
                     pass
         except TimeoutError:
             writer.transport.abort()  # the client is idle, or does not read its answers
-        except (OSError, EOFError):
+        except EOFError:
+            if late:  # the client may still read
+                await asyncio.wait(late)
+        except OSError:
             pass  # the client has closed the connection
         finally:
             writer.close()
@@ -188,24 +183,41 @@ class DnsServer:
                 del self._connections[host]
 
     async def _exchange(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, allowed: bool
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        late: set[asyncio.Task[None]],
+        *,
+        allowed: bool,
     ) -> bool:
-        """Answer one query; return whether there may be more."""
+        """Answer one query, or add its task to `late`; return whether there may be more."""
         async with asyncio.timeout(IDLE_SECONDS):
             size = int.from_bytes(await reader.readexactly(2))
             query = await reader.readexactly(size)
         try:
             answer = self._responder.answer(query, tcp=True, allowed=allowed)
         except UnresolvedError as error:
-            if lookups := self._resolver.start(error.names):
-                await asyncio.wait(lookups)
-            answer = self._responder.answer(query, tcp=True, final=True)
+            answer = await self._waiting.answer(query, error, tcp=True)
+        except ElsewhereError as error:
+            if task := self._waiting.add(query, error, partial(_write, writer), tcp=True):
+                late.add(task)
+                task.add_done_callback(late.discard)
+            await asyncio.sleep(0)  # a long pipeline would take all places before any is answered
+            return True
         if answer is None:
             return False
-        writer.write(len(answer).to_bytes(2) + answer)
+        _write(writer, answer)
         async with asyncio.timeout(IDLE_SECONDS):
             await writer.drain()
         return allowed
+
+
+def _write(writer: asyncio.StreamWriter, answer: bytes | None) -> None:
+    """Send an answer by TCP, if there is one. End the connection of a client that does not read."""
+    if writer.transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
+        writer.transport.abort()
+    elif answer is not None and not writer.is_closing():
+        writer.write(len(answer).to_bytes(2) + answer)
 
 
 def _send(

@@ -10,8 +10,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cached_property, lru_cache
 
 from discoagent import endpoints
-from discoagent.consul.names import service_name
-from discoagent.core.names import is_name
+from discoagent.doors.dns import forms
+from discoagent.doors.dns.forms import Elsewhere, Labels, cuts, is_srv, readings
+from discoagent.doors.location import Location
 from discoagent.model.instance import Instance, Member, ServiceEvent
 
 STRING_BYTES_MAX = 255  # of a string in a TXT record
@@ -70,6 +71,11 @@ class Hosts:
         """
         names = {canonical(it): it for it in self._distinct if isinstance(it, str)}
         return sorted(names.values(), key=hash)[:NAMES_MAX]
+
+    @property
+    def empty(self) -> bool:
+        """True if there is no address of any kind."""
+        return not self._distinct
 
     @cached_property
     def alias(self) -> str | None:
@@ -165,15 +171,14 @@ class Zone:
         self,
         read: Read,
         server: Sequence[str] = (),
-        datacenter: str | None = None,
         assumed: Callable[[str], None] = lambda _: None,
     ) -> None:
         """`server`: the addresses of `ns`, the name of the server itself.
 
-        Without a `datacenter`, `assumed` is called with each label that is taken for its name.
+        While the datacenter has no name, `assumed` is called with each label that is taken for it.
         """
-        labels = tuple(datacenter.lower().split(".")) if datacenter else ()
-        self._suffixes = (labels, (*labels, "dc")) if labels else ()
+        self._suffixes: Sequence[Labels] = ()  # the ends of names that stand for this datacenter
+        self._gateway = False
         self._assumed = assumed
         self._server = Hosts(addresses=server)
         self._read = read
@@ -187,6 +192,7 @@ class Zone:
             "instance": self._instance,
             "node": self._node,
             "addr": _address,
+            forms.FAILOVER: self._untagged,
         }
 
     # -- changes -----------------------------------------------------------------------------------
@@ -194,13 +200,16 @@ class Zone:
     def apply(self, event: ServiceEvent) -> None:
         """Apply an event of the follower."""
         about = event.instance or event.before
-        if about is None:
-            return
-        name = about.service.lower()
+        if about is not None:
+            self.count(about.service, (event.kind == "added") - (event.kind == "removed"))
+
+    def count(self, service: str, step: int) -> None:
+        """Take note that a service has changed, and has so many more instances."""
+        name = service.lower()
         last = name.rpartition(".")[2]
         self._drop(name)
         counts = self._services.setdefault(last, {})
-        counts[name] = counts.get(name, 0) + (event.kind == "added") - (event.kind == "removed")
+        counts[name] = counts.get(name, 0) + step
         if not counts[name]:
             del counts[name]
             if not counts:
@@ -227,6 +236,14 @@ class Zone:
         """Replace the nodes."""
         self._members = members
 
+    def take_location(self, location: Location) -> None:
+        """Replace the names of this datacenter."""
+        named = [tuple(it.lower().split(".")) for it in location.names]
+        self._suffixes = [suffix for it in named for suffix in (it, (*it, "dc"))]
+        self._gateway = location.gateway
+        for name in list(self._made):  # cached answers may be for another datacenter now
+            self._drop(name)
+
     # -- queries -----------------------------------------------------------------------------------
 
     def find(self, labels: Sequence[str]) -> Hosts | None:
@@ -239,14 +256,19 @@ class Zone:
             return NO_HOSTS
         return self._in_datacenter(tuple(labels)) if self._suffixes else self._in_any(labels)
 
-    def is_elsewhere(self, labels: Sequence[str]) -> bool:
-        """Return whether a name has the form of one in another datacenter."""
+    def elsewhere(self, labels: Labels, found: Hosts | None) -> Elsewhere | None:
+        """Return what to ask other datacenters about a name, given the result of `find`."""
+        if not self._gateway or not (found is None or found.empty):
+            return None
+        return forms.elsewhere(labels, self._suffixes, exists=found is not None)
+
+    def has_no_path(self, labels: Labels) -> bool:
+        """Return whether a name has the form of one in another datacenter, without a gateway."""
         if labels and labels[-1] == "dc":
             labels = labels[:-1]
-        if not self._suffixes or len(labels) < 3 or labels[-1] in self._kinds:
+        if self._gateway or not self._suffixes or len(labels) < 3 or labels[-1] in self._kinds:
             return False
-        own = self._suffixes[0]
-        return labels[-2] in self._kinds and tuple(labels[-len(own) :]) != own
+        return labels[-2] in self._kinds and all(labels[-len(it) :] != it for it in self._suffixes)
 
     def _in_datacenter(self, labels: tuple[str, ...]) -> Hosts | None:
         """Find a name that has this datacenter or none. A datacenter may be called `node`, too."""
@@ -266,7 +288,7 @@ class Zone:
             labels = labels[:-1]
             if len(labels) < 2:
                 return NO_HOSTS
-        if labels[-1] in self._kinds or _is_srv(labels):
+        if labels[-1] in self._kinds or is_srv(labels):
             return self._local(labels)
         if len(labels) == 1:
             return self._local(labels) or NO_HOSTS  # a datacenter, which has names below it
@@ -276,7 +298,7 @@ class Zone:
 
     def _local(self, labels: Sequence[str]) -> Hosts | None:
         """Find a name without a datacenter."""
-        if _is_srv(labels):
+        if is_srv(labels):
             return self._service(list(labels))
         *names, kind = labels
         if kind not in self._kinds:
@@ -291,13 +313,17 @@ class Zone:
         return self._nodes[1].get(name) or _hosts_of_longer(name, self._nodes[1])
 
     def _service(self, labels: list[str]) -> Hosts | None:
-        for tag, name in _readings(labels):
+        for tag, name in readings(labels):
             if (found := self._tagged(name, tag)) is not None:
                 return found
         return self._longer(labels, lambda service: service.tags) or self._longer_srv(labels)
 
+    def _untagged(self, labels: list[str]) -> Hosts | None:
+        found = self._tagged(forms.untagged(labels), None)
+        return found or self._longer(labels, lambda _: ()) or self._longer_srv(labels)
+
     def _instance(self, labels: list[str]) -> Hosts | None:
-        for named, name in _cuts(labels):
+        for named, name in cuts(labels):
             service = self._named(name)
             if service is not None and named in service.ids:
                 found = (it for it in self._read(service.name) if it.id.lower() == named)
@@ -307,8 +333,7 @@ class Zone:
         return self._longer(labels, lambda service: service.ids)
 
     def _named(self, name: str) -> _Service | None:
-        if not is_name(name):  # one of Consul's, whose bytes were read as Latin-1
-            name = service_name(name.encode("latin-1").decode(errors="replace")).lower()
+        name = forms.service_of(name)
         if name in self._made:
             self._made.move_to_end(name)
         elif count := self._count(name):
@@ -341,7 +366,7 @@ class Zone:
             return NO_HOSTS  # `_tcp`
         if found := _hosts_of_longer(".".join(labels), self._services.get(labels[-1], ())):
             return found
-        services = ((end, self._named(name)) for end, name in _cuts(labels))
+        services = ((end, self._named(name)) for end, name in cuts(labels))
         longer = (_hosts_of_longer(end, words(service)) for end, service in services if service)
         return next(filter(None, longer), None)
 
@@ -357,26 +382,8 @@ class Zone:
 
 
 NO_HOSTS = Hosts()
-
-
-def _is_srv(labels: Sequence[str]) -> bool:
-    """Return whether these may be `_NAME._tcp` without `service`, or the end of that."""
-    return labels[-1].startswith("_") and (len(labels) < 2 or labels[-2] != "service")
-
-
-def _readings(labels: list[str]) -> Iterator[tuple[str | None, str]]:
-    """Yield each possible meaning of the labels: a tag, or None, and the name of a service."""
-    *names, last = labels
-    if names and names[0].startswith("_") and last.startswith("_"):
-        yield None if last == "_tcp" else last[1:], ".".join(names)[1:]
-    yield None, ".".join(labels)
-    yield from _cuts(labels)
-
-
-def _cuts(labels: list[str]) -> Iterator[tuple[str, str]]:
-    """Yield each split of the labels into two parts, the longest second part first."""
-    for at in range(1, len(labels)):
-        yield ".".join(labels[:at]), ".".join(labels[at:])
+FAILED = Hosts()
+"""Stands for hosts that are not known, because their datacenter could not be asked."""
 
 
 def _hosts_of_longer(name: str, known: Iterable[str]) -> Hosts | None:

@@ -4,6 +4,7 @@ server         the routes, and the rules for all requests: access, staleness, er
 connections    bounds on their number and memory
 access         which requests are answered: token, `Host`, `Origin`
 api            discoagent's own API, and events as Server-Sent Events
+datacenters    its parameters `dc` and `failover`
 presence       topics and their metas, also over WebSockets
 consul         the part of Consul's API that its clients use
 registrations  registers, changes and deregisters instances for the users that send requests

@@ -15,6 +15,7 @@ from discoagent.model.instance import Instance
 JSON_TYPE = "application/json"
 STATUS = {1: 404, 2: 400, 3: 503, 4: 403, 5: 503, 6: 409, 7: 500, 124: 504}
 """The HTTP status of an error by its `code`."""
+STALE_HEADER = "X-Disco-Stale-Ms"
 NO = frozenset({"0", "f", "false", "no", "off"})
 TURN_SECONDS = 0.002  # of work on one answer, before other tasks get their turn
 
@@ -47,10 +48,16 @@ def array(elements: Iterable[bytes]) -> bytes:
     return b"[\n%b\n]\n" % body if body else b"[]\n"
 
 
+def status_of(error: DiscoError) -> int:
+    """Return the HTTP status of an error. A request that meets a limit may succeed later."""
+    at_limit = isinstance(error, InvalidRequest) and error.kind == "limit"
+    return 503 if at_limit else STATUS.get(error.code, 500)
+
+
 def failure(error: DiscoError) -> web.Response:
     """Return the response for an error."""
     response = raw_answer(dump({"error": error.to_json()}) + b"\n")
-    response.set_status(STATUS.get(error.code, 500))
+    response.set_status(status_of(error))
     if response.status == 503:
         response.headers["Retry-After"] = "1"
     return response
@@ -63,8 +70,11 @@ class Query:
         self._path, self._values = request.path, request.query
 
     def only(self, *known: str) -> Self:
-        """Return this query if the route knows all its parameters, else raise InvalidRequest."""
-        unknown = next((name for name in self._values if name not in known), None)
+        """Return this query if the route knows all its parameters, else raise InvalidRequest.
+
+        Each route knows `dc`, if only with the name of the own datacenter.
+        """
+        unknown = next((it for it in self._values if it not in known and it != "dc"), None)
         if unknown is not None:
             takes = f"it takes {', '.join(known)}" if known else "it takes none"
             raise InvalidRequest(

@@ -1,7 +1,7 @@
 """discoagent's own HTTP API: the JSON of `discoctl -o json`. `manual/http.md` lists the routes.
 
-The door answers queries from its memory, except `at`, `history`, `why` and the last results of
-checks.
+The door answers queries from its memory, except `at`, `history`, `why`, the last results of
+checks, and those about other datacenters.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from typing import Any
 
 from aiohttp import web
 
-from discoagent.aio import AsyncWatch
+from discoagent.aio import AsyncDisco, AsyncWatch
 from discoagent.api import check_notation, check_rules
 from discoagent.api.rules import refuse
 from discoagent.client import choice
@@ -24,11 +24,13 @@ from discoagent.doors.http.answers import (
     InstanceTexts,
     Query,
     answer,
+    array,
     dump,
     raw_answer,
 )
 from discoagent.doors.http.body import body_of
 from discoagent.doors.http.connections import reset
+from discoagent.doors.http.datacenters import marked, other_datacenter, refuse_together
 from discoagent.doors.http.registrations import Registrar, refuse_commands, sees_output
 from discoagent.errors import (
     AgentUnavailable,
@@ -46,6 +48,7 @@ from discoagent.model.instance import OWNER_EXTRAS, Event, Instance
 OPTIONS = ("keep_checks", *OWNER_EXTRAS)
 FIELDS = ("port", "address", "tags", "meta", "ttl", "checks", *OPTIONS)  # of a registration
 CHECK_FIELDS = ("check",)
+NO_INSTANCES = array(())
 # A query decodes the `+` of a time's offset as a space.
 _LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 
@@ -53,7 +56,9 @@ _LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 class Api:
     """The routes."""
 
-    def __init__(self, follower: Follower, registrar: Registrar) -> None:
+    def __init__(self, follower: Follower, registrar: Registrar, remote: AsyncDisco) -> None:
+        """`remote`: the client for questions about other datacenters."""
+        self._remote = remote
         self._follower = follower
         self._registrar = registrar
         self._texts = InstanceTexts(Instance.to_json)
@@ -64,6 +69,7 @@ class Api:
         yield web.get("/v1/instances/{service}/{id}", self.instance)
         yield web.get("/v1/services", self.services)
         yield web.get("/v1/members", self.members)
+        yield web.get("/v1/datacenters", self.datacenters)
         yield web.get("/v1/status", self.status)
         yield web.get("/v1/resolve/{service}", self.resolve)
         yield web.get("/v1/history", self.history)
@@ -79,18 +85,24 @@ class Api:
 
     async def instances(self, request: web.Request) -> web.Response:
         """Return the matching instances; without `all` only the usable ones."""
-        query = Query(request).only("service", "tag", "node", "filter", "all", "at")
+        query = Query(request)
+        query.only("service", "tag", "node", "filter", "all", "at", "dc", "failover")
         names, tags = query.all("service"), query.all("tag")
         node, expression, every = query.one("node"), query.one("filter"), query.flag("all")
+        wanted: dict[str, Any] = {"tag": tags, "node": node, "all": every, "filter": expression}
+        dc, failover = self._where(query)
+        if failover and len(set(names)) != 1:
+            raise InvalidRequest("failover: needs exactly one `service`", field="failover")
+        if failover and every:
+            raise refuse_together("failover", "all")
         if (moment := query.one("at")) is not None:
-            moment = _LOST_PLUS.sub(r"\1+", moment)
-            found = await self._follower.disco.at(
-                moment, *names, tag=tags or None, node=node, all=every, filter=expression
-            )
+            if dc or failover:
+                raise refuse_together("dc" if dc else "failover", "at")
+            found = await self._follower.disco.at(_LOST_PLUS.sub(r"\1+", moment), *names, **wanted)
             return answer([it.to_json() for it in found])
-        fits = None if expression is None else filters.parse(expression).fits
-        return raw_answer(
-            await self._texts.array(
+        if dc is None:
+            fits = None if expression is None else filters.parse(expression).fits
+            local = await self._texts.array(
                 it
                 for it in self._named(names)
                 if (every or it.usable)
@@ -98,7 +110,17 @@ class Api:
                 and (not tags or set(tags) <= set(it.tags))
                 and (fits is None or fits(it))
             )
-        )
+            if not (failover and local == NO_INSTANCES and self._follower.location.gateway):
+                return raw_answer(local)
+        found = await self._remote.list(*dict.fromkeys(names), dc=dc, failover=failover, **wanted)
+        return marked(self._remote, raw_answer(await self._texts.array(found)))
+
+    def _where(self, query: Query) -> tuple[str | None, bool]:
+        """Return the other datacenter that a query asks for, and whether it asks for a failover."""
+        dc, failover = other_datacenter(self._follower, query), query.flag("failover")
+        if dc and failover:
+            raise refuse_together("failover", "dc")
+        return dc, failover
 
     def _named(self, services: list[str]) -> list[Instance]:
         """Return the instances of these services, or of all."""
@@ -107,8 +129,11 @@ class Api:
         return [it for name in sorted(set(services)) for it in self._follower.instances(name)]
 
     async def instance(self, request: web.Request) -> web.Response:
-        """Return one instance; without @NODE that of this node."""
+        """Return one instance; without @NODE that of this node, or any in another datacenter."""
         service, name = request.match_info["service"], request.match_info["id"]
+        if dc := other_datacenter(self._follower, Query(request)):
+            remote = await self._remote.get(f"{service}/{name}", dc=dc)
+            return marked(self._remote, answer(remote.to_json()))
         instance_id, _, node = name.partition("@")
         node = node or self._follower.node
         found = self._follower.instance(service, instance_id, node)
@@ -123,8 +148,14 @@ class Api:
 
     async def services(self, request: web.Request) -> web.Response:
         """Return each service with the number of its instances by state."""
-        Query(request).only()
+        if dc := other_datacenter(self._follower, Query(request).only("dc")):
+            return marked(self._remote, answer(await self._remote.services(dc=dc)))
         return answer(self._follower.services())
+
+    async def datacenters(self, request: web.Request) -> web.Response:
+        """Return the datacenters with their states: the own first, then the nearest."""
+        Query(request).only()
+        return answer([it.to_json() for it in await self._remote.datacenters()])
 
     async def members(self, request: web.Request) -> web.Response:
         """Return the nodes of the cluster."""
@@ -138,16 +169,23 @@ class Api:
 
     async def resolve(self, request: web.Request) -> web.Response:
         """Return the instances to connect to, the best first, equal ones in random order."""
-        query, service = Query(request).only("tag", "prefer"), request.match_info["service"]
-        tags = set(query.all("tag"))
+        query = Query(request).only("tag", "prefer", "dc", "failover")
+        service, tags = request.match_info["service"], set(query.all("tag"))
         pairs = [_pair(text) for text in query.all("prefer")]
-        usable = choice.resolvable(self._follower.instances(service))
+        dc, failover = self._where(query)
+        usable = [] if dc else choice.resolvable(self._follower.instances(service))
         found = [it for it in usable if tags <= set(it.tags)]
+        remote = dc or (failover and not found and self._follower.location.gateway)
+        if remote:
+            found = await self._remote.list(
+                service, tag=tags, filter="port > 0", dc=dc, failover=failover
+            )
         if not found:
-            raise NoInstance(f"{service}: no usable instance with a port")
+            raise choice.none_usable(service, self._remote.unreachable if remote else ())
         random.shuffle(found)
         found = choice.in_order(found, pairs, self._follower.members)
-        return answer([it.to_json() for it in found])
+        response = answer([it.to_json() for it in found])
+        return marked(self._remote, response) if remote else response
 
     async def history(self, request: web.Request) -> web.Response:
         """Return the past events of one instance or of all, oldest first."""
@@ -308,9 +346,12 @@ class EventStreams:
 
     async def watch(self, request: web.Request) -> web.StreamResponse:
         """Send the events of some services, or of all, until the client disconnects."""
-        query = Query(request).only("service", "filter", "from")
+        query = Query(request).only("service", "filter", "from", "dc")
         token = request.headers.get("Last-Event-ID") or query.one("from") or None
         services, expression = query.all("service"), query.one("filter")
+        dc = other_datacenter(self._follower, query)
+        if dc and token:
+            raise refuse_together("from", "dc")
         if len(self._tasks) >= STREAMS_MAX:
             raise AgentUnavailable(f"{STREAMS_MAX} streams are open, which is the maximum")
         task = asyncio.current_task()
@@ -319,7 +360,7 @@ class EventStreams:
         response = web.StreamResponse(headers=STREAM_HEADERS)
         try:
             ask = partial(
-                self._follower.disco.watch, *services, from_token=token, filter=expression
+                self._follower.disco.watch, *services, from_token=token, filter=expression, dc=dc
             )
             async with await _opened(ask, request, response) as watch:
                 first = await watch.poll(COMMENT_SECONDS)  # raises the agent's error, if any

@@ -12,6 +12,7 @@ from typing import Any
 
 from aiohttp import WSMsgType, web
 
+from discoagent.aio import AsyncDisco
 from discoagent.api import rules
 from discoagent.channels import frames
 from discoagent.channels.hub import Hub, close_client, patient_client
@@ -21,6 +22,7 @@ from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, answer
 from discoagent.doors.http.connections import reset
+from discoagent.doors.http.datacenters import marked, other_datacenter
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import DiscoError, InvalidRequest, shorten
 
@@ -33,7 +35,9 @@ EVENT_FIELDS = {"track": ("id", "key", "meta"), "untrack": ("id",)}
 class PresenceRoutes:
     """The routes, and the sockets that are open."""
 
-    def __init__(self, follower: Follower, registrar: Registrar) -> None:
+    def __init__(self, follower: Follower, registrar: Registrar, remote: AsyncDisco) -> None:
+        """`remote`: the client for questions about other datacenters."""
+        self._remote = remote
         self._follower = follower
         self._registrar = registrar
         self._hub = Hub(patient_client(follower.socket))
@@ -52,8 +56,11 @@ class PresenceRoutes:
 
     async def presence(self, request: web.Request) -> web.Response:
         """Return the topics, or the keys of one with their metas."""
-        topic, disco = Query(request).only("topic").one("topic"), self._follower.disco
-        return answer(await (disco.presence() if topic is None else disco.presence(topic)))
+        query = Query(request).only("topic", "dc")
+        topic, dc = query.one("topic"), other_datacenter(self._follower, query)
+        disco = self._follower.disco if dc is None else self._remote
+        found = await (disco.presence(dc=dc) if topic is None else disco.presence(topic, dc=dc))
+        return answer(found) if dc is None else marked(disco, answer(found))
 
     async def socket(self, request: web.Request) -> web.StreamResponse:
         """Serve a WebSocket until its client disconnects, or breaks a rule."""

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from aiohttp import web
@@ -14,7 +14,7 @@ from discoagent.config.settings import HttpSettings
 from discoagent.doors import page
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import OPEN, Access, read_token
-from discoagent.doors.http.answers import failure
+from discoagent.doors.http.answers import STALE_HEADER, failure
 from discoagent.doors.http.api import (
     WATCH,
     Api,
@@ -26,11 +26,13 @@ from discoagent.doors.http.body import BODY_BYTES_MAX
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul.missing import refusal
 from discoagent.doors.http.consul.routes import Consul
+from discoagent.doors.http.datacenters import Handler, guarded
 from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
 from discoagent.doors.http.registrations import Registrar
 from discoagent.doors.http.targets import TargetDiscovery
 from discoagent.doors.program import connections_max
+from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
 
 BACKLOG = 1_024  # connections that the kernel holds until the door accepts them
@@ -42,9 +44,6 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 LEAD_TO_PAGE = ("/", "/ui/")
-STALE_HEADER = "X-Disco-Stale-Ms"
-
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 _log = logging.getLogger("discoagent")
 
@@ -55,16 +54,19 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     # aiohttp would log each malformed request, which gets the status 400.
     logging.getLogger("aiohttp.server").setLevel(logging.CRITICAL)
     access = Access(read_token(settings.token_file), settings.hosts, lambda: follower.node)
+    remotes = Remotes(follower.socket)
     streams = EventStreams(follower)
     metrics = Metrics(follower)
     connections = Connections(connections_max())
     rules = _Rules(follower, access, metrics, connections)
     app = web.Application(middlewares=[rules.apply], client_max_size=BODY_BYTES_MAX)
     registrar = Registrar(follower, write=settings.write)
-    consul = Consul(follower, registrar, settings.datacenter)
-    api, presence = Api(follower, registrar), PresenceRoutes(follower, registrar)
-    for part in (api, streams, presence, consul, TargetDiscovery(follower), metrics):
-        app.add_routes(part.routes())
+    consul = Consul(follower, registrar, remotes)
+    api = Api(follower, registrar, remotes.disco)
+    presence = PresenceRoutes(follower, registrar, remotes.disco)
+    for part in (api, streams, presence, TargetDiscovery(follower), metrics):
+        app.add_routes(guarded(follower, part.routes()))
+    app.add_routes(consul.routes())
     app.router.add_get("/ui", _page)
     for path in LEAD_TO_PAGE:
         app.router.add_get(path, _redirect)
@@ -72,6 +74,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     async def end_waiting(_: web.Application) -> None:
         streams.close()
         follower.wake_all()
+        consul.remote.close()
         await presence.close()
 
     app.on_shutdown.append(end_waiting)
@@ -91,6 +94,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
             listener.close()
     finally:
         await runner.cleanup()
+        await remotes.close()
 
 
 async def _listen(accept: Callable[[], asyncio.BaseProtocol], listen: str) -> asyncio.Server:
@@ -163,7 +167,7 @@ class _Rules:
         if not response.prepared:
             response.headers.update(HEADERS)
             if stale := self._follower.stale_ms:
-                response.headers[STALE_HEADER] = str(stale)
+                response.headers.setdefault(STALE_HEADER, str(stale))
         waited = response.prepared or "index" in request.query or "hash" in request.query
         self._metrics.count(response.status, None if waited else time.perf_counter() - began)
         return response
@@ -178,7 +182,7 @@ class _Rules:
         if error.kind == "host":  # it may be the name of the node, which only the agent knows
             return not self._follower.node
         if isinstance(error, InvalidRequest):  # without a field: a limit of the agent
-            return error.field is None
+            return error.field is None or error.kind == "limit"
         return error.kind not in {"origin", "token"}
 
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:

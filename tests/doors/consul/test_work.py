@@ -35,7 +35,7 @@ class Door:
         for number in range(others):
             self.put(f"other-{number % (others // 20)}", str(number), "b")
         self.put("web", "web", "a")
-        nodes = Nodes(follower, "dc1")
+        nodes = Nodes(follower)
         agent = Agent(follower, nodes, OwnIndex(follower))
         subjects = agent, Catalog(follower, nodes), Health(follower, nodes)
         self._routes = {

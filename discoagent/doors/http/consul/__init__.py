@@ -5,6 +5,8 @@ catalog       the routes below `catalog/`
 health        those below `health/`
 agent         those that read below `agent/` and `status/`
 writes        those that write; `released` has what agents and doors up to 0.2.0 need
+remote        catalog and health of other datacenters; `remote_changes` wakes their blocking queries
+source        what catalog and health read
 own_index     this node's instances by Consul's ids
 missing       the answers for what discoagent does not have, such as keys and sessions
 lists         what a query selects from a list, and the caches

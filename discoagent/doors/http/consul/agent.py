@@ -51,7 +51,7 @@ class Agent:
 
     async def _self(self, _: web.Request, __: Query) -> Answer:
         self._nodes.look()
-        name, member, datacenter = self._follower.node, self._member(), self._nodes.datacenter
+        name, member, datacenter = self._follower.node, self._member(), self._follower.datacenter
         node, own = self._nodes.by_name.get(name, {}), self._follower.own()
         count = sum([len(checks.of_service(it)) async for it in in_turns(own)])
         revision = f"discoagent-{__version__}"
@@ -162,7 +162,7 @@ class Agent:
         return answer
 
     async def _members(self, _: web.Request, __: Query) -> Answer:
-        found = (shapes.member_json(it, self._nodes.datacenter) for it in self._follower.members)
+        found = (shapes.member_json(it, self._follower.datacenter) for it in self._follower.members)
         return Answer(self._follower.index, array(map(dump, found)))
 
     async def _constant(self, value: object, _: web.Request, __: Query) -> Answer:

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import JSON_TYPE, Query
 from discoagent.doors.http.consul import shapes
+from discoagent.doors.http.consul.source import Source
 from discoagent.errors import InvalidRequest, shorten
 
 WAIT_SECONDS, WAIT_SECONDS_MAX = 300.0, 600.0
@@ -29,27 +29,25 @@ class Answer(NamedTuple):
 Read = Callable[[web.Request, Query], Awaitable[Answer]]
 
 
-async def wait(follower: Follower, query: Query, service: str | None = None) -> int:
+async def wait(source: Source, query: Query, service: str | None = None) -> int:
     """Wait for a change of a service, or for any, if the query asks for it; return the index."""
-    after, seconds = _known_index(query), longest(query)
-    return await follower.wait_change(service, after, seconds)
+    after, seconds = known_index(query), longest(query)
+    return await source.wait_change(service, after, seconds)
 
 
-async def wait_for_list(
-    follower: Follower, query: Query, index: Callable[[], Awaitable[int]]
-) -> int:
+async def wait_for_list(source: Source, query: Query, index: Callable[[], Awaitable[int]]) -> int:
     """Wait until a list is another one. Most changes of instances leave it as it is.
 
     `index` updates the list, and returns the index of its last change.
     """
-    after, end = _known_index(query), time.monotonic() + longest(query)
+    after, end = known_index(query), time.monotonic() + longest(query)
     while True:
-        known = follower.index
+        known = source.index
         found = await index()
         if found != after:
             return found
         left = end - time.monotonic()
-        if left <= 0 or await follower.wait_change(None, known, left) == known:
+        if left <= 0 or await source.wait_change(None, known, left) == known:
             return found  # the time is over, or the door stops
 
 
@@ -60,7 +58,8 @@ def longest(query: Query) -> float:
     return seconds + random.random() * seconds / JITTER  # noqa: S311 - no secret
 
 
-def _known_index(query: Query) -> int:
+def known_index(query: Query) -> int:
+    """Return the index that the client has; 0 if it has none."""
     index = query.one("index") or "0"
     if not (index.isascii() and index.isdigit() and len(index) <= 20):
         raise InvalidRequest(f"index: must be a number, not {shorten(index)}", field="index")

@@ -5,7 +5,6 @@ from functools import partial
 
 from aiohttp import web
 
-from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, array, dump
 from discoagent.doors.http.consul import blocking, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
@@ -20,6 +19,7 @@ from discoagent.doors.http.consul.lists import (
 )
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.service_list import ServiceList
+from discoagent.doors.http.consul.source import Source
 from discoagent.model.instance import Instance, Json
 
 SELECTIONS_MAX = 8  # lists of the services for a `filter` or `node-meta` that are kept up to date
@@ -28,10 +28,10 @@ SELECTIONS_MAX = 8  # lists of the services for a `filter` or `node-meta` that a
 class Catalog:
     """Services and nodes, whatever their state."""
 
-    def __init__(self, follower: Follower, nodes: Nodes) -> None:
-        self._follower = follower
+    def __init__(self, source: Source, nodes: Nodes) -> None:
+        self._source = source
         self._nodes = nodes
-        self._instances = Listing(follower, nodes, lambda it: [self._row(it)], shapes.CATALOG)
+        self._instances = Listing(source, nodes, lambda it: [self._row(it)], shapes.CATALOG)
         self._all: ServiceList | None = None
         self._selections: OrderedDict[tuple[str, ...], ServiceList] = OrderedDict()
 
@@ -43,20 +43,19 @@ class Catalog:
             "/v1/catalog/nodes": self._list_nodes,
             "/v1/catalog/node/{node:.*}": self._node,
             "/v1/catalog/node-services/{node:.*}": partial(self._node, as_list=True),
-            "/v1/catalog/datacenters": self._datacenters,
         }
 
     async def _services(self, _: web.Request, query: Query) -> Answer:
         async def index() -> int:
             return (await self._service_list(query)).as_of
 
-        await blocking.wait_for_list(self._follower, query, index)
+        await blocking.wait_for_list(self._source, query, index)
         return await self._service_list(query)
 
     async def _service_list(self, query: Query) -> Answer:
         key = (query.one("filter") or "", *query.all("node-meta"))
         if key == ("",):
-            self._all = self._all or ServiceList(self._follower, lambda _: True)
+            self._all = self._all or ServiceList(self._source, lambda _: True)
             return await self._all.answer(0)
         if key not in self._selections:
             self._selections[key] = self._selection(query)
@@ -68,7 +67,7 @@ class Catalog:
     def _selection(self, query: Query) -> ServiceList:
         labelled, fits = labels_filter(query), row_filter(query, shapes.CATALOG)
         return ServiceList(
-            self._follower,
+            self._source,
             lambda it: (
                 (labelled is None or labelled(self._nodes.of(it)))
                 and (fits is None or fits(self._row(it)))
@@ -80,7 +79,7 @@ class Catalog:
             return self._nodes.look()
 
         labelled, fits = labels_filter(query), row_filter(query, shapes.NODE)
-        index = await blocking.wait_for_list(self._follower, query, listed)
+        index = await blocking.wait_for_list(self._source, query, listed)
         found = [it for it in self._nodes.by_name.values() if labelled is None or labelled(it)]
         if near := query.one("near"):
             distance = self._nodes.distance(near)
@@ -95,12 +94,9 @@ class Catalog:
                 index, dump({"Node": None, "Services": None} if as_list else None) + b"\n"
             )
         node = dump(self._nodes.by_name[name])
-        rows = (service_of(self._follower, it) for it in self._follower.of_node(name))
+        rows = (service_of(self._source, it) for it in self._source.of_node(name))
         services = array(await encoded(rows, fits)) if as_list else await by_key("ID", rows, fits)
         return Answer(index, b'{"Node":%b,"Services":%b}\n' % (node, services))
 
-    async def _datacenters(self, _: web.Request, __: Query) -> Answer:
-        return Answer(self._follower.index, dump([self._nodes.datacenter]) + b"\n")
-
     def _row(self, instance: Instance) -> Json:
-        return shapes.catalog_json(service_of(self._follower, instance), self._nodes.of(instance))
+        return shapes.catalog_json(service_of(self._source, instance), self._nodes.of(instance))

@@ -5,12 +5,12 @@ from functools import partial
 
 from aiohttp import web
 
-from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, array
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.lists import Listing, everything, labels_filter, named, service_of
 from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.source import Source
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import Instance, Json
 
@@ -21,12 +21,12 @@ STATES = (ANY, shapes.PASSING, shapes.WARNING, shapes.CRITICAL)
 class Health:
     """Instances and nodes with their checks."""
 
-    def __init__(self, follower: Follower, nodes: Nodes) -> None:
-        self._follower = follower
+    def __init__(self, source: Source, nodes: Nodes) -> None:
+        self._source = source
         self._nodes = nodes
-        self._entries = Listing(follower, nodes, lambda it: [self._entry(it)], shapes.ENTRY)
+        self._entries = Listing(source, nodes, lambda it: [self._entry(it)], shapes.ENTRY)
         self._checks = {
-            state: Listing(follower, nodes, partial(_checks_in, state), shapes.CHECK)
+            state: Listing(source, nodes, partial(_checks_in, state), shapes.CHECK)
             for state in STATES
         }
 
@@ -45,13 +45,13 @@ class Health:
             raise InvalidRequest("state: must be any, passing, warning or critical", field="state")
         listing, labelled = self._checks[state], labels_filter(query)
         fits = listing.filter(query)
-        index = await blocking.wait(self._follower, query)
+        index = await blocking.wait(self._source, query)
         self._nodes.look()
         names = [name for name, it in self._nodes.by_name.items() if not labelled or labelled(it)]
         of_nodes = _in(state, (it for name in names for it in self._nodes.checks(name)))
-        found: Iterable[Instance] = everything(self._follower)
+        found: Iterable[Instance] = everything(self._source)
         if labelled is not None:
-            found = (it for name in names for it in self._follower.of_node(name))
+            found = (it for name in names for it in self._source.of_node(name))
         return Answer(index, await listing.array(found, query, fits, of_nodes))
 
     async def _node(self, request: web.Request, query: Query) -> Answer:
@@ -60,13 +60,13 @@ class Health:
         index, name = await self._nodes.wait(query, named(request, "node name"))
         if name is None:
             return Answer(index, array(()))
-        found = self._follower.of_node(name)
+        found = self._source.of_node(name)
         return Answer(index, await listing.array(found, query, fits, self._nodes.checks(name)))
 
     def _entry(self, instance: Instance) -> Json:
         return {
             "Node": self._nodes.of(instance),
-            "Service": service_of(self._follower, instance),
+            "Service": service_of(self._source, instance),
             "Checks": [
                 checks.serf_health(instance.node),
                 *checks.of_node_of(instance),

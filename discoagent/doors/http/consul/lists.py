@@ -7,11 +7,11 @@ from aiohttp import web
 
 from discoagent.consul import filters
 from discoagent.consul.names import service_name
-from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import InstanceTexts, Query, array, dump, in_turns
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer
 from discoagent.doors.http.consul.nodes import Nodes
+from discoagent.doors.http.consul.source import Source
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import Instance, Json
 
@@ -41,14 +41,14 @@ def labels_filter(query: Query) -> Callable[[Json], bool] | None:
     return lambda node: all(node["Meta"].get(key) == value for key, value in wanted)
 
 
-def everything(follower: Follower) -> Iterator[Instance]:
+def everything(source: Source) -> Iterator[Instance]:
     """Yield all instances, one service at a time, so that a caller can work in turns."""
-    return (it for name in follower.names() for it in follower.instances(name))
+    return (it for name in source.names() for it in source.instances(name))
 
 
-def service_of(follower: Follower, instance: Instance) -> Json:
+def service_of(source: Source, instance: Instance) -> Json:
     """Return an instance as a service of Consul."""
-    return shapes.service_json(instance, follower.service_index(instance.service))
+    return shapes.service_json(instance, source.service_index(instance.service))
 
 
 async def encoded(rows: Iterable[Json], fits: filters.Test | None) -> list[bytes]:
@@ -69,12 +69,12 @@ class Listing:
 
     def __init__(
         self,
-        follower: Follower,
+        source: Source,
         nodes: Nodes,
         rows: Callable[[Instance], Sequence[Json]],
         shape: filters.Shape,
     ) -> None:
-        self._follower, self._nodes, self._rows, self._shape = follower, nodes, rows, shape
+        self._source, self._nodes, self._rows, self._shape = source, nodes, rows, shape
         self._texts = InstanceTexts(rows, lambda found: b",\n".join(map(dump, found)))
         self._kept: OrderedDict[str, Answer] = OrderedDict()  # by request, the oldest first
         self._kept_bytes = 0
@@ -86,7 +86,7 @@ class Listing:
         asked = request.raw_path
         name = service_name(named(request, "service name"))
         fits = None if asked in self._kept else self.filter(query)  # fails before the wait
-        index = await blocking.wait(self._follower, query, name)
+        index = await blocking.wait(self._source, query, name)
         listed = self._nodes.look()
         kept = self._kept.get(asked)
         if kept is not None and kept.as_of == index:
@@ -124,9 +124,9 @@ class Listing:
         )
 
     async def _selected(self, name: str, query: Query) -> list[Instance]:
-        follower, labelled = self._follower, labels_filter(query)
+        source, labelled = self._source, labels_filter(query)
         tags, passing = {tag.lower() for tag in query.all("tag")}, query.flag("passing")
-        found = [it for each in follower.spellings(name) for it in follower.instances(each)]
+        found = [it for each in source.spellings(name) for it in source.instances(each)]
         if not (passing or tags or labelled):
             return found
         return [

@@ -1,36 +1,37 @@
 """The nodes as Consul shows them, and the indexes of their changes."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
-from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query
 from discoagent.doors.http.consul import blocking, checks, shapes
+from discoagent.doors.http.consul.source import Source
 from discoagent.model.instance import Event, Instance, Json, Member
 
 
 class Nodes:
     """The nodes that are up. `look` updates them."""
 
-    def __init__(self, follower: Follower, datacenter: str) -> None:
-        self.datacenter = datacenter
+    def __init__(self, source: Source) -> None:
+        self._datacenter = ""  # that `by_name` shows
         self.by_name: dict[str, Json] = {}
         self.on_change: list[Callable[[], None]] = []
         """Called when `by_name` has changed, to empty the caches that contain nodes."""
-        self._follower = follower
+        self._source = source
         self._members: Sequence[Member] | None = None
         self._present: dict[str, Member] = {}
         self._index = 0  # of the last change of `by_name`
         self._changed: dict[str, int] = {}  # by node: of a later change of its instances or checks
-        follower.subscribe(self._take)
+        source.subscribe(self._take)
 
     def look(self) -> int:
         """Update the nodes; return the index of the last change of their list."""
-        if self._members is not self._follower.members:
-            self._members = self._follower.members
+        renamed = self._datacenter != self._source.datacenter
+        if renamed or self._members is not self._source.members:
+            self._members, self._datacenter = self._source.members, self._source.datacenter
             before = self._present
             self._present = {it.node: it for it in self._members if it.state in shapes.SHOWN}
-            if _listed(before) != _listed(self._present) or not self._index:
-                self._index = self._follower.index
+            if renamed or _listed(before) != _listed(self._present):
+                self._index = self._source.index
                 self._changed.clear()
                 self.by_name = {name: self._node(it) for name, it in self._present.items()}
                 for call in self.on_change:
@@ -38,7 +39,7 @@ class Nodes:
             else:
                 for name, it in self._present.items():
                     if (it.checks, it.maint) != (before[name].checks, before[name].maint):
-                        self._changed[name] = self._follower.index
+                        self._changed[name] = self._source.index
         return self._index
 
     async def wait(self, query: Query, name: str) -> tuple[int, str | None]:
@@ -48,12 +49,12 @@ class Nodes:
             listed = self.look()
             return self._changed.get(self._spelling(name) or name, listed)
 
-        return await blocking.wait_for_list(self._follower, query, index), self._spelling(name)
+        return await blocking.wait_for_list(self._source, query, index), self._spelling(name)
 
     def of(self, instance: Instance) -> Json:
         """Return the node of an instance, which may be known before its node is."""
         known = self.by_name.get(instance.node)
-        return known or shapes.node_json(instance.node, instance.address, {}, self.datacenter)
+        return known or self._json(instance.node, instance.address, {})
 
     def checks(self, name: str) -> list[Json]:
         """Return the checks of a node that is up, with `serfHealth`."""
@@ -62,7 +63,7 @@ class Nodes:
 
     def distance(self, near: str) -> Callable[[str], tuple[bool, float]]:
         """Return a key that sorts nodes: `near` first, then by round trip if it is this node."""
-        here = self._follower.node
+        here = self._source.node
         first = here if near == "_agent" else self._spelling(near)
         times = {it.node: it.rtt_ms for it in self._present.values() if first == here}
 
@@ -79,12 +80,16 @@ class Nodes:
 
     def _node(self, member: Member) -> Json:
         host = member.address.rpartition(":")[0].strip("[]")
-        return shapes.node_json(member.node, host, member.labels, self.datacenter)
+        return self._json(member.node, host, member.labels)
+
+    def _json(self, name: str, host: str, labels: Mapping[str, str]) -> Json:
+        source = self._source
+        return shapes.node_json(name, host, labels, source.datacenter, remote=not source.node)
 
     def _take(self, event: Event) -> None:
         about = event.instance or event.before
         if about is not None and about.node in self._present:
-            self._changed[about.node] = self._follower.index
+            self._changed[about.node] = self._source.index
 
 
 def _listed(members: dict[str, Member]) -> list[tuple[object, ...]]:

@@ -6,48 +6,52 @@ from collections.abc import Awaitable, Callable, Iterator
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.answers import JSON_TYPE, STATUS, Query
+from discoagent.doors.http.answers import JSON_TYPE, Query, dump, status_of
 from discoagent.doors.http.consul.agent import Agent
-from discoagent.doors.http.consul.blocking import Read
+from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.catalog import Catalog
 from discoagent.doors.http.consul.health import Health
 from discoagent.doors.http.consul.missing import Keys
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.own_index import OwnIndex
+from discoagent.doors.http.consul.remote import RemoteReads
 from discoagent.doors.http.consul.writes import Write, Writes
 from discoagent.doors.http.registrations import Registrar
-from discoagent.errors import DiscoError, InvalidRequest
+from discoagent.doors.remote import Remotes, is_unknown
+from discoagent.errors import DatacenterUnreachable, DiscoError, InvalidRequest
 
 UNSUPPORTED = ("peer", "sg")  # they would change the answer
+NO_PATH = "No path to datacenter"
+DATACENTERS = "/v1/catalog/datacenters"
 
 
 class Consul:
-    """The routes. `datacenter` is the name of the only datacenter."""
+    """The routes."""
 
-    def __init__(self, follower: Follower, registrar: Registrar, datacenter: str) -> None:
-        self._registrar = registrar
-        self._datacenter = datacenter
-        nodes, index = Nodes(follower, datacenter), OwnIndex(follower)
-        self._subjects = (
-            Catalog(follower, nodes),
-            Health(follower, nodes),
-            Agent(follower, nodes, index),
-            Keys(follower),
-        )
+    def __init__(self, follower: Follower, registrar: Registrar, remotes: Remotes) -> None:
+        self._follower, self._registrar, self._remotes = follower, registrar, remotes
+        nodes, index = Nodes(follower), OwnIndex(follower)
+        self._with_dc = Catalog(follower, nodes).routes() | Health(follower, nodes).routes()
+        self._reads = self._with_dc | Agent(follower, nodes, index).routes()
+        self._reads |= {**Keys(follower).routes(), DATACENTERS: self._datacenters}
+        self.remote = RemoteReads(remotes)
         self.writes = Writes(follower, registrar, index)
 
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""
-        for subject in self._subjects:
-            yield from (web.get(path, self._reading(it)) for path, it in subject.routes().items())
+        yield from (web.get(path, self._reading(path, it)) for path, it in self._reads.items())
         yield from (web.put(path, self._writing(it)) for path, it in self.writes.routes().items())
 
-    def _reading(self, read: Read) -> Callable[[web.Request], Awaitable[web.Response]]:
+    def _reading(self, path: str, read: Read) -> Callable[[web.Request], Awaitable[web.Response]]:
         async def handle(request: web.Request) -> web.Response:
             query = Query(request)
             try:
-                self._check(query)
-                answer = await read(request, query)
+                dc = self._other_datacenter(path, query)
+                answer = await (
+                    read(request, query)
+                    if dc is None
+                    else self.remote.read(path, dc, request, query)
+                )
             except DiscoError as error:
                 return _failure(error)
             body = answer.body
@@ -74,17 +78,29 @@ class Consul:
 
         return handle
 
-    def _check(self, query: Query) -> None:
-        """Raise an error if the query has a parameter that discoagent does not support."""
+    async def _datacenters(self, _: web.Request, __: Query) -> Answer:
+        others = await self._remotes.datacenters() if self._follower.location.gateway else ()
+        names = [self._follower.datacenter, *(it.name for it in others)]
+        return Answer(self._follower.index, dump(names) + b"\n")
+
+    def _other_datacenter(self, path: str, query: Query) -> str | None:
+        """Return the datacenter to ask, unless it is the own. Raises if there can be no answer."""
         for name in UNSUPPORTED:
             if query.all(name):
                 raise InvalidRequest(f"{name}: is not supported by discoagent", field=name)
-        if query.one("dc") not in (None, "", self._datacenter):
-            raise DiscoError("No path to datacenter")
+        location = self._follower.location
+        dc = location.other(query.one("dc"))
+        if dc is None or (location.gateway and path == DATACENTERS):  # clients add `dc` to it, too
+            return None
+        if not location.gateway or path not in self._with_dc:
+            raise DiscoError(NO_PATH)
+        return dc
 
 
 def _failure(error: DiscoError) -> web.Response:
     """Return an error as Consul does: plain text."""
+    if isinstance(error, DatacenterUnreachable) or is_unknown(error):
+        error = DiscoError(NO_PATH)
     text = error.message.encode(errors="replace")  # JSON may have half a character
-    status = STATUS.get(error.code, 500)
+    status = status_of(error)
     return web.Response(body=text, status=status, content_type="text/plain", charset="utf-8")

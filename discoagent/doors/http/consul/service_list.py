@@ -5,24 +5,24 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from discoagent.consul.names import shown_name
-from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import dump, in_turns
 from discoagent.doors.http.consul.blocking import Answer
+from discoagent.doors.http.consul.source import Source
 from discoagent.model.instance import Event, Instance
 
 
 class ServiceList:
     """The names and tags of the instances that fit a test."""
 
-    def __init__(self, follower: Follower, fits: Callable[[Instance], bool]) -> None:
-        self._follower, self._fits = follower, fits
+    def __init__(self, source: Source, fits: Callable[[Instance], bool]) -> None:
+        self._source, self._fits = source, fits
         self._unread: set[str] = set()
         self._counts: dict[str, Counter[str | None]] = {}  # of each tag; under None, of instances
         self._changed = True  # since `_answer`
         self._answer = Answer(0, b"")
         self._read_for: int | None = None
         self._reading = asyncio.Lock()
-        self.close = follower.subscribe(self._take)
+        self.close = source.subscribe(self._take)
         """Ends the updates."""
 
     async def answer(self, basis: int) -> Answer:
@@ -36,20 +36,20 @@ class ServiceList:
             self._changed = False
             tags = {name: sorted(filter(None, it)) for name, it in sorted(self._counts.items())}
             if (body := dump(tags) + b"\n") != self._answer.body:
-                self._answer = Answer(self._follower.index, body)
+                self._answer = Answer(self._source.index, body)
         return self._answer
 
     async def _read(self) -> None:
         """Count all instances in turns. Changes count from the moment that a service is taken."""
         self._counts.clear()
         self._changed = True
-        names = self._follower.names()
+        names = self._source.names()
         self._unread = set(names)
 
         def taken() -> Iterator[Instance]:
             for name in names:
                 self._unread.remove(name)
-                yield from self._follower.instances(name)
+                yield from self._source.instances(name)
 
         async for it in in_turns(taken()):
             self._count(it, 1)

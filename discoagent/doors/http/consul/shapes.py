@@ -55,10 +55,12 @@ def seconds(text: object, field: str) -> float:
         raise InvalidRequest(f"{field}: {error}", field=field) from None
 
 
-def node_json(name: str, address: str, labels: Mapping[str, str], datacenter: str) -> Json:
-    """Return a node; `address` without a port."""
+def node_json(
+    name: str, address: str, labels: Mapping[str, str], datacenter: str, *, remote: bool = False
+) -> Json:
+    """Return a node; `address` without a port. A `remote` one may have the name of a local one."""
     return {
-        "ID": str(uuid.uuid5(NODES, name)),
+        "ID": str(uuid.uuid5(NODES, f"{name}@{datacenter}" if remote else name)),
         "Node": name,
         "Address": address,
         "Datacenter": datacenter,
