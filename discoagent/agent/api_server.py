@@ -1,10 +1,11 @@
 """The API server: each request is parsed, executed or refused, and answered."""
 
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, Protocol
 
+from discoagent.agent.datacenters import Datacenters
 from discoagent.agent.events.resume import ResumeRequest
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.health.port_check import Look
@@ -13,8 +14,9 @@ from discoagent.agent.host.credentials import ClientCredentials, no_descriptor
 from discoagent.agent.host.user_names import NamesUnknownError
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.operations import parse_call
-from discoagent.agent.local_api.queries import Queries, Row, Scope, pages_of
-from discoagent.agent.local_api.replies import Caller, Readiness
+from discoagent.agent.local_api.queries import EntryQueries, Queries, Scope, pages_of
+from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading
+from discoagent.agent.local_api.rows import Row
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers.replication_wait import ReplicationQuestion, ReplicationWait
@@ -22,7 +24,16 @@ from discoagent.agent.peers.seeds import JoinOutcome
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.api import protocol
-from discoagent.errors import DiscoError
+from discoagent.core.entry import Kind
+from discoagent.errors import DiscoError, InvalidRequest
+
+Query = (
+    operations.ListCall
+    | operations.GetCall
+    | operations.ServicesCall
+    | operations.PresenceCall
+    | operations.TopicsCall
+)
 
 _log = logging.getLogger("discoagent")
 
@@ -57,6 +68,7 @@ class ApiServer:
         watches: Watches,
         monitors: LogStreams,
         replication: ReplicationWait,
+        datacenters: Datacenters,
     ) -> None:
         """`send` returns whether the client is connected; `stream` sends frames as it reads.
 
@@ -73,11 +85,13 @@ class ApiServer:
         self._watches = watches
         self._monitors = monitors
         self._replication = replication
+        self._datacenters = datacenters
         self._done: dict[type, Callable[[Caller, Any], None]] = {
             operations.HelloCall: self._hello,
             operations.ListCall: self._list,
             operations.GetCall: self._get,
             operations.ServicesCall: self._services,
+            operations.DatacentersCall: self._list_datacenters,
             operations.MembersCall: self._members,
             operations.StatusCall: self._status,
             operations.PingCall: self._ping,
@@ -171,9 +185,46 @@ class ApiServer:
             caller, call.ready_ms, lambda: self.answer(caller, self._agent.status.report())
         )
 
+    def _read(
+        self,
+        caller: Caller,
+        call: Query,
+        kind: Kind,
+        names: Collection[str],
+        then: Reading,
+    ) -> None:
+        """Run a query for these names, or all, once the entries of its datacenter are there."""
+        if (dc := self._datacenters.remote_name(call.dc)) is None:
+            self.when_ready(caller, call.wait_ms, partial(then, self._queries, self.quality))
+        else:
+            read = partial(self._datacenters.read, self._later(caller), dc, kind, names, then)
+            self.when_ready(caller, call.wait_ms, read)
+
+    def _later(self, caller: Caller) -> Later:
+        """Return a function that runs a later part of a request; an exception is its answer."""
+        return partial(self._attempt, caller)
+
     def _list(self, caller: Caller, call: operations.ListCall) -> None:
-        pages = pages_of(self._queries.spread(call), call.filter)  # read when they are needed
-        self.when_ready(caller, call.wait_ms, lambda: self.pages(caller, pages, self.quality()))
+        def answer(queries: EntryQueries, quality: Quality) -> None:
+            self.pages(caller, pages_of(queries.spread(call), call.filter), quality())
+
+        def fail_over() -> None:
+            self._datacenters.fail_over(self._later(caller), call, self.quality, answer)
+
+        if not call.failover:
+            self._read(caller, call, Kind.SERVICE, call.services, answer)
+        elif len(call.services) != 1 or call.dc is not None:
+            raise InvalidRequest("failover: needs exactly one service, and no dc", field="failover")
+        else:
+            call = call._replace(usable=True)
+            self.when_ready(caller, call.wait_ms, fail_over)
+
+    def _list_datacenters(self, caller: Caller, call: operations.DatacentersCall) -> None:
+        def answer(rows: list[dict[str, Any]]) -> None:
+            self.answer(caller, {"datacenters": rows, "partial": not self._readiness.ready})
+
+        listed = partial(self._datacenters.listed, self._later(caller), answer)
+        self.when_ready(caller, call.wait_ms, listed)
 
     def pages(self, caller: Caller, pages: Iterator[list[Row]], last: dict[str, Any]) -> None:
         """Send an answer in parts, and then the last one; other connections get turns meanwhile."""
@@ -194,31 +245,37 @@ class ApiServer:
         return [ending] if not last_page else [last_page, ending]
 
     def _get(self, caller: Caller, call: operations.GetCall) -> None:
-        def answer() -> None:
-            shown = self._queries.resolve(call.id)
-            row = self._queries.row(shown)
-            known = self._instances.known_of_checks(shown)
+        def answer(queries: EntryQueries, quality: Quality) -> None:
+            shown = queries.resolve(call.id)
+            row = queries.row(shown)
+            known = self._instances.known_of_checks(shown) if queries is self._queries else []
             if known and not self._agent.privileges.sees_output(caller.asker, shown.entry.owner):
                 known = [{**each, "output": None} for each in known]
-            self.answer(caller, {"row": row, "checks": known, **self.quality()})
+            self.answer(caller, {"row": row, "checks": known, **quality()})
 
-        self.when_ready(caller, call.wait_ms, answer)
+        self._read(caller, call, Kind.SERVICE, [call.id.service] if call.id.service else (), answer)
 
     def _services(self, caller: Caller, call: operations.ServicesCall) -> None:
-        self._gradually(caller, call.wait_ms, "services", self._queries.services)
+        answer = partial(self._gradually, caller, "services", EntryQueries.services)
+        self._read(caller, call, Kind.SERVICE, (), answer)
 
     def _gradually(
-        self, caller: Caller, wait_ms: int, what: str, find: Callable[[], Iterator[list[Any]]]
+        self,
+        caller: Caller,
+        what: str,
+        find: Callable[[EntryQueries], Iterator[list[Any]]],
+        queries: EntryQueries,
+        quality: Quality,
     ) -> None:
         """Answer with the last list that `find` yields; other connections get turns meanwhile."""
         last: dict[str, Any] = {}
 
         def found() -> Iterator[list[Row]]:
-            for last[what] in find():
+            for last[what] in find(queries):
                 yield []
-            last.update(self.quality())
+            last.update(quality())
 
-        self.when_ready(caller, wait_ms, lambda: self.pages(caller, found(), last))
+        self.pages(caller, found(), last)
 
     def _members(self, caller: Caller, call: operations.MembersCall) -> None:
         def answer() -> None:
@@ -228,11 +285,14 @@ class ApiServer:
         self.when_ready(caller, call.wait_ms, answer)
 
     def _presence(self, caller: Caller, call: operations.PresenceCall) -> None:
-        pages = pages_of(self._queries.metas(call.topic))
-        self.when_ready(caller, call.wait_ms, lambda: self.pages(caller, pages, self.quality()))
+        def answer(queries: EntryQueries, quality: Quality) -> None:
+            self.pages(caller, pages_of(queries.metas(call.topic)), quality())
+
+        self._read(caller, call, Kind.PRESENCE, [call.topic], answer)
 
     def _topics(self, caller: Caller, call: operations.TopicsCall) -> None:
-        self._gradually(caller, call.wait_ms, "topics", self._queries.topics)
+        answer = partial(self._gradually, caller, "topics", EntryQueries.topics)
+        self._read(caller, call, Kind.PRESENCE, (), answer)
 
     # -- changes
 
@@ -317,7 +377,10 @@ class ApiServer:
         services, topics = (
             None if names is None else frozenset(names) for names in (call.services, call.topics)
         )
-        scope = Scope(services, topics, call.filter)
+        scope = Scope(services, topics, call.filter, self._datacenters.remote_name(call.dc) or "")
+        if scope.datacenter:
+            self._datacenters.watch(self, caller, call, scope)
+            return
         watch = self._watches.open(
             caller.name, caller.number, scope, marked=call.caught_up, uid=caller.asker.uid
         )

@@ -96,7 +96,7 @@ class Driver:
         self.log = EffectLog(clock.now, self.lately_overloaded)
         self.received: Counter[str] = Counter()
         self._handlers: defaultdict[type, list[Callable[[Any], object]]] = defaultdict(list)
-        self._publish: Callable[[list[EntryEvent]], object] = lambda _: None
+        self._publishers: list[Callable[[list[EntryEvent]], object]] = []
         self._at_end: Callable[[], bool] | None = None
         self._persistence: Persistence | None = None
         self._answers: list[Callable[[], object]] = []
@@ -116,8 +116,8 @@ class Driver:
         self._handlers[kind].append(handler)
 
     def publish_to(self, handler: Callable[[list[EntryEvent]], object]) -> None:
-        """Register the handler for events. It runs before all other effects of a verb."""
-        self._publish = handler
+        """Register a handler for events. It runs before all other effects of a verb."""
+        self._publishers.append(handler)
 
     def at_end_of_turn(self, handler: Callable[[], bool]) -> None:
         """Call `handler` in each turn in which the replica was used until it returns True."""
@@ -296,7 +296,8 @@ class Driver:
             else:
                 others.append(effect)
         if events:
-            self._publish(events)
+            for publish in self._publishers:
+                publish(events)
         for effect in others:
             self.log.log(effect)
             for handler in self._handlers[type(effect)]:

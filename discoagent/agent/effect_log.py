@@ -30,6 +30,7 @@ from discoagent.core.effects import (
     KeyReplaced,
     KeysReceived,
     NameConflict,
+    PollReceived,
     Probed,
     Redial,
     ReportedDown,
@@ -140,7 +141,7 @@ class EffectLog:
                 _log.debug("< welcome of %s at %s", effect.peer, effect.endpoint)
             case Connect() | Dial() | Redial() | Disconnect():
                 _log.debug("= %s %s", type(effect).__name__.lower(), effect.endpoint)
-            case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived():
+            case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived() | PollReceived():
                 pass
             case NameConflict() | IncarnationTooLow():
                 pass  # they end this incarnation, which is logged then

@@ -13,6 +13,7 @@ from typing import Any
 
 from discoagent import __version__
 from discoagent.agent.api_server import ApiServer
+from discoagent.agent.datacenters import Datacenters
 from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.effect_log import BudgetLog
 from discoagent.agent.events.event_stream import EventStream
@@ -25,6 +26,7 @@ from discoagent.agent.keyring import Keyring
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.queries import Queries
+from discoagent.agent.local_api.rows import RowFormat
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
@@ -57,7 +59,7 @@ from discoagent.core.effects import (
     Send,
     StateChanged,
 )
-from discoagent.core.entry import Cause, CauseWord, MemberRecord, ReplicaId
+from discoagent.core.entry import GATEWAY, Cause, CauseWord, MemberRecord, ReplicaId
 from discoagent.core.messages import DeltaMessage, Envelope, Parting
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
@@ -124,7 +126,12 @@ class Incarnation:
         self._boot = credentials.boot_id()
         self._driver = Driver(self._new_replica(host), clock)
         self._replica = self._driver.replica
-        self._queries = Queries(self._driver, keyring.node_key, self._transport.round_trips)
+        self._queries = Queries(
+            self._driver,
+            keyring.node_key,
+            self._transport.round_trips,
+            RowFormat(config.datacenter),
+        )
         self.registry = self._new_registry(reload)
         self._events = EventStream(
             loop=self._loop,
@@ -166,6 +173,7 @@ class Incarnation:
             spawn=self.spawn,
             changed=self._begin_another,
         )
+        self._datacenters = self._new_datacenters()
         self.status = self._new_status()
         self._operator = Operator(
             loop=self._loop,
@@ -179,6 +187,7 @@ class Incarnation:
             services=self.registry.services,
             doors=config.doors,
             warnings=lambda: self._config.warnings,
+            datacenters=self._datacenters.examine,
         )
         self._replication = ReplicationWait(loop=self._loop, driver=self._driver)
         self._cluster_keys = ClusterKeys(
@@ -189,8 +198,6 @@ class Incarnation:
         )
         self._wire()
         self._server = self._new_server()
-        for part in (self._operator, self.registry, self._events.history, self._cluster_keys):
-            self._server.add(part.handlers(self._server))
 
     def _wire(self) -> None:
         """Register the handlers for the effects of the replica."""
@@ -240,7 +247,7 @@ class Incarnation:
 
     def _new_replica(self, host: str) -> Replica:
         at = self._config.advertise or str(Endpoint(host, self.bound.port))
-        record = MemberRecord(at, __version__, labels=dict(self._config.labels), boot=self._boot)
+        record = self._configured(MemberRecord(at, __version__, boot=self._boot))
         return Replica(
             node=self._id.node,
             incarnation=self._id.incarnation,
@@ -252,6 +259,10 @@ class Incarnation:
             wall_us=self._clock.wall_us(),
             key=self._keyring.node_key,
         )
+
+    def _configured(self, record: MemberRecord) -> MemberRecord:
+        features = (GATEWAY,) if self._config.gateway else ()
+        return replace(record, labels=dict(self._config.labels), features=features)
 
     def _new_registry(self, reload: Reloads) -> LocalRegistry:
         return LocalRegistry(
@@ -265,6 +276,16 @@ class Incarnation:
             services_dir=self._config.services_dir,
             reload=reload,
             adopts=True,
+        )
+
+    def _new_datacenters(self) -> Datacenters:
+        return Datacenters(
+            self._config,
+            driver=self._driver,
+            readiness=self._discovery.readiness,
+            queries=self._queries,
+            watches=self._watches,
+            at_once=self._socket.serve_after,
         )
 
     def _new_status(self) -> AgentStatus:
@@ -282,11 +303,13 @@ class Incarnation:
                 "mesh": self._transport.counters,
                 "received": self._driver.received,
                 "replica": self._replica.counters,
+                "remote": self._datacenters.counters,
             },
+            datacenter=self._config.datacenter,
         )
 
     def _new_server(self) -> ApiServer:
-        return ApiServer(
+        server = ApiServer(
             agent=self,
             send=self._socket.send,
             stream=self._socket.stream,
@@ -298,7 +321,11 @@ class Incarnation:
             watches=self._watches,
             monitors=self._operator.monitors,
             replication=self._replication,
+            datacenters=self._datacenters,
         )
+        for part in (self._operator, self.registry, self._events.history, self._cluster_keys):
+            server.add(part.handlers(server))
+        return server
 
     def _answer_when_durable(self, name: bytes, frame: bytes) -> None:
         self._driver.when_durable(partial(self._socket.send, name, frame))
@@ -311,6 +338,7 @@ class Incarnation:
         self._loop.set_exception_handler(self._fail)
         self._restore()
         self._transport.start()
+        self._datacenters.reconfigure(self._config)
         self._socket.start(
             self._server.take,
             self._drop_watches,
@@ -364,6 +392,7 @@ class Incarnation:
         for task in self._tasks:
             task.cancel()
         self._settling.close()
+        self._datacenters.close()
         self._events.close()
         self._driver.close()
         self._discovery.close()
@@ -464,15 +493,15 @@ class Incarnation:
     # -- the member record
 
     def reconfigure(self, config: Config) -> None:
-        """Apply changed labels, seeds and policy."""
+        """Apply changed labels, seeds, policy and settings of datacenters."""
+        self._datacenters.reconfigure(config)
         self._config = config
         self.privileges.policy = config.policy
         self._discovery.use(config.join)
         record = self._replica.own.record
         if record is not None:
             cause = Cause(CauseWord.UPDATED, b"", self._clock.wall_ms())
-            changed = replace(record, labels=dict(config.labels))
-            self._driver.update_record(changed, cause)
+            self._driver.update_record(self._configured(record), cause)
 
     # -- the mesh
 
@@ -480,7 +509,8 @@ class Incarnation:
         if type(envelope.message) is DeltaMessage:
             self._socket.serve_after(self._driver.receive, envelope)
         else:
-            self._driver.receive(envelope, observed=self._events.observed)
+            observed = self._events.observed or self._config.gateway is not None
+            self._driver.receive(envelope, observed=observed)
 
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)

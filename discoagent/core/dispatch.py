@@ -9,6 +9,7 @@ from discoagent.core.effects import (
     Effect,
     KeysReceived,
     NodeState,
+    PollReceived,
     ReportedDown,
     Send,
 )
@@ -31,6 +32,8 @@ from discoagent.core.messages import (
     MemberReport,
     Message,
     Notice,
+    PackedAsk,
+    PackedTell,
     Parting,
     Probe,
     ProbeReply,
@@ -182,6 +185,9 @@ class Dispatcher:
                 return self._notice(message, sender, now)
             case KeyRing():
                 return [KeysReceived(message, sender)]
+            case PackedAsk() | PackedTell():
+                known = sender.node in self._members.peers
+                return [PollReceived(message, sender)] if known else self._unknown("poll")
             case Heartbeat():
                 return []
             case _:

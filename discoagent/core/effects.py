@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from discoagent.core.entry import Cause, Entry, ReplicaId
-from discoagent.core.messages import Heartbeat, KeyRing, Message, RefusalKind
+from discoagent.core.messages import Heartbeat, KeyRing, Message, PackedAsk, PackedTell, RefusalKind
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +220,14 @@ class KeysReceived:
     sender: ReplicaId
 
 
+@dataclass(frozen=True, slots=True)
+class PollReceived:
+    """A peer sent a message about other datacenters, for `datacenters/federation.py`."""
+
+    message: PackedAsk | PackedTell
+    sender: ReplicaId
+
+
 Effect = (
     Broadcast
     | Send
@@ -239,4 +247,5 @@ Effect = (
     | SeenBy
     | KeyReplaced
     | KeysReceived
+    | PollReceived
 )

@@ -15,6 +15,7 @@ from discoagent.core.limits import NUMBER_MAX, OWNER_IDENTITY_BYTES
 RANDOM_BELOW = 2**20  # of incarnation numbers
 WALL_US_MAX = 2**52  # in the year 2112; a clock beyond that is broken
 AHEAD_US = 100 * 365 * 24 * 3600 * 1_000_000
+GATEWAY = "gateway"  # in the features of a member record: the node answers a `PackedAsk`
 
 assert WALL_US_MAX + AHEAD_US + RANDOM_BELOW < NUMBER_MAX
 
@@ -131,6 +132,9 @@ class CauseWord:
     NODE_FORGOTTEN = "node-forgotten"
     NODE_RETURNED = "node-returned"
     RESTORED = "restored"
+    DC_UNREACHABLE = "dc-unreachable"
+    DC_RETURNED = "dc-returned"
+    UNEXPORTED = "unexported"
     UNKNOWN = "unknown"
 
 

@@ -134,7 +134,7 @@ class Shown(NamedTuple):
     overlay: NodeState | None = None
 
 
-def _in_order(
+def in_order(
     parts: Iterator[tuple[str, list[Entry]]], names: Collection[str]
 ) -> Iterator[list[Place]]:
     """Yield the places of these entries in order, with little work for each part.
@@ -207,7 +207,7 @@ class VisibleIndex:
         groups = {(kind, name) for name in names}
         if groups and sum(map(self._size, groups)) <= PART_ENTRIES:
             return iter((self.lookup(kind, names, node),))
-        return _in_order(self.parts(kind, node), frozenset(names))
+        return in_order(self.parts(kind, node), frozenset(names))
 
     def some(
         self, group: Group, node: str | None, number: int, first: str

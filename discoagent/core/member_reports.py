@@ -1,6 +1,7 @@
 """Reports on the known nodes, for peers that ask and for users."""
 
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import Kind, MemberRecord, ReplicaId
@@ -32,6 +33,22 @@ class MemberView:
     evidence: str = ""
     key: str = ""
     quarantined: str = ""
+
+
+class Progress(NamedTuple):
+    """How far a visible node is known here.
+
+    `complete`: its entries are not those of half a handover. `lacking`: steps of it are known to be
+    missing. `sign`: when it last gave one, on the shell's clock.
+    """
+
+    incarnation: int
+    clock: int
+    complete: bool
+    lacking: bool
+    sign: float
+    endpoint: str
+    record: MemberRecord | None
 
 
 class ReportBudget:

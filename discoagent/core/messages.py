@@ -345,6 +345,20 @@ class Notice:
     you: MemberReport
 
 
+@dataclass(frozen=True, slots=True)
+class PackedAsk:
+    """A question to a gateway, as `datacenters/codec.py` packs it. No other node gets one."""
+
+    frame: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class PackedTell:
+    """The answer to a `PackedAsk`."""
+
+    frame: bytes
+
+
 Message = (
     Heartbeat
     | DeltaMessage
@@ -362,6 +376,8 @@ Message = (
     | SeenReply
     | Notice
     | KeyRing
+    | PackedAsk
+    | PackedTell
 )
 
 

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
+from math import inf
 from types import MappingProxyType
 
 from discoagent.core.acks import AckTracker
@@ -17,7 +18,7 @@ from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import mix
 from discoagent.core.dispatch import Dispatcher
 from discoagent.core.effects import Broadcast, DialOutcome, Effect, EntryEvent, NodeState, Send
-from discoagent.core.entry import UNKNOWN, Cause, Entry, Key, Kind, MemberRecord, ReplicaId
+from discoagent.core.entry import GATEWAY, UNKNOWN, Cause, Entry, Key, Kind, MemberRecord, ReplicaId
 from discoagent.core.evidence import Explanation
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.handshake import Handshake
@@ -25,9 +26,10 @@ from discoagent.core.index import Place, Shown, steps_after
 from discoagent.core.isolation import Isolation
 from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, Budgets
 from discoagent.core.local_health import DELAY_MIN, LocalHealth, Overload, WitnessedClock
-from discoagent.core.member_reports import MemberView, views
+from discoagent.core.member_reports import MemberView, Progress, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
+from discoagent.core.peer import PRESENT
 from discoagent.core.removal import MemberRemoval
 from discoagent.core.ring import weight_of_end
 from discoagent.core.sync import Sync
@@ -475,6 +477,50 @@ class Replica:
         """Return SUSPECT or RESTARTING if the node is in that state; its entries then show it."""
         peer = self._members.peers.get(node)
         return peer.state if peer is not None and peer.state in OVERLAYS else None
+
+    # ---- for other datacenters
+
+    def gateways(self) -> list[str]:
+        """Return the known nodes that are gateways, also those that are down."""
+        records = ((name, node.chain.record) for name, node in self._members.index.nodes.items())
+        return [name for name, record in records if record and GATEWAY in record.features]
+
+    def gateway_at(self, node: str) -> str | None:
+        """Return the endpoint of a node if it is present, and a gateway."""
+        held, peer = self._members.index.nodes.get(node), self._members.peers.get(node)
+        record = held.chain.record if held else None
+        if record is None or GATEWAY not in record.features:
+            return None
+        if peer is None:
+            return self.endpoint
+        return peer.endpoint if peer.state in PRESENT else None
+
+    def signs(self) -> dict[str, float]:
+        """Return when each alive node last gave a sign, on the shell's clock."""
+        alive = (it for it in self._members.peers.items() if it[1].state is NodeState.ALIVE)
+        return {self.id.node: inf} | {name: peer.seen for name, peer in alive}
+
+    def progress(self, node: str) -> Progress | None:
+        """Return how far a node is known; None if it is not visible."""
+        held, peer = self._members.index.nodes.get(node), self._members.peers.get(node)
+        if held is None or held.hidden:
+            return None
+        chain = held.chain
+        complete = held.settled or (held.handed_over is not None and held.held is None)
+        lacking = peer is not None and (bool(peer.quarantined) or self._sync.lacks(node))
+        sign, endpoint = (inf, self.endpoint) if peer is None else (peer.seen, peer.endpoint)
+        position = chain.replica.incarnation, chain.clock
+        return Progress(*position, complete, lacking, sign, endpoint, chain.record)
+
+    @property
+    def isolated(self) -> bool:
+        """True if most peers were silent at the last tick."""
+        return self._detector.guard.isolated
+
+    @property
+    def free_memory(self) -> int:
+        """The bytes of the budget `memory` that the peers' entries leave."""
+        return max(0, self._members.budgets.memory - self._members.stored)
 
     def check(self) -> None:
         """Assert all invariants. It is slow: for tests and the simulator."""

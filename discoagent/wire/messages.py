@@ -15,6 +15,7 @@
     SEEN_REPLY    number, [[node, incarnation, clock]...]
     NOTICE        member
     KEY_RING      number, used, [secret...], [removed...]
+    ASK, TELL     frame (bytes)
     member        [node, incarnation, endpoint, clock, standing, age ms, beat, refused ms + 1 | 0]
 
 `chains.py` has the codecs of deltas and parts, `codec.py` the frame around these fields.
@@ -40,6 +41,7 @@ from discoagent.core.limits import (
     KEY_BYTES,
     KEYS_INSTALLED_MAX,
     KEYS_REMOVED_MAX,
+    MESSAGE_BYTES_MAX,
     NAME_BYTES_MAX,
     NODES_MAX,
     NUMBER_MAX,
@@ -61,6 +63,8 @@ from discoagent.core.messages import (
     MemberReport,
     Message,
     Notice,
+    PackedAsk,
+    PackedTell,
     Parting,
     Probe,
     ProbeReply,
@@ -108,6 +112,8 @@ class Number(IntEnum):
     SEEN_REPLY = 13
     NOTICE = 14
     KEY_RING = 15
+    ASK = 16
+    TELL = 17
 
 
 def _pack_delta_message(it: DeltaMessage) -> list[Any]:
@@ -335,6 +341,18 @@ def _read_key_ring(reader: Reader) -> KeyRing:
     )
 
 
+def _pack_poll(it: PackedAsk | PackedTell) -> list[Any]:
+    return [it.frame]
+
+
+def _read_ask(reader: Reader) -> PackedAsk:
+    return PackedAsk(reader.blob("ask.frame", MESSAGE_BYTES_MAX))
+
+
+def _read_tell(reader: Reader) -> PackedTell:
+    return PackedTell(reader.blob("tell.frame", MESSAGE_BYTES_MAX))
+
+
 @dataclass(frozen=True, slots=True)
 class Codec:
     """The codec of one kind of message: it has `fields` fields."""
@@ -361,6 +379,8 @@ BY_TYPE: Mapping[type, Codec] = {
     ProbeReply: Codec(Number.PROBE_REPLY, 2, _pack_digest_reply, _read_probe_reply),
     Notice: Codec(Number.NOTICE, 1, _pack_notice, _read_notice),
     KeyRing: Codec(Number.KEY_RING, 4, _pack_key_ring, _read_key_ring),
+    PackedAsk: Codec(Number.ASK, 1, _pack_poll, _read_ask),
+    PackedTell: Codec(Number.TELL, 1, _pack_poll, _read_tell),
 }
 BY_NUMBER: Mapping[int, Codec] = {codec.number: codec for codec in BY_TYPE.values()}
 

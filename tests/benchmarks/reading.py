@@ -18,7 +18,8 @@ import msgpack
 
 from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.local_api.operations import ListCall
-from discoagent.agent.local_api.queries import Queries, Row
+from discoagent.agent.local_api.queries import Queries
+from discoagent.agent.local_api.rows import Row
 from discoagent.api import protocol
 from discoagent.client import Disco
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord

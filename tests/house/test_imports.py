@@ -9,7 +9,7 @@ from tests.house.project import PACKAGE, imports, module_name, python_files, sho
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("core", "durable", "errors", "quota", "syscalls"),
     ("endpoints", "model", "wire"),
-    ("system",),
+    ("datacenters", "system"),
     ("api", "checks", "mesh", "store"),
     ("client", "config", "consul", "sim"),
     ("agent", "aio"),
@@ -30,6 +30,7 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("registry",),
     ("events", "operator", "peers"),
     ("remote",),
+    ("datacenters",),
     ("api_server", "door_processes"),
     ("keyring",),
     ("key_rotation",),

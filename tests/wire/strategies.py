@@ -28,6 +28,8 @@ from discoagent.core.messages import (
     MemberReport,
     Message,
     Notice,
+    PackedAsk,
+    PackedTell,
     Page,
     Parting,
     Probe,
@@ -164,6 +166,8 @@ BY_KIND: Mapping[type[Message], st.SearchStrategy[Message]] = {
     Probe: st.builds(Probe, counts, st.lists(names, max_size=4).map(tuple)),
     ProbeReply: st.builds(ProbeReply, counts, members),
     Notice: st.builds(Notice, member_reports),
+    PackedAsk: st.builds(PackedAsk, st.binary(max_size=64)),
+    PackedTell: st.builds(PackedTell, st.binary(max_size=64)),
     KeyRing: st.builds(
         KeyRing,
         counts,

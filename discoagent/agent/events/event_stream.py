@@ -68,14 +68,18 @@ class EventStream:
             store=store,
             wall_ms=wall_ms,
             days=days,
+            rows=queries.rows,
         )
         self.watches = Watches(
             loop=loop,
             send=send,
             stream=stream,
             shown=queries.shown,
+            rows=queries.rows,
             event_log=self._event_log,
-            resumer=Resumer(replica, self._event_log, self._log_store, queries.shown, wall_ms),
+            resumer=Resumer(
+                replica, self._event_log, self._log_store, queries.shown, wall_ms, rows=queries.rows
+            ),
             wall_ms=wall_ms,
         )
 

@@ -23,14 +23,13 @@ from discoagent.agent.events.log_store import LogStore
 from discoagent.agent.local_api import event_rows, operations
 from discoagent.agent.local_api.queries import (
     Name,
-    Row,
     body_of,
     meant,
     narrowed,
     pages_of,
-    row_of,
 )
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.rows import PLAIN, Row, RowFormat
 from discoagent.api.protocol import PAGE_BYTES_MAX
 from discoagent.api.rules import Target
 from discoagent.core.effects import EventKind
@@ -61,6 +60,7 @@ class HistoryQueries:
         store: Reading,
         wall_ms: Callable[[], int],
         days: int,
+        rows: RowFormat = PLAIN,
     ) -> None:
         """`days`: older events are not returned."""
         self._loop = loop
@@ -71,6 +71,7 @@ class HistoryQueries:
         self._store = store
         self._wall_ms = wall_ms
         self._days = days
+        self._rows = rows
         self._tasks: set[asyncio.Task[None]] = set()
         self._one_of_user: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._some_of_all = asyncio.Semaphore(QUESTIONS_AT_ONCE)
@@ -85,11 +86,12 @@ class HistoryQueries:
                     f"time: {rfc3339(call.ms)} is in the future; now it is {rfc3339(wall_ms)}",
                     field="ms",
                 )
-            answer(caller, call.list.wait_ms, lambda record: _at(record, call))
+            answer(caller, call.list.wait_ms, lambda record: _at(self._rows, record, call))
 
         def history(caller: Caller, call: operations.HistoryCall) -> None:
             since = None if call.since_ms is None else self._wall_ms() - call.since_ms
-            answer(caller, call.wait_ms, lambda record: _history(record, call, since, self._me))
+            rows, me = self._rows, self._me
+            answer(caller, call.wait_ms, lambda record: _history(rows, record, call, since, me))
 
         def answer(caller: Caller, wait_ms: int, read: Callable[[LogReader], Answer]) -> None:
             def begin() -> None:
@@ -136,18 +138,22 @@ class HistoryQueries:
         task.add_done_callback(self._tasks.discard)
 
 
-def _at(record: LogReader, call: operations.AtCall) -> Answer:
+def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:
     asked = call.list
     found = record.at(call.ms, Wanted(frozenset(asked.services), asked.node))
-    rows = [row_of(node, entry) for node, entry in found.shown]
-    return pages_of([narrowed(sorted(rows), asked)], asked.filter), found.missing
+    listed = sorted(rows.of(node, entry) for node, entry in found.shown)
+    return pages_of([narrowed(listed, asked)], asked.filter), found.missing
 
 
-def _history(record: LogReader, call: operations.HistoryCall, since: int | None, me: str) -> Answer:
+def _history(
+    rows: RowFormat, record: LogReader, call: operations.HistoryCall, since: int | None, me: str
+) -> Answer:
     if call.id is None:
         history = record.history(Wanted(), since, include_existing=False)
         missing = since is not None and since < history.begins_ms
-        return _paged(history.events), MissingSpan(None, history.begins_ms) if missing else None
+        return _paged(rows, history.events), MissingSpan(
+            None, history.begins_ms
+        ) if missing else None
     history = _of_one(record, call.id, me)
     events = _latest(history.events) if call.last else history.events
     if since is None:
@@ -155,7 +161,7 @@ def _history(record: LogReader, call: operations.HistoryCall, since: int | None,
     else:
         missing = since < history.begins_ms
         events = [it for it in events if it.seen_ms >= since]
-    return _paged(events), MissingSpan(None, history.begins_ms) if missing else None
+    return _paged(rows, events), MissingSpan(None, history.begins_ms) if missing else None
 
 
 def _of_one(record: LogReader, target: Target, me: str) -> History:
@@ -197,11 +203,11 @@ def _came(first: LoggedEvent, begins_ms: int) -> bool:
     return first.event.kind is EventKind.ADDED and not found
 
 
-def _paged(events: list[LoggedEvent]) -> Iterator[list[Row]]:
+def _paged(rows: RowFormat, events: list[LoggedEvent]) -> Iterator[list[Row]]:
     page: list[Row] = []
     size = 0
     for logged in events:
-        page.append(event_rows.recorded(logged))
+        page.append(event_rows.recorded(rows, logged))
         entries = filter(None, (logged.event.entry, logged.event.before))
         size += sum(len(body_of(entry)) for entry in entries)
         if len(page) >= EVENTS_PER_PAGE or size >= PAGE_BYTES_MAX:

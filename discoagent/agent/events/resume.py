@@ -18,6 +18,7 @@ from discoagent.agent.events.log_index import Excerpt
 from discoagent.agent.events.log_store import LogSegment, LogStore
 from discoagent.agent.local_api import event_rows
 from discoagent.agent.local_api.queries import Scope, sifted
+from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api.token import Giver, Token, Vector, write
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica, Shown
@@ -59,12 +60,15 @@ class Resumer:
         log_store: LogStore,
         shown: Callable[[Scope, str | None], Iterable[Shown | None]],
         wall_ms: Callable[[], int],
+        *,
+        rows: RowFormat = PLAIN,
     ) -> None:
         """`shown` returns the current entries of a scope, of one node or all."""
         self._replica = replica
         self._event_log = event_log
         self._log_store = log_store
         self._shown = shown
+        self._rows = rows
         self._wall_ms = wall_ms
         self._own_until: float | None = None  # the end of the wait for what this agent once knew
 
@@ -100,6 +104,7 @@ class Resumer:
     def _resend_all(self, request: ResumeRequest) -> Iterator[bytes]:
         self._event_log.update_vector()
         return event_rows.present(
+            self._rows,
             self._shown(request.scope, None),
             at=self._wall_ms(),
             token=self._event_log.token(),
@@ -157,7 +162,7 @@ class Resumer:
                 # A number means that all events of all nodes until then were received.
                 giver = Giver(self._replica.id.node, segment.incarnation, each.number)
                 token = self._token(vector, None if left else giver)
-                yield event_rows.event(each._replace(event=event), token)
+                yield event_rows.event(self._rows, each._replace(event=event), token)
             elif request.scope.wanted is not None or count % PASSED_PER_TURN == 0:
                 yield event_rows.BREATH
         move(upto)
@@ -215,7 +220,7 @@ class Resumer:
             vector.move(node, position)
             if (event := request.scope.view(step)) is not None:
                 logged = LoggedEvent(0, event.cause.at or at, event, position)
-                yield event_rows.event(logged, self._token(vector))
+                yield event_rows.event(self._rows, logged, self._token(vector))
             elif request.scope.wanted is not None or number % PASSED_PER_TURN == 0:
                 yield event_rows.BREATH
         vector.move(node, now)
@@ -267,7 +272,7 @@ class Resumer:
         vector.move(node, stands and (stands[0], 0))
         if reset:
             yield event_rows.mark("reset", at, self._token(vector), node)
-        yield from event_rows.entries("added", at, shown, self._token(vector))
+        yield from event_rows.entries(self._rows, "added", at, shown, self._token(vector))
         vector.move(node, stands)
 
     # -- the last events
@@ -279,7 +284,7 @@ class Resumer:
         at = self._wall_ms()
         shown = self._shown(request.scope, None)
         kept = (each for each in shown if each is None or each.node not in resent)
-        return event_rows.entries("kept", at, kept, None)
+        return event_rows.entries(self._rows, "kept", at, kept, None)
 
     def _synced(self) -> Iterator[bytes]:
         self._event_log.update_vector()

@@ -19,13 +19,15 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import chain
-from typing import Any
+from typing import Any, NamedTuple
 
 from discoagent.agent.events.event_log import EventLog, bytes_of
 from discoagent.agent.events.resume import Resumer, ResumeRequest
 from discoagent.agent.local_api import event_rows, queries
 from discoagent.agent.local_api.queries import Group, Scope
+from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api import protocol
+from discoagent.core.effects import EntryEvent
 from discoagent.errors import InvalidRequest
 from discoagent.quota import Quota
 from discoagent.store.rows import LoggedEvent
@@ -45,6 +47,14 @@ Unfiltered = tuple[LoggedEvent, Any]
 """An event to which a feed's filter was not applied yet, and its token or number."""
 
 
+class RemoteEntries(NamedTuple):
+    """The entries of a watch of another datacenter. `release` is called when the watch ends."""
+
+    rows: RowFormat
+    shown: event_rows.Present
+    release: Callable[[], None]
+
+
 class Feed:
     """The waiting events of all watches of one user with the same scope.
 
@@ -59,13 +69,17 @@ class Feed:
         "marked",
         "old",
         "reading",
+        "rows",
         "scope",
         "token_at",
         "uid",
         "watches",
     )
 
-    def __init__(self, uid: int, scope: Scope, *, marked: bool, now: float) -> None:
+    def __init__(
+        self, uid: int, scope: Scope, rows: RowFormat, *, marked: bool, now: float
+    ) -> None:
+        self.rows = rows
         self.uid = uid
         self.scope = scope
         self.marked = marked
@@ -116,7 +130,7 @@ class Feed:
         event = self.scope.view(logged.event)
         if event is None:
             return event_rows.BREATH
-        return event_rows.event(logged._replace(event=event), token)
+        return event_rows.event(self.rows, logged._replace(event=event), token)
 
     def leave(self, watch: "OpenWatch") -> None:
         """Store no further events for a watch."""
@@ -148,15 +162,17 @@ class OpenWatch:
         "number",
         "place",
         "present",
+        "remote",
         "request",
         "reset",
         "resume",
     )
 
-    def __init__(self, name: Name, number: int, feed: Feed) -> None:
+    def __init__(self, name: Name, number: int, feed: Feed, remote: RemoteEntries | None) -> None:
         self.name = name
         self.number = number
         self.feed = feed
+        self.remote = remote
         self.place = 0  # of the next event in the feed
         self.credit = protocol.WATCH_CREDIT
         self.begun = False
@@ -188,12 +204,14 @@ class Watches:
         event_log: EventLog,
         resumer: Resumer,
         wall_ms: Callable[[], int],
+        rows: RowFormat = PLAIN,
     ) -> None:
         """`shown` returns the current entries."""
         self._loop = loop
         self._send = send
         self._stream = stream
         self._shown = shown
+        self._rows = rows
         self._event_log = event_log
         self._resumer = resumer
         self._tasks: set[asyncio.Task[None]] = set()
@@ -201,7 +219,7 @@ class Watches:
         self._watches: dict[tuple[Name, int], OpenWatch] = {}
         self._of: dict[Name, dict[int, OpenWatch]] = {}
         self._feeds: dict[tuple[int, Scope, bool], Feed] = {}
-        self._by_group: dict[Group, dict[Feed, None]] = {}
+        self._by_group: dict[tuple[str, Group], dict[Feed, None]] = {}  # with the datacenter
         self._places = Quota[int](WATCHES_MAX, WATCHES_PER_USER_MAX)
         self._topic_places = Quota[int](TOPIC_WATCHES_MAX, TOPIC_WATCHES_PER_USER_MAX)
         self._names = Quota[int](NAMES_MAX)
@@ -213,7 +231,14 @@ class Watches:
         return len(self._watches)
 
     def open(
-        self, name: Name, number: int, scope: Scope, *, marked: bool = False, uid: int = 0
+        self,
+        name: Name,
+        number: int,
+        scope: Scope,
+        *,
+        marked: bool = False,
+        uid: int = 0,
+        remote: RemoteEntries | None = None,
     ) -> OpenWatch:
         """Add a watch for a user; its first event comes after `begin` or `go_on`."""
         if not scope.groups():
@@ -231,10 +256,10 @@ class Watches:
                 f"watch: uid {uid} has {places.held(uid)} {what}, the maximum for one user at the "
                 f"moment: end some, or watch several {several} with one"
             )
-        feed = self._feed(uid, scope, marked=marked)
+        feed = self._feed(uid, scope, remote.rows if remote else self._rows, marked=marked)
         places.add(uid)
         feed.watches += 1
-        watch = OpenWatch(name, number, feed)
+        watch = OpenWatch(name, number, feed, remote)
         self._watches[name, number] = watch
         self._of.setdefault(name, {})[number] = watch
         return watch
@@ -271,6 +296,12 @@ class Watches:
             self._forget(watch)
             self._send(name, protocol.done(number, {}))
 
+    def abandon(self, watch: OpenWatch) -> bool:
+        """End a watch without an answer; return False if it has ended already."""
+        if is_open := self._open(watch):
+            self._forget(watch)
+        return is_open
+
     def drop(self, name: Name) -> None:
         """Remove all watches of a closed connection."""
         for watch in list(self._of.get(name, {}).values()):
@@ -282,14 +313,25 @@ class Watches:
             return
         entry = logged.event.entry or logged.event.before
         assert entry is not None
+        self._publish(logged, "", ((entry.kind, None), (entry.kind, entry.name)))
+
+    def publish_remote(self, datacenter: str, group: Group, events: Iterable[EntryEvent]) -> None:
+        """Send the events of one view of another datacenter to its watches."""
+        if (datacenter, group) in self._by_group:
+            now = self._wall_ms()
+            for event in events:
+                logged = LoggedEvent(0, event.cause.at or now, event, None)
+                self._publish(logged, datacenter, (group,))
+
+    def _publish(self, logged: LoggedEvent, datacenter: str, groups: Iterable[Group]) -> None:
         packed: dict[tuple[bool, bool], bytes | Unfiltered] = {}
-        for group in ((entry.kind, None), (entry.kind, entry.name)):
-            for feed in self._by_group.get(group, ()):
+        for group in groups:
+            for feed in self._by_group.get((datacenter, group), ()):
                 if not feed.idle and not feed.reading:
                     continue
-                key = (feed.scope.wanted is None, self._wants_token(feed))
+                key = (feed.scope.wanted is None, not datacenter and self._wants_token(feed))
                 if (event := packed.get(key)) is None:
-                    event = packed[key] = self._pack(logged, whole=key[0], with_token=key[1])
+                    event = packed[key] = self._pack(feed, logged, with_token=key[1])
                 for watch in feed.add(event):
                     self._schedule(watch)
                 self._added[feed.uid] += 1
@@ -300,7 +342,7 @@ class Watches:
         """Report that the agent knows everything again that its previous incarnation knew."""
         self._caught_up = True
         for feed in self._feeds.values():
-            for mark in self._caught_up_mark(feed):
+            for mark in () if feed.scope.datacenter else self._caught_up_mark(feed):
                 for watch in feed.add(mark):
                     self._schedule(watch)
 
@@ -314,7 +356,7 @@ class Watches:
         one_topic = scope.services is None and scope.wanted is None and len(scope.topics or ()) == 1
         return self._topic_places if one_topic else self._places
 
-    def _feed(self, uid: int, scope: Scope, *, marked: bool) -> Feed:
+    def _feed(self, uid: int, scope: Scope, rows: RowFormat, *, marked: bool) -> Feed:
         """Return the feed for such watches of a user."""
         feed = self._feeds.get((uid, scope, marked))
         if feed is None:
@@ -324,10 +366,10 @@ class Watches:
                     f"watch: uid {uid} watches {self._names.held(uid)} services and topics by "
                     "name, and cannot add these: end some watches, or watch all services"
                 )
-            feed = Feed(uid, scope, marked=marked, now=self._loop.time())
+            feed = Feed(uid, scope, rows, marked=marked, now=self._loop.time())
             self._feeds[uid, scope, marked] = feed
             for group in groups:
-                self._by_group.setdefault(group, {})[feed] = None
+                self._by_group.setdefault((scope.datacenter, group), {})[feed] = None
         return feed
 
     def _open(self, watch: OpenWatch) -> bool:
@@ -347,10 +389,12 @@ class Watches:
             groups = feed.scope.groups()
             self._names.give_back(feed.uid, len(groups))
             for name in groups:
-                group = self._by_group[name]
+                group = self._by_group[feed.scope.datacenter, name]
                 del group[feed]
                 if not group:
-                    del self._by_group[name]
+                    del self._by_group[feed.scope.datacenter, name]
+        if watch.remote is not None:
+            watch.remote.release()
         if watch.resume is not None:
             watch.resume()  # so that it ends
 
@@ -440,19 +484,22 @@ class Watches:
 
     def _present(self, watch: OpenWatch) -> Iterator[bytes]:
         """Return the current entries as events, which are packed as they are sent."""
-        self._event_log.update_vector()
+        feed, token, lost = watch.feed, None, None
+        if watch.remote is None:
+            self._event_log.update_vector()
+            token, lost = self._event_log.token(), self._event_log.lost
+        shown = (watch.remote.shown if watch.remote else self._shown)(feed.scope)
         present = event_rows.present(
-            self._shown(watch.feed.scope),
-            at=self._wall_ms(),
-            token=self._event_log.token(),
-            lost=self._event_log.lost,
-            reset=watch.reset,
+            feed.rows, shown, at=self._wall_ms(), token=token, lost=lost, reset=watch.reset
         )
         return chain(present, self._caught_up_mark(watch.feed))
 
     def _caught_up_mark(self, feed: Feed) -> list[bytes]:
-        """Return the `caught-up` event if its watches want it and the agent has caught up."""
-        if not (feed.marked and self._caught_up):
+        """Return the `caught-up` event if its watches want it and the agent has caught up.
+
+        A watch of another datacenter begins only when its views are there.
+        """
+        if not (feed.marked and (self._caught_up or feed.scope.datacenter)):
             return []
         return [event_rows.mark("caught-up", self._wall_ms(), None)]
 
@@ -466,10 +513,11 @@ class Watches:
             feed.token_at = now
         return due
 
-    def _pack(self, logged: LoggedEvent, *, whole: bool, with_token: bool) -> bytes | Unfiltered:
-        """Pack an event for all feeds that need it in this form; `whole`: without a filter."""
+    def _pack(self, feed: Feed, logged: LoggedEvent, *, with_token: bool) -> bytes | Unfiltered:
+        """Pack an event for this feed, and for all others that need it in the same form."""
+        whole = feed.scope.wanted is None
         token: Any = self._event_log.token() if with_token else logged.number or None
-        packed = event_rows.event(logged, token) if whole else (logged, token)
+        packed = event_rows.event(feed.rows, logged, token) if whole else (logged, token)
         self._packed_bytes += len(packed) if type(packed) is bytes else bytes_of(logged.event)
         if self._packed_bytes > PACKED_BYTES_MAX:
             self._packed_bytes = 0

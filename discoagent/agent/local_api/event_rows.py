@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from discoagent.agent.local_api.queries import Scope, row_of
+from discoagent.agent.local_api.queries import Scope
+from discoagent.agent.local_api.rows import RowFormat
 from discoagent.api import protocol
 from discoagent.core.replica import Shown
 from discoagent.store.rows import LoggedEvent
@@ -13,23 +14,23 @@ Present = Callable[[Scope], Iterable[Shown | None]]
 BREATH = b""  # in place of an event: other connections should get a turn
 
 
-def event(logged: LoggedEvent, token: str | int | None) -> bytes:
+def event(rows: RowFormat, logged: LoggedEvent, token: str | int | None) -> bytes:
     """Pack a change."""
-    return protocol.packed((*_change(logged), token, None))
+    return protocol.packed((*_change(rows, logged), token, None))
 
 
-def recorded(logged: LoggedEvent) -> tuple[Any, ...]:
+def recorded(rows: RowFormat, logged: LoggedEvent) -> tuple[Any, ...]:
     """Return a change from the event log, with the time at which it was observed."""
-    return (*_change(logged), None, None, logged.seen_ms)
+    return (*_change(rows, logged), None, None, logged.seen_ms)
 
 
-def _change(logged: LoggedEvent) -> tuple[Any, ...]:
+def _change(rows: RowFormat, logged: LoggedEvent) -> tuple[Any, ...]:
     change = logged.event
     return (
         change.kind.value,
         logged.at_ms,
-        row_of(change.node, change.entry) if change.entry else None,
-        row_of(change.node, change.before) if change.before else None,
+        rows.of(change.node, change.entry) if change.entry else None,
+        rows.of(change.node, change.before) if change.before else None,
         change.cause.word,
         change.cause.actor,
     )
@@ -41,22 +42,28 @@ def mark(kind: str, at: int, token: str | None, node: str | None = None) -> byte
 
 
 def entries(
-    kind: str, at: int, shown: Iterable[Shown | None], token: str | None
+    rows: RowFormat, kind: str, at: int, shown: Iterable[Shown | None], token: str | None
 ) -> Iterator[bytes]:
     """Pack entries as events of this kind."""
     for each in shown:
         if each is None:
             yield BREATH
         else:
-            row = row_of(each.node, each.entry)
+            row = rows.of(each.node, each.entry)
             yield protocol.packed((kind, at, row, None, None, b"", token, None))
 
 
 def present(
-    shown: Iterable[Shown | None], *, at: int, token: str, lost: str, reset: bool
+    rows: RowFormat,
+    shown: Iterable[Shown | None],
+    *,
+    at: int,
+    token: str | None,
+    lost: str | None,
+    reset: bool,
 ) -> Iterator[bytes]:
     """Yield all current entries. `token` comes with the last event; until then it is `lost`."""
     if reset:
         yield mark("reset", at, lost)
-    yield from entries("added", at, shown, lost)
+    yield from entries(rows, "added", at, shown, lost)
     yield mark("synced", at, token)

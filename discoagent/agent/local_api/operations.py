@@ -41,6 +41,8 @@ class ListCall(NamedTuple):
     usable: bool = False
     filter: Filter | None = None
     wait_ms: int = 0
+    dc: str | None = None
+    failover: bool = False
 
 
 class GetCall(NamedTuple):
@@ -48,10 +50,18 @@ class GetCall(NamedTuple):
 
     id: Target
     wait_ms: int = 0
+    dc: str | None = None
 
 
 class ServicesCall(NamedTuple):
     """List the services, with counts by state."""
+
+    wait_ms: int = 0
+    dc: str | None = None
+
+
+class DatacentersCall(NamedTuple):
+    """List the datacenters."""
 
     wait_ms: int = 0
 
@@ -211,6 +221,8 @@ class WatchCall(NamedTuple):
     seen: int = 0
     kept: bool = False
     filter: Filter | None = None
+    dc: str | None = None
+    resumed: bool = False
 
 
 class SeenCall(NamedTuple):
@@ -318,12 +330,14 @@ class PresenceCall(NamedTuple):
 
     topic: str
     wait_ms: int = 0
+    dc: str | None = None
 
 
 class TopicsCall(NamedTuple):
     """List the topics, with counts of their keys and metas."""
 
     wait_ms: int = 0
+    dc: str | None = None
 
 
 class TrackCall(NamedTuple):
@@ -387,6 +401,7 @@ class Operation:
 
 
 _WAIT: Mapping[str, rules.Check] = {"wait_ms": rules.wait_ms}
+_DC: Mapping[str, rules.Check] = {"dc": rules.or_none(rules.name)}
 _ID: Mapping[str, rules.Check] = {"id": rules.target}
 _META: Mapping[str, rules.Check] = {"topic": rules.topic, "id": rules.meta_name}
 _LIST: Mapping[str, rules.Check] = {
@@ -405,7 +420,7 @@ def _at(ms: int, **arguments: Any) -> AtCall:
 
 OPERATIONS: Mapping[str, Operation] = {
     "hello": Operation(HelloCall, {}),
-    "list": Operation(ListCall, _LIST),
+    "list": Operation(ListCall, {**_LIST, **_DC, "failover": rules.flag}),
     "at": Operation(_at, {"ms": rules.number, **_LIST}),
     "history": Operation(
         HistoryCall,
@@ -416,13 +431,14 @@ OPERATIONS: Mapping[str, Operation] = {
             **_WAIT,
         },
     ),
-    "get": Operation(GetCall, {**_ID, **_WAIT}),
-    "services": Operation(ServicesCall, _WAIT),
+    "get": Operation(GetCall, {**_ID, **_WAIT, **_DC}),
+    "services": Operation(ServicesCall, {**_WAIT, **_DC}),
+    "datacenters": Operation(DatacentersCall, _WAIT),
     "members": Operation(MembersCall, _WAIT),
     "status": Operation(StatusCall, {"ready_ms": rules.wait_ms}),
     "ping": Operation(PingCall, {}),
-    "presence": Operation(PresenceCall, {"topic": rules.topic, **_WAIT}),
-    "topics": Operation(TopicsCall, _WAIT),
+    "presence": Operation(PresenceCall, {"topic": rules.topic, **_WAIT, **_DC}),
+    "topics": Operation(TopicsCall, {**_WAIT, **_DC}),
     "track": Operation(
         TrackCall,
         {
@@ -525,6 +541,8 @@ OPERATIONS: Mapping[str, Operation] = {
             "token": rules.or_none(_token),
             "seen": rules.number,
             "kept": rules.flag,
+            "resumed": rules.flag,
+            **_DC,
             "filter": rules.or_none(_filter),
             **_WAIT,
         },

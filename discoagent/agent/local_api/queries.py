@@ -1,18 +1,19 @@
 """Queries for instances, services and members. They read the replica, and change nothing."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from time import monotonic
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api.operations import ListCall
+from discoagent.agent.local_api.rows import PLAIN, Row, RowFormat, with_overlay
 from discoagent.api import protocol
 from discoagent.api.rules import Target
 from discoagent.core.digest import fingerprint
 from discoagent.core.effects import EntryEvent, EventKind, NodeState
-from discoagent.core.entry import Entry, Key, Kind
+from discoagent.core.entry import GATEWAY, Entry, Key, Kind
 from discoagent.core.index import Place
 from discoagent.core.replica import MemberView, Shown
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance
@@ -26,11 +27,9 @@ from discoagent.model.instance import (
     packed_state,
     packed_tags,
 )
-from discoagent.model.presence import PRESENCE, packed_key
+from discoagent.model.presence import packed_key
 
 T = TypeVar("T")
-Row = tuple[Any, ...]
-"""An instance or a meta in the format of the local API."""
 SIFTING_SECONDS = 0.001  # time for applying a filter before other requests get a turn
 COUNTED_TOGETHER = 500  # entries that are counted before other requests get a turn
 NAMED_MAX = 12  # instances that an error names
@@ -47,12 +46,13 @@ Group = tuple[Kind, str | None]
 class Scope(NamedTuple):
     """The services and topics of a watch; an empty set means all, None means none.
 
-    `wanted` is a filter for instances.
+    `wanted` is a filter for instances; `datacenter` is empty for the own one.
     """
 
     services: frozenset[str] | None = frozenset()
     topics: frozenset[str] | None = None
     wanted: Filter | None = None
+    datacenter: str = ""
 
     def groups(self) -> list[Group]:
         """Return the groups in this scope."""
@@ -98,12 +98,6 @@ def body_of(entry: Entry) -> bytes:
     body = entry.body
     assert type(body) is bytes
     return body
-
-
-def row_of(node: str, entry: Entry) -> Row:
-    """Return the row of an entry for the local API, without an overlay."""
-    row = (entry.name, entry.id, node, "", entry.owner, entry.body)
-    return row if entry.kind is Kind.SERVICE else (*row, PRESENCE)
 
 
 def name_of(node: str, entry: Entry) -> str:
@@ -164,7 +158,7 @@ def _fits(instance: Instance, wanted: Filter) -> bool:
 @lru_cache(maxsize=64)
 def _instance(node: str, entry: Entry) -> Instance:
     """Return an instance for filters, unpacked only once for all watches."""
-    return Instance.from_row(row_of(node, entry))
+    return Instance.from_row(PLAIN.of(node, entry))
 
 
 def narrowed(rows: list[Row], call: ListCall) -> list[Row]:
@@ -230,54 +224,63 @@ def _milliseconds(seconds: Mapping[str, float], endpoint: str) -> float | None:
     return round(seconds[endpoint] * 1000, 3) if endpoint in seconds else None
 
 
-class Queries:
-    """Answers queries from the replica's memory."""
+class Visible(Protocol):
+    """The entries of a datacenter. `Replica` explains the methods."""
+
+    def spread(
+        self, kind: Kind, names: Collection[str] = (), node: str | None = None
+    ) -> Iterator[list[Place]]:
+        """Yield the places of entries in order, in parts."""
+
+    def parts(self, kind: Kind) -> Iterator[tuple[str, list[Entry]]]:
+        """Yield (node, some of its entries), unsorted."""
+
+    def find(
+        self, kind: Kind, instance: str, name: str | None = None, node: str | None = None
+    ) -> list[Shown]:
+        """Return the entries with this id."""
+
+    def some(self, kind: Kind, name: str, node: str | None, number: int) -> list[Shown]:
+        """Return up to this many entries of a name."""
+
+    def overlay(self, node: str) -> NodeState | None:
+        """Return the state that the instances of a node show in place of a usable one."""
+
+
+class EntryQueries:
+    """Answers queries for the instances and metas of one datacenter."""
 
     def __init__(
-        self,
-        driver: Driver,
-        node_key: str = "",
-        round_trips: Callable[[list[str]], Mapping[str, float]] = lambda _: {},
+        self, visible: Visible, rows: RowFormat, me: str, reason: Callable[[str, str], str]
     ) -> None:
-        """`node_key`: this node's public key, if it has one.
-
-        `round_trips` returns the seconds to the endpoints of peers and back, as far as known.
-        """
-        self._driver = driver
-        self._round_trips = round_trips
-        self._own_key = node_key
-        self._replica = driver.replica
+        """`me`: this node, if it is there. `reason` explains a node's overlay."""
+        self.rows = rows
+        self._visible = visible
+        self._me = me
+        self._reason = reason
 
     def spread(self, call: ListCall) -> Iterator[list[Row]]:
         """Yield the rows for `list` as they are now, in parts, some of them empty."""
-        overlays: dict[str, str] = {}
-        reasons: dict[str, str] = {}
-        for places in self._replica.spread(Kind.SERVICE, call.services, call.node):
-            for node in {it[2] for it in places} - overlays.keys():
-                state = overlays[node] = self._replica.overlay(node) or ""
-                if state:
-                    reasons[node] = self._silence(node, state)
-            rows: list[Row] = [
-                (name, instance, node, overlays[node], entry.owner, entry.body)
-                for name, instance, node, entry in places
-            ]
-            if reasons:
-                rows = [(*row, reasons[row[2]]) if row[3] else row for row in rows]
+        nodes: set[str] = set()
+        overlays: dict[str, tuple[str, str]] = {}
+        for places in self._visible.spread(Kind.SERVICE, call.services, call.node):
+            for node in {it[2] for it in places} - nodes:
+                nodes.add(node)
+                if state := self._visible.overlay(node):
+                    overlays[node] = state.value, self._reason(node, state)
+            rows = self.rows.of_instances(places)
+            if overlays:
+                rows = [
+                    with_overlay(it, *overlays[it[2]]) if it[2] in overlays else it for it in rows
+                ]
             yield narrowed(rows, call)
 
     def row(self, shown: Shown) -> Row:
         """Return the row of an instance, with the overlay of its node and the reason for it."""
-        row = row_of(shown.node, shown.entry)
+        row = self.rows.of(shown.node, shown.entry)
         if shown.overlay is None:
             return row
-        return (*row[:3], shown.overlay.value, *row[4:], self._silence(shown.node, shown.overlay))
-
-    def _silence(self, node: str, state: str) -> str:
-        """Return the reason for an overlay."""
-        found = self._driver.why(node)
-        silence = found.evidence.silence if found and found.evidence else None
-        span = "" if silence is None else f" for {silence:.1f} s"
-        return f"node silent{span}" if state == NodeState.SUSPECT else f"agent away{span}"
+        return with_overlay(row, shown.overlay.value, self._reason(shown.node, shown.overlay))
 
     def shown(self, scope: Scope, node: str | None = None) -> Iterable[Shown | None]:
         """Return the entries of now for a watch, of one node or all.
@@ -287,7 +290,7 @@ class Queries:
         """
         named = [(Kind.SERVICE, scope.services), (Kind.PRESENCE, scope.topics)]
         parts = [
-            self._replica.spread(kind, names, node) for kind, names in named if names is not None
+            self._visible.spread(kind, names, node) for kind, names in named if names is not None
         ]
         found = (each for spread in parts for part in spread for each in self._looked_at(part))
         if scope.wanted is None:
@@ -297,19 +300,18 @@ class Queries:
     def _looked_at(self, places: list[Place]) -> Iterable[Shown | None]:
         if not places:
             return (None,)
-        return (Shown(node, it, self._replica.overlay(node)) for _, _, node, it in places)
+        return (Shown(node, it, self._visible.overlay(node)) for _, _, node, it in places)
 
     def resolve(self, target: Target, *, to_change: bool = False) -> Shown:
         """Return the instance that a user's ID means; see `meant`. Raises NoInstance if none."""
         service, node = target.service, target.node
-        ids = self._replica.find(Kind.SERVICE, target.id, service, node)
+        ids = self._visible.find(Kind.SERVICE, target.id, service, node)
         if service and len(ids) == 1:
             return ids[0]
         members = [] if service else self._some(target.id, node)
         by_id = {(shown.node, shown.entry.key): shown for shown in ids}
         of_service = {(shown.node, shown.entry.key): shown for shown in members}
-        me = self._replica.id.node
-        name = meant(target, list(by_id), list(of_service), me, to_change=to_change)
+        name = meant(target, list(by_id), list(of_service), self._me, to_change=to_change)
         if name is None:
             hint = self._of_service(service or target.id)
             raise NoInstance(f"{target}: there is no such instance{hint}", field="id")
@@ -317,7 +319,7 @@ class Queries:
 
     def _some(self, service: str, node: str | None = None) -> list[Shown]:
         """Return the instances of a service, but not all of a large one."""
-        return self._replica.some(Kind.SERVICE, service, node, FOUND_MAX)
+        return self._visible.some(Kind.SERVICE, service, node, FOUND_MAX)
 
     def _of_service(self, service: str) -> str:
         """Return a hint with the instances of a service, for an ID with a wrong id or node."""
@@ -333,8 +335,8 @@ class Queries:
         An empty list before it means that other requests get a turn.
         """
         services: dict[str, dict[str, int]] = {}
-        for node, entries in self._replica.parts(Kind.SERVICE):
-            overlay = self._replica.overlay(node)
+        for node, entries in self._visible.parts(Kind.SERVICE):
+            overlay = self._visible.overlay(node)
             for (name, state), count in _count_states(entries):
                 shown = overlaid(state, overlay)
                 states = services.setdefault(name, {})
@@ -349,13 +351,13 @@ class Queries:
 
     def metas(self, topic: str) -> Iterator[list[Row]]:
         """Yield the rows of a topic's metas in parts, some of them empty."""
-        for places in self._replica.spread(Kind.PRESENCE, (topic,)):
-            yield [row_of(node, entry) for _, _, node, entry in places]
+        for places in self._visible.spread(Kind.PRESENCE, (topic,)):
+            yield [self.rows.of(node, entry) for _, _, node, entry in places]
 
     def topics(self) -> Iterator[list[tuple[str, int, int]]]:
         """Return each topic with the numbers of its keys and metas, sorted; as `services`."""
         keys: dict[str, Counter[bytes]] = {}
-        for _, entries in self._replica.parts(Kind.PRESENCE):
+        for _, entries in self._visible.parts(Kind.PRESENCE):
             for entry in entries:
                 keys.setdefault(entry.name, Counter())[packed_key(body_of(entry))] += 1
             yield []
@@ -365,6 +367,34 @@ class Queries:
             if len(rows) % COUNTED_TOGETHER == 0:
                 yield []
         yield rows
+
+
+class Queries(EntryQueries):
+    """Answers queries from the replica's memory."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        node_key: str = "",
+        round_trips: Callable[[list[str]], Mapping[str, float]] = lambda _: {},
+        rows: RowFormat = PLAIN,
+    ) -> None:
+        """`node_key`: this node's public key, if it has one.
+
+        `round_trips` returns the seconds to the endpoints of peers and back, as far as known.
+        """
+        super().__init__(driver.replica, rows, driver.replica.id.node, self._silence)
+        self._driver = driver
+        self._round_trips = round_trips
+        self._own_key = node_key
+        self._replica = driver.replica
+
+    def _silence(self, node: str, state: str) -> str:
+        """Return the reason for an overlay."""
+        found = self._driver.why(node)
+        silence = found.evidence.silence if found and found.evidence else None
+        span = "" if silence is None else f" for {silence:.1f} s"
+        return f"node silent{span}" if state == NodeState.SUSPECT else f"agent away{span}"
 
     def members(self) -> list[dict[str, Any]]:
         """Return all known nodes as `discoctl members` shows them, sorted by name."""
@@ -384,6 +414,7 @@ class Queries:
                 "labels": dict(view.record.labels) if view.record else {},
                 "key": self._key(view),
                 "quarantined": view.quarantined or None,
+                "gateway": view.record is not None and GATEWAY in view.record.features,
                 **health_shown(view.record.health if view.record else b""),
             }
             for view in views

@@ -9,10 +9,18 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, Protocol
 
 from discoagent.agent.host.credentials import ClientCredentials
-from discoagent.agent.local_api.queries import Row
+from discoagent.agent.local_api.queries import EntryQueries
+from discoagent.agent.local_api.rows import Row
 
 ALONE_AFTER = 2.0  # seconds after which an agent that reaches no seed is ready nevertheless
 WAITING_MAX = 10_000
+
+Quality = Callable[[], dict[str, Any]]
+"""Returns how complete and current an answer is."""
+Reading = Callable[[EntryQueries, Quality], None]
+"""Answers a query from the entries of one datacenter."""
+Later = Callable[[Callable[[], None]], None]
+"""Runs a part of a request after a wait; an exception is the request's answer."""
 
 
 class Caller(NamedTuple):

@@ -4,7 +4,7 @@ import asyncio
 import os
 import resource
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -59,10 +59,12 @@ class Doctor:
         services: ServiceFiles,
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
+        datacenters: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
         """`store` has the state directory; `services` have the errors of service files.
 
         `doors`: those that this host may run. `warnings` returns those of the configuration.
+        `datacenters` examines the gateways.
         """
         self._driver = driver
         self._replica = driver.replica
@@ -72,6 +74,7 @@ class Doctor:
         self._services = services
         self._doors = doors
         self._warnings = warnings
+        self._datacenters = datacenters
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
         self._refusals: deque[tuple[float, str, str]] = deque(maxlen=REFUSALS_KEPT)
 
@@ -109,11 +112,12 @@ class Doctor:
         members = self._driver.members()
         views = [view for view in members if view.replica.node != own]
         limit = asyncio.Semaphore(DIALS_AT_ONCE)
-        peers, (advertised, publisher), missed, doors = await asyncio.gather(
+        peers, (advertised, publisher), missed, doors, gateways = await asyncio.gather(
             asyncio.gather(*(self._peer(view, limit) for view in views[:PEERS_MAX])),
             _both_ports(self._replica.endpoint, limit),
             _missed(views, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
+            self._datacenters(),
         )
         found = diagnose(
             Facts(
@@ -150,7 +154,7 @@ class Doctor:
                 ),
             )
         )
-        return [*found, *doors]
+        return [*found, *gateways, *doors]
 
     async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
         answer, (router, publisher) = await asyncio.gather(

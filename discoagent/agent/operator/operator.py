@@ -1,7 +1,7 @@
 """The operations for operators: the log, the diagnosis, the settings, and other nodes."""
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
@@ -10,6 +10,7 @@ from discoagent.agent.host.access import Privileges
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.operator.doctor import Doctor
+from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.nodes import Nodes
 from discoagent.agent.operator.status import AgentStatus
@@ -36,6 +37,7 @@ class Operator:
         services: ServiceFiles,
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
+        datacenters: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
         """`privileges` decide which users may use them; `send_here` answers on the local socket."""
         self._privileges = privileges
@@ -51,6 +53,7 @@ class Operator:
             services=services,
             doors=doors,
             warnings=warnings,
+            datacenters=datacenters,
         )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:

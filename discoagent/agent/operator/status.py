@@ -32,6 +32,7 @@ class AgentStatus:
         keys: Callable[[], Sequence[ClusterKey | None]],
         state_error: Callable[[], str | None],
         counters: Mapping[str, Counters],
+        datacenter: str | None = None,
     ) -> None:
         """`reported_down_by` returns the peers that consider this node down.
 
@@ -51,6 +52,7 @@ class AgentStatus:
         self._keys = keys
         self._state_error = state_error
         self._counters = counters
+        self._datacenter = datacenter
         self._began = driver.now()
 
     def hello(self) -> dict[str, Any]:
@@ -87,6 +89,8 @@ class AgentStatus:
             "secure": None not in self._keys(),
             "key": self._key(),
             "state_error": self._state_error(),
+            "datacenter": self._datacenter,
+            "gateways": sorted(self._replica.gateways()),
             "members": members,
             "instances": instances,
             "counters": self._counted(),

@@ -51,14 +51,14 @@ def check(envelope: Envelope) -> None:
         _check_endpoints(envelope.message)
     for part in _parts(envelope):
         if type(part) is Delta:
-            _check_entries(map(_ENTRY, part.added.values()))
+            check_entries(map(_ENTRY, part.added.values()))
             for cause in set(map(_CAUSE, part.added.values())):
                 if cause is not None:
-                    _check_cause(cause)
+                    check_cause(cause)
             for removal in part.removed.values():
-                _check_cause(removal.cause)
+                check_cause(removal.cause)
         elif type(part) is Page:
-            _check_entries(part.entries.values())
+            check_entries(part.entries.values())
 
 
 def _check_endpoints(message: Message) -> None:
@@ -90,14 +90,15 @@ def _parts(envelope: Envelope) -> Iterable[Part]:
             return ()
 
 
-def _check_entries(entries: Iterable[Entry]) -> None:
+def check_entries(entries: Iterable[Entry]) -> None:
+    """Raise WireError (`entry`) if users could not read one of these entries."""
     owner = None  # the last valid one; most entries have that of the entry before
     for entry in entries:
         is_body = _BODIES.get(entry.kind)
         if is_body is None:
             if type(entry.body) is MemberRecord:
                 for cause in entry.body.ended.values():
-                    _check_cause(cause)
+                    check_cause(cause)
                 if entry.body.health and not _holds(entry.body.health, _is_health):
                     raise WireError("entry", "the health of a node cannot be read")
             continue
@@ -107,11 +108,25 @@ def _check_entries(entries: Iterable[Entry]) -> None:
             raise WireError("entry", f"the owner of {entry.name}/{entry.id} cannot be read")
 
 
-def _check_cause(cause: Cause) -> None:
+def check_cause(cause: Cause) -> None:
+    """Raise WireError (`entry`) if users could not read a cause."""
     if not _is_actor(cause.actor):
         raise WireError("entry", f"the actor of a cause, {cause.word}, cannot be read")
     if cause.at > TIME_MS_MAX:
         raise WireError("entry", f"the time of a cause, {cause.word}, is after the year 9999")
+
+
+@lru_cache(maxsize=256)
+def check_host(raw: bytes) -> None:
+    """Raise WireError (`entry`) unless this is the address and the labels of a remote node."""
+    if not _holds(raw, _is_host):
+        raise WireError("entry", "the address or the labels of a node cannot be read")
+
+
+def _is_host(fields: list[Any]) -> bool:
+    address, labels = fields[:2]
+    _check_endpoint(str(endpoints.Endpoint(address, 1)))
+    return type(address) is str and all(map(_is_line, (*labels, *labels.values())))
 
 
 def _holds(raw: object, fits: Callable[[list[Any]], bool]) -> bool:

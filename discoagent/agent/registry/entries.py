@@ -14,7 +14,8 @@ from discoagent.agent.host import credentials
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
-from discoagent.agent.local_api.queries import Row, body_of, row_of
+from discoagent.agent.local_api.queries import body_of
+from discoagent.agent.local_api.rows import Row, RowFormat
 from discoagent.agent.node_health import without_copy
 from discoagent.agent.registry.quotas import UserShares, size_of
 from discoagent.api import rules
@@ -81,6 +82,7 @@ class Entries:
         lifetimes: Lifetimes,
         uid: int,
         gone: Callable[[Key], None],
+        rows: RowFormat,
     ) -> None:
         """`uid` is the agent's user; `gone` is called with the key of each removed entry."""
         self._driver = driver
@@ -93,6 +95,7 @@ class Entries:
         self.stored_node = lifetimes.node
         self._uid = uid
         self._gone = gone
+        self._rows = rows
         self._last_own: tuple[ClientCredentials, Ownership] | None = None
         self._shares = UserShares(self._replica.own)
         self.node, self.incarnation = self._replica.id
@@ -121,7 +124,7 @@ class Entries:
 
     def row(self, entry: Entry) -> Row:
         """Return the row of an entry for the local API."""
-        return row_of(self.node, entry)
+        return self._rows.of(self.node, entry)
 
     # -- validation
 

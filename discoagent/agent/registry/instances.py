@@ -22,7 +22,8 @@ from discoagent.agent.local_api.operations import (
     TtlCall,
     UpdateCall,
 )
-from discoagent.agent.local_api.queries import Queries, Row, body_of, name_of
+from discoagent.agent.local_api.queries import Queries, body_of, name_of
+from discoagent.agent.local_api.rows import Row
 from discoagent.agent.private_options import Private
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_entry_size

@@ -80,6 +80,7 @@ class LocalRegistry:
         )
         address = parse(replica.endpoint).host
         self._entries = Entries(
+            rows=queries.rows,
             driver=driver,
             lifetimes=self.lifetimes,
             uid=uid,

@@ -7,8 +7,9 @@ from typing import Any, NamedTuple
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import DrainCall, MaintCall
-from discoagent.agent.local_api.queries import Row, body_of
+from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.rows import Row
 from discoagent.agent.node_health import NODE_KEY
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances

@@ -8,8 +8,9 @@ from discoagent.agent.health.checker import Checker
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import AddCheckCall, ChecksCall, RemoveCheckCall
-from discoagent.agent.local_api.queries import Row, body_of, name_of
+from discoagent.agent.local_api.queries import body_of, name_of
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances

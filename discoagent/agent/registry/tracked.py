@@ -11,7 +11,8 @@ import msgpack
 from discoagent.agent.host import credentials
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
-from discoagent.agent.local_api.queries import Row, body_of
+from discoagent.agent.local_api.queries import body_of
+from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
 from discoagent.api.rules import MetaName
 from discoagent.core.entry import CauseWord, Entry, Key, Kind

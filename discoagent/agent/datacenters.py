@@ -1,0 +1,137 @@
+"""The agent's door to other datacenters. Their code is loaded by a gateway, or by the first use."""
+
+from collections import Counter
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Any
+
+from discoagent.agent.driver import Driver
+from discoagent.agent.events.watches import Watches
+from discoagent.agent.local_api.operations import ListCall, WatchCall
+from discoagent.agent.local_api.queries import Queries, Scope
+from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading, Replies
+from discoagent.agent.operator.findings import Finding
+from discoagent.config.config import Config
+from discoagent.config.datacenters import DEFAULT_NAME
+from discoagent.core.entry import Kind
+from discoagent.errors import DatacenterUnreachable, InvalidRequest
+
+if TYPE_CHECKING:
+    from discoagent.agent.remote.requests import RemoteRequests
+
+
+class Datacenters:
+    """Passes requests on to `remote/`; in a mesh without a gateway it answers them itself."""
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        driver: Driver,
+        readiness: Readiness,
+        queries: Queries,
+        watches: Watches,
+        at_once: Callable[[Callable[[Any], None], Any], None],
+    ) -> None:
+        """`at_once` calls a function, and then sends the events and answers that it caused."""
+        self.counters: Counter[tuple[str, ...]] = Counter()
+        self._name = config.datacenter or DEFAULT_NAME
+        self._config = config
+        self._driver = driver
+        self._readiness = readiness
+        self._queries = queries
+        self._watches = watches
+        self._at_once = at_once
+        self._remote: RemoteRequests | None = None
+
+    def reconfigure(self, config: Config) -> None:
+        """Apply the settings; a gateway begins its work. Raises DiscoError if it cannot."""
+        if self._remote is not None:
+            self._remote.driver.configure(config.remote, config.gateway)
+        elif config.gateway is not None:
+            self._load(config)
+        self._config = config
+
+    def close(self) -> None:
+        """Close the WAN, and drop the requests that wait."""
+        if self._remote is not None:
+            self._remote.driver.close()
+
+    def remote_name(self, dc: str | None) -> str | None:
+        """Return the name of another datacenter in lower case; None for the own."""
+        return None if dc is None or dc.lower() == self._name.lower() else dc.lower()
+
+    def read(
+        self, later: Later, dc: str, kind: Kind, names: Collection[str], then: Reading
+    ) -> None:
+        """Run a query for these names, or all, of another datacenter."""
+        self._required(dc).read(later, dc, kind, names, then)
+
+    def fail_over(self, later: Later, call: ListCall, local: Quality, then: Reading) -> None:
+        """Run a query in the first datacenter that has such instances, beginning with the own."""
+        if (remote := self._if_needed()) is None:
+            then(self._queries, local)
+        else:
+            remote.failover.read(later, call, self._queries, local, then)
+
+    def watch(self, replies: Replies, caller: Caller, call: WatchCall, scope: Scope) -> None:
+        """Open a watch of another datacenter."""
+        if call.token is not None:
+            raise InvalidRequest(
+                f"token: the events of another datacenter have none; watch {scope.datacenter} "
+                "from now on",
+                field="token",
+            )
+        if call.resumed or not self._readiness.ready:  # the gateways may be unknown so far
+            remote = self._remote or self._load(self._config)
+        else:
+            remote = self._required(scope.datacenter)
+        remote.watch(replies, caller, call, scope)
+
+    def listed(self, later: Later, then: Callable[[list[dict[str, Any]]], None]) -> None:
+        """Call `then` with the rows of `discoctl datacenters`."""
+        own = {"name": self._name, "state": "local", "rtt_ms": 0.0, "heard_ms": 0, "error": None}
+        if (remote := self._if_needed()) is None:
+            then([{**own, "gateways": 0}])
+        else:
+            remote.datacenters(
+                later, lambda count, others: then([{**own, "gateways": count}, *others])
+            )
+
+    async def examine(self) -> Collection[Finding]:
+        """Return the doctor's findings about gateways; none in a mesh without one."""
+        remote = self._if_needed()
+        return () if remote is None else await remote.examine()
+
+    def _if_needed(self) -> "RemoteRequests | None":
+        if self._remote is None and self._driver.replica.gateways():
+            return self._load(self._config)
+        return self._remote
+
+    def _required(self, dc: str) -> "RemoteRequests":
+        if (remote := self._if_needed()) is not None:
+            return remote
+        if not self._readiness.ready:
+            raise DatacenterUnreachable(f"{dc} is unreachable: this agent is not ready yet")
+        raise InvalidRequest(
+            f"dc: {dc} is unknown: this is {self._name}, and its cluster has no gateway to other "
+            "datacenters",
+            kind="unknown-datacenter",
+            field="dc",
+        )
+
+    def _load(self, config: Config) -> "RemoteRequests":
+        from discoagent.agent.remote.driver import FederationDriver
+        from discoagent.agent.remote.requests import RemoteRequests
+
+        driver = FederationDriver(
+            self._name.lower(),
+            driver=self._driver,
+            readiness=self._readiness,
+            watches=self._watches,
+            at_once=self._at_once,
+            counters=self.counters,
+        )
+        driver.configure(config.remote, config.gateway)
+        driver.start()
+        self._remote = RemoteRequests(driver, self._watches)
+        return self._remote

@@ -1,0 +1,146 @@
+"""The exporter: the views of a gateway's own mesh that other datacenters ask for."""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from fnmatch import translate
+
+from discoagent.core.digest import hashed
+from discoagent.core.effects import EntryEvent
+from discoagent.core.entry import UNKNOWN, Cause, CauseWord, Entry, Kind
+from discoagent.core.peer import NEVER
+from discoagent.core.replica import Replica
+from discoagent.datacenters import limits
+from discoagent.datacenters.messages import Refusal, SliceKey, State, ViewKey
+from discoagent.datacenters.shelf import Shelf
+from discoagent.datacenters.steadiness import Standing, Steadiness
+from discoagent.datacenters.table import Slice, Table
+
+Export = Table[Slice]
+UNEXPORTED = Cause(CauseWord.UNEXPORTED, b"", 0)
+
+
+class Exporter:
+    """Follows the replica's events. `digest` is a hash of the patterns."""
+
+    def __init__(
+        self, replica: Replica, datacenter: str, epochs: Iterator[int], now: float
+    ) -> None:
+        """Export nothing until `export` is called."""
+        self.news: set[ViewKey] = set()
+        self.digest = 0
+        most = limits.GATEWAY_VIEWS_MAX
+        self.shelf = Shelf(
+            self._make, self._ended, most=most, most_each=most, linger=limits.GATEWAY_LINGER
+        )
+        self._replica = replica
+        self._datacenter = datacenter
+        self._epochs = epochs
+        self._steadiness = Steadiness(replica, now)
+        self._matches: dict[Kind, Callable[[str], object]] = {}
+        self._filled: dict[str, dict[tuple[Export, SliceKey], None]] = {}  # slices with entries
+        self._described: dict[str, Standing | None] = {}  # of their nodes, at the last tick
+
+    def export(self, patterns: Mapping[Kind, Iterable[str]], now: float) -> None:
+        """Export the services and topics that match these patterns from now on, and no others."""
+        texts = {kind: "|".join(map(translate, sorted(set(it)))) for kind, it in patterns.items()}
+        plain = repr([(kind.name, sorted(set(it))) for kind, it in sorted(patterns.items())])
+        digest = int.from_bytes(hashed(plain.encode(), 6), "big")
+        if digest == self.digest:
+            return
+        self.digest = digest
+        self._matches = {kind: re.compile(text).match for kind, text in texts.items() if text}
+        for table in self.shelf:
+            for key in [key for key in table.slices if not self._exports(table.key.kind, key[0])]:
+                self._unexport(table, key)
+            self._fill(table, now)
+
+    def refusal(self, key: ViewKey) -> Refusal | None:
+        """Return why a view is not served. What is not exported is served as empty."""
+        return None if key.datacenter == self._datacenter else Refusal.UNKNOWN
+
+    def follow(self, events: Iterable[EntryEvent], now: float) -> None:
+        """Process all events of one call of the replica."""
+        tables = self.shelf.tables
+        if not tables:
+            return
+        changed: dict[tuple[Export, SliceKey], None] = {}
+        for _, node, entry, before, cause, _ in events:
+            about = entry or before
+            assert about is not None
+            if not self._exports(about.kind, about.name):
+                continue
+            for name in (about.name, ""):
+                if table := tables.get(ViewKey(self._datacenter, about.kind, name)):
+                    changed[table, _put(table, node, about, entry, cause)] = None
+        self._describe(changed, now)
+
+    def tick(self, now: float, *, ready: bool) -> None:
+        """Update the positions and states of all slices, and only then the dates."""
+        steadiness = self._steadiness
+        steadiness.tick(now, ready=ready)
+        before, self._described = self._described, {it: steadiness.of(it) for it in self._filled}
+        for node, standing in list(self._described.items()):
+            if node not in before or standing != before[node]:
+                self._describe(list(self._filled[node]), now)
+                self._described[node] = standing
+        for table in self.shelf:
+            resumes = steadiness.date - table.date > limits.ASK_AGAIN
+            if resumes or (table.steady_date == NEVER != steadiness.steady_date):
+                table.wake()
+            table.date, table.steady_date = steadiness.date, steadiness.steady_date
+
+    def _exports(self, kind: Kind, name: str) -> bool:
+        return kind in self._matches and bool(self._matches[kind](name))
+
+    def _make(self, key: ViewKey, now: float) -> Export:
+        table: Export = Table(key, next(self._epochs), self.news)
+        table.date, table.steady_date = self._steadiness.date, self._steadiness.steady_date
+        self._fill(table, now)
+        return table
+
+    def _fill(self, table: Export, now: float) -> None:
+        """Add the exported names that a table has no slices of."""
+        _, kind, name = table.key
+        known = {name for name, _ in table.slices}
+        names = [name] if name else self._replica.names(kind)
+        names = [it for it in names if it not in known and self._exports(kind, it)]
+        places = self._replica.places(kind, names) if names else ()
+        added = {(table, _put(table, node, it, it, UNKNOWN)): None for _, _, node, it in places}
+        self._describe(added, now)
+
+    def _describe(self, slices: Iterable[tuple[Export, SliceKey]], now: float) -> None:
+        for table, key in slices:
+            it, node = table.slices[key], key[1]
+            standing = self._steadiness.of(node) or Standing(it.position, State.GONE, b"")
+            self._described.pop(node, None)
+            if it.entries:
+                self._filled.setdefault(node, {})[table, key] = None
+            else:
+                self._emptied(table, key)
+                standing = standing._replace(state=min(standing.state, State.DOUBTFUL))
+            table.describe(key, *standing, now)
+
+    def _emptied(self, table: Export, key: SliceKey) -> None:
+        filled = self._filled.get(key[1], {})
+        filled.pop((table, key), None)
+        if not filled:
+            self._filled.pop(key[1], None)
+
+    def _unexport(self, table: Export, key: SliceKey) -> None:
+        for entry_id in list(table.slices[key].entries):
+            table.put(key, entry_id, None, UNEXPORTED)
+        table.drop(key)
+        table.withdraw_pages()
+        self._emptied(table, key)
+
+    def _ended(self, table: Export) -> None:
+        for key in table.slices:
+            self._emptied(table, key)
+
+
+def _put(table: Export, node: str, about: Entry, entry: Entry | None, cause: Cause) -> SliceKey:
+    key = about.name, node
+    if key not in table.slices:
+        table.slices[key] = Slice()
+    table.put(key, about.id, entry, cause)
+    return key

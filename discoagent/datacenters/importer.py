@@ -1,0 +1,177 @@
+"""The importer: views, and the long poll of each of their sources."""
+
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from discoagent.core.effects import EntryEvent
+from discoagent.core.peer import NEVER
+from discoagent.datacenters import limits
+from discoagent.datacenters.merge import Source
+from discoagent.datacenters.messages import Ask, Refusal, Tell, ViewKey
+from discoagent.datacenters.shelf import Shelf
+from discoagent.datacenters.view import Terms, View
+
+ASKS_KEPT = 64  # that may still be answered
+ROUND_TRIPS_KEPT = 8
+
+
+class Changed(NamedTuple):
+    """Events of a view, for its watchers."""
+
+    view: ViewKey
+    events: list[EntryEvent]
+
+
+@dataclass(slots=True)
+class Poll:
+    """The long poll of one source. `heard` is the date of its last answer."""
+
+    began: float
+    due: bool = True
+    prompt: bool = True
+    asked: dict[int, float] = field(default_factory=dict)  # the times, by number
+    asked_at: float = NEVER
+    heard: float = NEVER
+    datacenter: str = ""
+    exports: int = 0
+    round_trips: deque[float] = field(default_factory=lambda: deque(maxlen=ROUND_TRIPS_KEPT))
+
+
+class Importer:
+    """The views on one hop. A source of this mesh serves all datacenters, a remote one its own."""
+
+    def __init__(self, terms: Terms, epochs: Iterator[int], *, of_gateway: bool) -> None:
+        """The importer of a gateway polls its sources without views, too."""
+        self.terms = terms
+        self.news = terms.news
+        self.polls: dict[Source, Poll] = {}
+        self.shelf = Shelf(
+            self._make,
+            self._ended,
+            most=limits.GATEWAY_VIEWS_MAX if of_gateway else limits.VIEWS_MAX,
+            most_each=limits.WANTS_MAX,
+            linger=limits.GATEWAY_LINGER if of_gateway else limits.VIEW_LINGER,
+        )
+        self._of_gateway = of_gateway
+        self._epochs = epochs
+        self._numbers = iter(range(next(epochs), 2**53))
+        self._sources: dict[str, list[Source]] = {}
+
+    def use(self, sources: Collection[Source], now: float) -> None:
+        """Ask these sources from now on."""
+        if self.polls.keys() == set(sources):
+            return
+        self.polls = {it: self.polls.get(it) or Poll(now) for it in sorted(sources)}
+        self._sources = {}
+        for source in self.polls:
+            self._sources.setdefault(source[0], []).append(source)
+        self._note_answering(now)
+        for view in self.shelf:
+            view.use(self._sources_of(view.key.datacenter))
+
+    def refusal(self, key: ViewKey, now: float) -> Refusal | None:
+        """Return why a gateway does not serve a view to its mesh."""
+        if key.datacenter not in self._sources:
+            return Refusal.UNKNOWN
+        view = self.shelf.tables.get(key)
+        # A remote that denies its name is a mistake in the set-up: for askers it is unreachable.
+        return Refusal.LIMIT if view and view.refusal(now) is Refusal.LIMIT else None
+
+    def hurry(self, source: Source) -> None:
+        """Ask a source now, for an answer at once."""
+        if (poll := self.polls.get(source)) is not None:
+            poll.due = poll.prompt = True
+
+    def asks(self, now: float, *, directory: bool = False) -> list[tuple[Source, Ask]]:
+        """Return the Asks that are due."""
+        asks = []
+        for source, poll in self.polls.items():
+            if not poll.due:
+                continue
+            poll.due = False
+            views = self.shelf.of_datacenter.get(source[0], {}) if source[0] else self.shelf.tables
+            if not (views or directory or self._of_gateway):
+                continue
+            wants = tuple(view.want(source) for view in views.values() if not view.failed(now))
+            number = next(self._numbers)
+            if now - poll.asked_at > limits.ASKER_LIFE:  # after a rest, its silence means nothing
+                poll.began = now
+                self._note_answering(now)
+            poll.asked[number] = poll.asked_at = now
+            if len(poll.asked) > ASKS_KEPT:
+                del poll.asked[next(iter(poll.asked))]
+            asks.append((source, Ask(number, wants, poll.prompt, directory)))
+        return asks
+
+    def told(self, source: Source, tell: Tell, now: float) -> list[Changed] | None:
+        """Process an answer; return None if it has no question, or a later one was answered."""
+        poll = self.polls.get(source)
+        if poll is None or (asked := poll.asked.get(tell.number)) is None:
+            return None
+        poll.asked = {number: at for number, at in poll.asked.items() if number > tell.number}
+        if not poll.asked:
+            poll.due, poll.prompt = True, False
+        sent = poll.heard = min(asked + tell.held, now)
+        poll.round_trips.append(now - sent)
+        poll.datacenter, poll.exports = tell.datacenter, tell.exports
+        self.terms.answering.add(source)
+        views = []
+        for refused in tell.refused:
+            if view := self._asked_view(source, refused.view, now):
+                view.refused(source, refused.reason)
+                views.append(view)
+        for update in tell.updates:
+            if view := self._asked_view(source, update.view, now):
+                view.told(source, update, sent)
+                views.append(view)
+        return _refreshed(views, now)
+
+    def tick(self, now: float) -> list[Changed]:
+        """Repeat the Asks without an answer, and let the views age."""
+        for source, poll in self.polls.items():
+            if now - poll.asked_at >= limits.ASK_AGAIN:
+                self.hurry(source)
+        self._note_answering(now)
+        return _refreshed(self.shelf, now)
+
+    def _note_answering(self, now: float) -> None:
+        horizon = now - self.terms.stale_after
+        self.terms.answering = {
+            source for source, poll in self.polls.items() if max(poll.heard, poll.began) > horizon
+        }
+
+    def _asked_view(self, source: Source, key: ViewKey, now: float) -> View | None:
+        view = self.shelf.tables.get(key)
+        serves = source[0] in ("", key.datacenter)
+        return view if view is not None and serves and not view.failed(now) else None
+
+    def _sources_of(self, datacenter: str) -> list[Source]:
+        return self._sources.get(datacenter if self._of_gateway else "", [])
+
+    def _make(self, key: ViewKey, now: float) -> View:
+        view = View(key, next(self._epochs), self.terms, now)
+        sources = self._sources_of(key.datacenter)
+        view.use(sources)
+        for source in sources:
+            self.polls[source].due = True
+        return view
+
+    def _ended(self, view: View) -> None:
+        view.charge(-view.weight)
+
+
+def taken(view: View) -> list[Changed]:
+    """Return the events that a view has collected, and remove them from it."""
+    events, view.events = view.events, []
+    return [Changed(view.key, events)] if events else []
+
+
+def _refreshed(views: Iterable[View], now: float) -> list[Changed]:
+    changed = []
+    for view in views:
+        view.refresh(now)
+        if view.events:
+            changed += taken(view)
+    return changed

@@ -1,0 +1,37 @@
+"""The times (in seconds) and sizes of the protocol between datacenters."""
+
+from discoagent.core.limits import ACTOR_BYTES_MAX, BODY_BYTES_MAX, OWNER_BYTES_MAX
+
+HOLD = 0.8  # for which an Ask waits for news; with the next tick that makes a second
+ASK_AGAIN = 2.0  # without an answer
+ASKER_LIFE = 10.0  # after its last Ask
+FIRST_WAIT = 1.5  # of a query for a new view
+GATHER_FIRST = 0.25  # for the other sources of a new view, once one is fresh
+GATHER_AGAIN = 1.0  # the same for a stale view: connections return at different times
+OUTDATED = 30.0  # after which a position is given up that no steady source reaches
+SWEEP = 2.0  # between two looks for what has expired
+TRANSFER_LIFE = 10.0  # of the pages of an answer, after one was last asked for
+VIEW_LINGER = 600.0  # of an agent's view, after its last use
+GATEWAY_LINGER = 60.0  # of a gateway's, whose askers have lingered already
+DIRECTORY_LINGER = 60.0
+
+VIEWS_MAX = 1_024  # of an agent's clients
+GATEWAY_VIEWS_MAX = 8_192  # that a gateway imports, and as many that it exports
+WANTS_MAX = 2_048  # in one Ask, so also a gateway's views of one datacenter
+WANTS_HELD_MAX = 200_000  # in all waiting Asks on one hop
+ASKERS_MAX = 8_192  # on one hop
+EMPTY_VIEWS_KEPT = 128  # unused ones; so random names displace only each other
+ENDED_MAX = 10_000  # remembered slices without entries, in one view
+LOG_MIN, LOG_MAX = 256, 200_000  # steps in the log of a view
+TRANSFERS_MAX = 8  # deltas of several pages, in one view
+REMOTES_MAX = 255
+
+FRAME_BYTES_MAX = 1024 * 1024  # on the WAN
+PAGE_BYTES = 256 * 1024  # a page of this size is complete
+HOST_BYTES_MAX = 80 * 1024  # the address and the labels of a node
+ERROR_BYTES_MAX = 512
+UPDATE_BYTES_MAX = 260  # without its changes
+
+_STEP_BYTES_MAX = BODY_BYTES_MAX + OWNER_BYTES_MAX + ACTOR_BYTES_MAX + HOST_BYTES_MAX + 1024
+assert WANTS_MAX * UPDATE_BYTES_MAX + PAGE_BYTES * 3 // 2 + _STEP_BYTES_MAX < FRAME_BYTES_MAX
+assert VIEWS_MAX <= WANTS_MAX

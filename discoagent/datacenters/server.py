@@ -1,0 +1,154 @@
+"""The server: the Asks that wait at a gateway on one hop, and their answers."""
+
+from collections.abc import Callable, Hashable, Iterator
+from dataclasses import dataclass, field
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from discoagent.core.peer import NEVER
+from discoagent.datacenters import limits
+from discoagent.datacenters.messages import Ask, Refusal, Refused, Update, ViewKey, Want
+from discoagent.datacenters.shelf import Shelf
+from discoagent.datacenters.table import bytes_of
+
+A = TypeVar("A", bound=Hashable)
+
+
+class Answer(NamedTuple):
+    """The content of a Tell. `dated`: it has all views, not only those that changed."""
+
+    ask: Ask
+    held: float
+    updates: tuple[Update, ...]
+    refused: tuple[Refused, ...]
+    dated: bool
+
+
+@dataclass(slots=True)
+class Asker:
+    """One asker. `ask` is None once it is answered; `dated` is when it last got all dates."""
+
+    ask: Ask | None = None
+    arrived: float = NEVER
+    dated: float = NEVER
+    wants: int = 0
+    pinned: dict[ViewKey, None] = field(default_factory=dict)
+    refused: set[ViewKey] = field(default_factory=set)
+
+
+class Server(Generic[A]):
+    """Serves the views of a shelf. `A` identifies an asker."""
+
+    def __init__(
+        self,
+        shelf: Shelf[Any],
+        news: set[ViewKey],
+        refusal: Callable[[ViewKey, float], Refusal | None],
+    ) -> None:
+        """`news` is filled by the shelf's tables; `refusal` returns why a view is not served."""
+        self._shelf = shelf
+        self._news = news
+        self._refusal = refusal
+        self._askers: dict[A, Asker] = {}
+        self._wanted_by: dict[ViewKey, dict[A, None]] = {}
+        self._wants = 0
+        self._due: dict[A, None] = {}
+
+    @property
+    def due(self) -> bool:
+        """True if `answers` may have something."""
+        return bool(self._due or self._news)
+
+    def asked(self, name: A, ask: Ask, now: float) -> bool:
+        """Hold an Ask in place of the asker's last one; return False if there is no room for it."""
+        asker = self._askers.get(name) or Asker()
+        wants = self._wants - asker.wants + len(ask.wants)
+        full = name not in self._askers and len(self._askers) >= limits.ASKERS_MAX
+        if full or wants > limits.WANTS_HELD_MAX:
+            return False
+        self._askers[name], self._wants = asker, wants
+        asker.ask, asker.arrived, asker.wants = ask, now, len(ask.wants)
+        wanted = {want.view: None for want in ask.wants}
+        if wanted != asker.pinned:
+            self._pin(name, asker, wanted, now)
+        if ask.prompt or now - asker.dated >= limits.HOLD or self._has_news(asker, ask, now):
+            self._due[name] = None
+        return True
+
+    def tick(self, now: float) -> None:
+        """Mark the Asks that have waited long enough, and forget silent askers."""
+        for name, asker in list(self._askers.items()):
+            if now - asker.arrived > limits.ASKER_LIFE:
+                self._pin(name, asker, {}, now)
+                self._wants -= self._askers.pop(name).wants
+            elif asker.ask is not None and now - asker.dated >= limits.HOLD:
+                self._due[name] = None
+
+    def answers(self, now: float) -> Iterator[tuple[A, Answer]]:
+        """Yield the answers that are due. Those that the caller does not take stay due."""
+        for key in sorted(self._news):
+            self._due.update(self._wanted_by.get(key, ()))
+        self._news.clear()
+        while self._due:
+            name = next(iter(self._due))
+            del self._due[name]
+            asker = self._askers.get(name)
+            if asker is not None and asker.ask is not None:
+                ask, asker.ask = asker.ask, None
+                yield name, self._answer(asker, ask, now)
+
+    def _pin(self, name: A, asker: Asker, wanted: dict[ViewKey, None], now: float) -> None:
+        for key in [it for it in asker.pinned if it not in wanted]:
+            del asker.pinned[key], self._wanted_by[key][name]
+            if not self._wanted_by[key]:
+                del self._wanted_by[key]
+            self._shelf.unpin(key, now)
+        for key in wanted:
+            if key in asker.pinned or self._refusal(key, now) is Refusal.UNKNOWN:
+                continue
+            if self._shelf.pin(key, now) is not None:
+                asker.pinned[key] = None
+                self._wanted_by.setdefault(key, {})[name] = None
+
+    def _why_not(self, asker: Asker, key: ViewKey, now: float) -> Refusal | None:
+        return self._refusal(key, now) or (None if key in asker.pinned else Refusal.LIMIT)
+
+    def _has_news(self, asker: Asker, ask: Ask, now: float) -> bool:
+        for key, cursor, _, _ in ask.wants:
+            if key in asker.pinned and not self._shelf.tables[key].has_news(cursor):
+                continue
+            if key not in asker.refused or self._why_not(asker, key, now) is None:
+                return True
+        return False
+
+    def _answer(self, asker: Asker, ask: Ask, now: float) -> Answer:
+        dated = ask.prompt or now - asker.dated >= limits.HOLD
+        updates, refused, behind = [], [], []
+        for want in ask.wants:
+            table = self._shelf.tables.get(want.view)
+            quiet = table is not None and table.is_at(want.cursor)
+            if quiet and not dated and want.view not in asker.refused:
+                continue
+            if (reason := self._why_not(asker, want.view, now)) is not None:
+                refused.append(Refused(want.view, reason))
+            elif quiet:
+                updates.append(self._shelf.tables[want.view].update(want, now))
+            else:
+                behind.append(want)
+        updates += self._pages(behind, now)
+        asker.refused = {it.view for it in refused}
+        if dated:
+            asker.dated = now
+        return Answer(ask, now - asker.arrived, tuple(updates), tuple(refused), dated)
+
+    def _pages(self, wants: list[Want], now: float) -> Iterator[Update]:
+        """Yield what fits into one answer. A long transfer comes last, so it delays no change."""
+        tables, size = self._shelf.tables, 0
+
+        def length(want: Want) -> int:
+            return tables[want.view].size if want.cursor is None or want.page else 0
+
+        for want in sorted(wants, key=length):
+            if size < limits.PAGE_BYTES // 2:
+                update = tables[want.view].update(want, now)
+                size += bytes_of(update.changes)
+                yield update

@@ -1,0 +1,260 @@
+"""A table: the slices of one view, and the log from which its askers are served."""
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Generic, TypeVar
+
+from discoagent.core.entry import UNKNOWN, Cause, Entry
+from discoagent.core.peer import NEVER
+from discoagent.datacenters import limits
+from discoagent.datacenters.messages import (
+    NOWHERE,
+    Change,
+    Cursor,
+    Position,
+    SliceKey,
+    State,
+    Step,
+    Update,
+    ViewKey,
+    Want,
+)
+
+CHANGE_BYTES, STEP_BYTES = 40, 32  # on the wire, beside the texts and packed values
+_MOVED, _HOST = "\0", "\1"  # in the log, in place of an id
+
+
+@dataclass(slots=True)
+class Slice:
+    """The entries of one name on one node, by id. `host`: see `codec.pack_host`."""
+
+    position: Position = NOWHERE
+    state: State = State.DOUBTFUL
+    host: bytes = b""
+    entries: dict[str, Entry] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
+class Transfer:
+    """An update in pages, with the cursor and the dates of the moment when it was made."""
+
+    cursor: Cursor
+    date: float
+    steady_date: float
+    pages: list[tuple[Change, ...]]
+    used: float
+
+
+S = TypeVar("S", bound=Slice)
+
+
+class Table(Generic[S]):
+    """The content of a view as of its `date`. Each `STEADY` node was alive after `steady_date`.
+
+    `size` is the number of its entries.
+    """
+
+    def __init__(self, key: ViewKey, epoch: int, news: set[ViewKey]) -> None:
+        """The table adds its key to `news` when its askers should be answered."""
+        self.key = key
+        self.slices: dict[SliceKey, S] = {}
+        self.size = 0
+        self.date = self.steady_date = NEVER
+        self._epoch = epoch
+        self._news = news
+        self._log: deque[tuple[SliceKey | None, str, Cause]] = deque(maxlen=limits.LOG_MAX)
+        self._number = self._urgent = self._swept = 0
+        self._ended: dict[SliceKey, float] = {}  # slices without entries, the oldest first
+        self._transfers: dict[Cursor | None, Transfer] = {}  # by base
+
+    # ---- changing
+
+    def put(self, key: SliceKey, entry_id: str, entry: Entry | None, cause: Cause) -> None:
+        """Add, replace or remove an entry of an existing slice."""
+        entries = self.slices[key].entries
+        self.size -= len(entries)
+        if entry is None:
+            entries.pop(entry_id, None)
+        else:
+            entries[entry_id] = entry
+        self.size += len(entries)
+        self._note(key, entry_id, cause)
+        self._hurry()
+
+    def describe(
+        self, key: SliceKey, position: Position, state: State, host: bytes, now: float
+    ) -> None:
+        """Set the rest of a slice, after its entries. That goes with the next answer (rule 8)."""
+        it = self.slices[key]
+        if it.entries:
+            self._ended.pop(key, None)
+        else:
+            self._ended.setdefault(key, now)
+        if host and host != it.host:
+            it.host = host
+            self._note(key, _HOST)
+        if (position, state) != (it.position, it.state):
+            it.position, it.state = position, state
+            self._note(key, _MOVED)
+
+    def wake(self) -> None:
+        """Have the askers answered although no entry has changed: they wait for the date."""
+        self._note(None, _MOVED)
+        self._hurry()
+
+    def drop(self, key: SliceKey) -> None:
+        """Forget a slice without entries."""
+        del self.slices[key]
+        self._ended.pop(key, None)
+
+    def in_use(self, key: SliceKey) -> bool:
+        """Return whether a slice without entries must not be forgotten yet."""
+        return False
+
+    def sweep(self, now: float, forget_after: float) -> None:
+        """Forget old slices without entries, old steps of the log, and unused pages."""
+        for _ in range(len(self._ended)):
+            key, since = next(iter(self._ended.items()))
+            if now - since <= forget_after and len(self._ended) <= limits.ENDED_MAX:
+                break
+            if self.in_use(key):
+                del self._ended[key]
+                self._ended[key] = now
+            else:
+                self.drop(key)
+        # A delta of more steps than the table has entries is no better than a snapshot.
+        kept = max(limits.LOG_MIN + self.size, self._number - self._swept)
+        for _ in range(len(self._log) - kept):
+            self._log.popleft()
+        self._swept = self._number
+        for base, transfer in list(self._transfers.items()):
+            if now - transfer.used > limits.TRANSFER_LIFE:
+                del self._transfers[base]
+
+    def _note(self, key: SliceKey | None, entry_id: str, cause: Cause = UNKNOWN) -> None:
+        self._log.append((key, entry_id, cause))
+        self._number += 1
+
+    def _hurry(self) -> None:
+        self._urgent = self._number
+        self._news.add(self.key)
+
+    # ---- serving
+
+    def has_news(self, cursor: Cursor | None) -> bool:
+        """Return whether an asker at this cursor should be answered at once."""
+        return cursor is None or cursor.number < self._urgent or not self._reaches(cursor)
+
+    def is_at(self, cursor: Cursor | None) -> bool:
+        """Return whether an asker at this cursor lacks nothing but the dates."""
+        return cursor == (self._epoch, self._number)
+
+    def update(self, want: Want, now: float) -> Update:
+        """Return the next page for an asker."""
+        base = want.cursor
+        if base is not None and self.is_at(base):
+            return Update(self.key, base, base, _age(self.date, now), _age(self.steady_date, now))
+        base, transfer, page = self._continued(want) or (*self._begun(base, now), 0)
+        transfer.used = now
+        ages = _age(transfer.date, now), _age(transfer.steady_date, now)
+        last = page == len(transfer.pages) - 1
+        return Update(self.key, transfer.cursor, base, *ages, transfer.pages[page], page, last)
+
+    def _reaches(self, cursor: Cursor) -> bool:
+        return cursor.epoch == self._epoch and 0 <= self._number - cursor.number <= len(self._log)
+
+    def _continued(self, want: Want) -> tuple[Cursor | None, Transfer, int] | None:
+        for base in (want.cursor, None):
+            transfer = self._transfers.get(base)
+            if transfer and transfer.cursor == want.target and want.page < len(transfer.pages):
+                return base, transfer, want.page
+        return None
+
+    def _begun(self, base: Cursor | None, now: float) -> tuple[Cursor | None, Transfer]:
+        """Return a delta if that is possible, else a snapshot. Askers share those with pages."""
+        if base is not None and not self._reaches(base):
+            base = None
+        transfer = self._transfers.get(base)
+        if transfer is not None and self._reaches(transfer.cursor):
+            return base, transfer
+        pages = list(_paged(self._snapshot() if base is None else self._delta(base)))
+        cursor = Cursor(self._epoch, self._number)
+        transfer = Transfer(cursor, self.date, self.steady_date, pages, now)
+        if len(pages) > 1:
+            if base is not None and len(self._transfers) >= limits.TRANSFERS_MAX:
+                return self._begun(None, now)
+            self._transfers[base] = transfer
+        return base, transfer
+
+    def withdraw_pages(self) -> None:
+        """End the transfers in progress: they may have entries that must not be sent any more."""
+        self._transfers.clear()
+
+    def _snapshot(self) -> Iterator[Change]:
+        for key, it in self.slices.items():
+            steps: dict[str, Step] = {name: (entry, UNKNOWN) for name, entry in it.entries.items()}
+            yield Change(*key, it.position, it.state, it.host, steps)
+
+    def _delta(self, base: Cursor) -> Iterator[Change]:
+        causes: dict[SliceKey, dict[str, Cause]] = {}
+        for key, entry_id, cause in [*islice(reversed(self._log), self._number - base.number)][
+            ::-1
+        ]:
+            if key is not None:
+                causes.setdefault(key, {})[entry_id] = cause
+        for key, changed in causes.items():
+            it = self.slices.get(key) or Slice(state=State.GONE)
+            changed.pop(_MOVED, None)
+            host = it.host if changed else b""
+            changed.pop(_HOST, None)
+            steps = {name: (it.entries.get(name), cause) for name, cause in changed.items()}
+            yield Change(*key, it.position, it.state, host, steps)
+
+
+def _age(date: float, now: float) -> float | None:
+    return None if date == NEVER else now - date
+
+
+def _head_bytes(change: Change) -> int:
+    return CHANGE_BYTES + len(change.name.encode()) + len(change.node) + len(change.host)
+
+
+def _step_bytes(entry_id: str, step: Step) -> int:
+    entry, cause = step
+    size = STEP_BYTES + len(entry_id.encode()) + len(cause.word) + len(cause.actor)
+    return size if entry is None else size + packed_bytes(entry)
+
+
+def packed_bytes(entry: Entry) -> int:
+    """Return the size of an entry's owner and body."""
+    assert isinstance(entry.body, bytes)
+    return len(entry.owner) + len(entry.body)
+
+
+def bytes_of(changes: Iterable[Change]) -> int:
+    """Return the size of changes on the wire, at most."""
+    return sum(
+        _head_bytes(it) + sum(map(_step_bytes, it.steps, it.steps.values())) for it in changes
+    )
+
+
+def _paged(changes: Iterable[Change]) -> Iterator[tuple[Change, ...]]:
+    """Yield at least one page. A large slice is divided among several."""
+    page: list[Change] = []
+    size = 0
+    for change in changes:
+        if size >= limits.PAGE_BYTES:
+            yield tuple(page)
+            page, size = [], 0
+        size += _head_bytes(change)
+        steps: dict[str, Step] = {}
+        for entry_id, step in change.steps.items():
+            if size >= limits.PAGE_BYTES and steps:
+                yield (*page, change._replace(steps=steps))
+                page, steps, size = [], {}, _head_bytes(change)
+            steps[entry_id] = step
+            size += _step_bytes(entry_id, step)
+        page.append(change._replace(steps=steps))
+    yield tuple(page)

@@ -1,0 +1,254 @@
+"""A view of another datacenter: its sources, which of them count, and its dates."""
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from enum import Enum
+from math import inf
+
+from discoagent.core.entry import Cause, CauseWord
+from discoagent.core.limits import QUARANTINE
+from discoagent.core.peer import NEVER
+from discoagent.datacenters import limits
+from discoagent.datacenters.merge import ENTRY_BYTES, MergedTable, Meter, Source
+from discoagent.datacenters.messages import (
+    Change,
+    Cursor,
+    Refusal,
+    SliceKey,
+    Update,
+    ViewKey,
+    Want,
+)
+from discoagent.datacenters.table import bytes_of
+
+UNREACHABLE = Cause(CauseWord.DC_UNREACHABLE, b"", 0)
+RETURNED = Cause(CauseWord.DC_RETURNED, b"", 0)
+
+
+class Condition(Enum):
+    """What a query of a view gets."""
+
+    LOADING = "loading"  # nothing yet: it waits
+    FRESH = "fresh"
+    STALE = "stale"
+    UNREACHABLE = "unreachable"
+    UNKNOWN = "unknown"  # no source knows the datacenter
+    LIMIT = "limit"
+
+
+@dataclass(slots=True)
+class Terms:
+    """What all views of an importer share. `answering`: the sources that are worth waiting for."""
+
+    meter: Meter
+    stale_after: float
+    hide_after: float
+    answering: set[Source] = field(default_factory=set)
+    news: set[ViewKey] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class Reading:
+    """How far a view has one source's copy. `pages` are those of the update to `target`."""
+
+    cursor: Cursor | None = None
+    date: float = NEVER
+    steady_date: float = NEVER
+    refusal: Refusal | None = None
+    target: Cursor | None = None
+    base: Cursor | None = None
+    pages: list[tuple[Change, ...]] = field(default_factory=list)
+    weight: int = 0
+
+
+class View(MergedTable):
+    """The merge of all sources' copies (rule 1).
+
+    With `inherits`, a view without a date takes stale copies: it continues one that an earlier run
+    of the agent has shown.
+    """
+
+    def __init__(self, key: ViewKey, epoch: int, terms: Terms, now: float) -> None:
+        super().__init__(key, epoch, terms.news, terms.meter)
+        self.inherits = False
+        self.hidden_at: float | None = None
+        self._terms = terms
+        self._began = now
+        self._failed_at = NEVER
+        self._readings: dict[Source, Reading] = {}
+        self._counted: dict[Source, bool] = {}  # at the last merge, and if it had a steady date
+        self._stands_still = True
+        self._gathers_until = inf
+        self._touched: dict[SliceKey, None] | None = None  # since the last merge; None: all
+
+    # ---- reading
+
+    def condition(self, now: float) -> Condition:
+        """Return what a query gets now."""
+        age = now - self.date
+        if self.hidden_at is None and age <= self._terms.hide_after and self.date > NEVER:
+            return Condition.FRESH if age < self._terms.stale_after else Condition.STALE
+        if (refusal := self.refusal(now)) is not None:
+            return Condition.UNKNOWN if refusal is Refusal.UNKNOWN else Condition.LIMIT
+        loading = self.date == NEVER and now - self._began < limits.FIRST_WAIT
+        return Condition.LOADING if loading else Condition.UNREACHABLE
+
+    def refusal(self, now: float) -> Refusal | None:
+        """Return why there is no view, if it does not fit or each answering source refuses it."""
+        if self.failed(now):
+            return Refusal.LIMIT
+        reasons = set()
+        for source, reading in self._readings.items():
+            if source in self._terms.answering:
+                if reading.refusal is None:
+                    return None
+                reasons.add(reading.refusal)
+        return max(reasons, default=None)
+
+    def failed(self, now: float) -> bool:
+        """Return whether it was too large a short while ago; then it is not asked for."""
+        return now - self._failed_at < QUARANTINE
+
+    @property
+    def in_transfer(self) -> bool:
+        """True while pages arrive."""
+        return any(reading.pages for reading in self._readings.values())
+
+    def want(self, source: Source) -> Want:
+        """Return what to ask of a source."""
+        reading = self._readings[source]
+        return Want(self.key, reading.cursor, reading.target, len(reading.pages))
+
+    # ---- the sources
+
+    def use(self, sources: Collection[Source]) -> None:
+        """Have a copy of each of these sources, and of no other."""
+        for source in [it for it in self._readings if it not in sources]:
+            self.charge(-self._readings.pop(source).weight)
+            self.drop_copies(source)
+            self._touched = None
+        for source in sources:
+            if source not in self._readings:
+                self._readings[source] = Reading()
+
+    def refused(self, source: Source, reason: Refusal) -> None:
+        """Note that a source does not serve the view. Its copy ages."""
+        self._readings[source].refusal = reason
+
+    def told(self, source: Source, update: Update, sent: float) -> None:
+        """Process an update that left its source at the time `sent`, or later (rule 2)."""
+        reading = self._readings[source]
+        reading.refusal = None
+        if update.base not in (None, reading.cursor):
+            return
+        changes = self._completed(reading, update)
+        if changes is None:
+            return
+        date = NEVER if update.age is None else sent - update.age
+        if update.base is None:
+            self.drop_copies(source)
+            self._touched = None
+        else:
+            date = max(date, reading.date)
+        for change in changes:
+            self.copy(source, change)
+            if self._touched is not None:
+                self._touched[change.name, change.node] = None
+        reading.cursor, reading.date = update.cursor, date
+        reading.steady_date = NEVER if update.steady_age is None else sent - update.steady_age
+
+    def _completed(self, reading: Reading, update: Update) -> Iterable[Change] | None:
+        """Collect a page; return all changes of the update if it is the last."""
+        if (update.base, update.cursor) != (reading.base, reading.target) and not update.page:
+            self._end_transfer(reading)
+            reading.base, reading.target = update.base, update.cursor
+        expected = reading.base, reading.target, len(reading.pages)
+        if (update.base, update.cursor, update.page) != expected:
+            return None
+        reading.pages.append(update.changes)
+        if update.last:
+            return [change for page in self._end_transfer(reading) for change in page]
+        steps = sum(1 + len(change.steps) for change in update.changes)
+        weight = bytes_of(update.changes) + ENTRY_BYTES * (1 + steps)
+        reading.weight += weight
+        self.charge(weight)
+        return None
+
+    def _end_transfer(self, reading: Reading) -> list[tuple[Change, ...]]:
+        pages = reading.pages
+        self.charge(-reading.weight)
+        reading.base, reading.target, reading.pages, reading.weight = None, None, [], 0
+        return pages
+
+    # ---- merging
+
+    def refresh(self, now: float) -> None:
+        """Merge what has changed, and only then advance the dates. Changes go to `events`."""
+        fresh = self._counting(now)
+        if not fresh:
+            self._stands_still = True
+            too_old = self.date > NEVER and now - self.date > self._terms.hide_after
+            if too_old and self.hidden_at is None:
+                self._hide_all(now)
+            return
+        counted = {source: at > NEVER for source, at in fresh.items()}
+        other_sources = self._stands_still or counted != self._counted
+        touched = self.slices if other_sources or self._touched is None else self._touched
+        cause = None if self.hidden_at is None else RETURNED
+        for key in {**touched, **self.waiting}:
+            if key in self.slices:
+                self.merge(key, fresh, now, cause)
+        self._touched, self._counted = {}, counted
+        self._stands_still, self.hidden_at = False, None
+        self.date = max(self.date, *(self._readings[source].date for source in fresh))
+        self.steady_date = min((at for at in fresh.values() if at > NEVER), default=NEVER)
+        if other_sources:
+            self.wake()
+
+    def _counting(self, now: float) -> dict[Source, float]:
+        """Return the sources that count, with their steady dates; none if the view stands still."""
+        terms, readings = self._terms, self._readings
+        fresh = [source for source, it in readings.items() if now - it.date < terms.stale_after]
+        if not fresh and self.inherits and self.date == NEVER:
+            fresh = [source for source, it in readings.items() if now - it.date < terms.hide_after]
+        if self.hidden_at is not None:  # else it would be fresh, and empty by rule 5
+            fresh = [source for source in fresh if readings[source].steady_date > self.hidden_at]
+        if not fresh:
+            self._gathers_until = inf
+            return {}
+        if self._stands_still and self._gathers(fresh, now):
+            return {}
+        if not self._stands_still:
+            # Sources that fall silent together end together: the last may be the worst.
+            near = max(readings[source].date for source in fresh) - terms.stale_after / 2
+            fresh += [it for it in self._counted if it in readings and readings[it].date > near]
+        return {source: readings[source].steady_date for source in fresh}
+
+    def _gathers(self, fresh: list[Source], now: float) -> bool:
+        """Return whether to wait for further sources: the first to answer may be the worst."""
+        first = self.date == NEVER
+        awaited = self._terms.answering if first else self._counted
+        patience = limits.GATHER_FIRST if first else limits.GATHER_AGAIN
+        self._gathers_until = min(self._gathers_until, now + patience)
+        return now < self._gathers_until and any(
+            source in awaited and source not in fresh and reading.refusal is None
+            for source, reading in self._readings.items()
+        )
+
+    def _hide_all(self, now: float) -> None:
+        self.hidden_at = now
+        for key, it in self.slices.items():
+            if it.entries:
+                self.hide(key, now, UNREACHABLE)
+
+    def fail(self, now: float) -> None:
+        """Give up a view that does not fit, and free its memory. It is tried again later."""
+        sources = list(self._readings)
+        self.use(())
+        self._hide_all(now)
+        for key in list(self.slices):
+            self.drop(key)
+        self.withdraw_pages()
+        self.use(sources)
+        self._failed_at, self._stands_still = now, True
+        self.wake()
