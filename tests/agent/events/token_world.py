@@ -18,6 +18,7 @@ from discoagent.agent.events.log_store import LogStore, continued
 from discoagent.agent.events.resume import Resumer, ResumeRequest
 from discoagent.agent.local_api import event_rows
 from discoagent.agent.local_api.queries import Queries, Scope
+from discoagent.agent.local_api.rows import PLAIN
 from discoagent.agent.persistence import clock_of, mark
 from discoagent.api import token
 from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent, EventKind
@@ -195,6 +196,7 @@ class World(Cluster):
         self.watchers.append(watcher)
         self.histories[node].update_vector()
         rows = event_rows.present(
+            PLAIN,
             list(self._present(self.running[node], scope, None)),
             at=WALL_MS,
             token=self.histories[node].token(),
@@ -247,7 +249,7 @@ class World(Cluster):
         events = [effect.event for effect in effects if isinstance(effect, Emit)]
         event_log = self.histories[node]
         for logged in event_log.follow(events) if events else ():
-            row = msgpack.unpackb(event_rows.event(logged, event_log.token()))
+            row = msgpack.unpackb(event_rows.event(PLAIN, logged, event_log.token()))
             entry = logged.event.entry or logged.event.before
             assert entry is not None
             for watcher in self.watchers:
