@@ -120,8 +120,8 @@ class Remotes:
         await self.disco.close()
 
     async def datacenters(self) -> list[Datacenter]:
-        """Return the other datacenters, the nearest first."""
-        return (await self._share("datacenters", self.disco.datacenters, 0.0))[1:]
+        """Return the datacenters: the own first, then the nearest."""
+        return await self._share("datacenters", self.disco.datacenters, 0.0)
 
     async def everything(self, dc: str, since: float = 0.0) -> Snapshot:
         """Return all instances of a datacenter, as asked for at the time `since` or later."""

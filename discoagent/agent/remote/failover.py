@@ -10,6 +10,7 @@ from discoagent.agent.local_api.replies import Later, Quality, Reading
 from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.views import READABLE, Views
 from discoagent.core.entry import Kind
+from discoagent.datacenters.federation import NEAREST
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import InvalidRequest
@@ -40,6 +41,9 @@ class Failover:
                 then(*self._views.reading([view]))
                 return
             silent = [it.key.datacenter for it in views if it.condition(now) not in READABLE]
+            if by_distance and len(views) < NEAREST:  # the rest were passed over as unreachable
+                known = {it.name for it in self._federation.directory.listed()}
+                silent += sorted(known - {it.key.datacenter for it in views})
             then(local, lambda: {**quality(), "unreachable": silent})
 
         by_distance = not self._driver.settings.failover

@@ -65,7 +65,7 @@ class RemoteNames:
         exact = await self._remotes.guess(None, [name])
         if exact is not None and exact.instances:
             return self._find(labels, exact)
-        others = await self._remotes.datacenters()
+        own, *others = await self._remotes.datacenters()
         near = [it.name for it in others if it.state != "unreachable"][:NEAREST]
         answers = await asyncio.gather(*map(self._remotes.everything, near), return_exceptions=True)
         whole = [it for it in answers if isinstance(it, Snapshot)]
@@ -73,7 +73,8 @@ class RemoteNames:
             found = await self._remotes.named(None, [spelling])
             if found.instances:
                 return self._find(labels, found)
-        if len(whole) < len(others) if exact is None else exact.unreachable:
+        unasked = len(whole) < len(others) if exact is None else exact.unreachable
+        if unasked or not own.gateways:
             return FAILED
         return NO_HOSTS if any(self._find(labels, it) for it in whole) else None
 

@@ -79,8 +79,8 @@ class Consul:
         return handle
 
     async def _datacenters(self, _: web.Request, __: Query) -> Answer:
-        others = await self._remotes.datacenters() if self._follower.location.gateway else ()
-        names = [self._follower.datacenter, *(it.name for it in others)]
+        known = await self._remotes.datacenters() if self._follower.location.gateway else []
+        names = [self._follower.datacenter, *(it.name for it in known[1:])]
         return Answer(self._follower.index, dump(names) + b"\n")
 
     def _other_datacenter(self, path: str, query: Query) -> str | None:
