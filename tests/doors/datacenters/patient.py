@@ -1,0 +1,9 @@
+"""The HTTP door whose remote blocking queries only a watch wakes, with few such watches."""
+
+from discoagent.doors.http.__main__ import main
+from discoagent.doors.http.consul import remote, remote_changes
+
+if __name__ == "__main__":
+    remote.RECHECK_SECONDS = remote_changes.RETRY_SECONDS = 600
+    remote_changes.SERVICE_WATCHES_MAX = 3
+    main()

@@ -1,0 +1,187 @@
+"""Another datacenter through the DNS door."""
+
+import asyncio
+import shutil
+import signal
+import socket
+import subprocess
+from contextlib import contextmanager
+
+import dns.message
+import dns.query
+import dns.rcode
+import pytest
+
+from discoagent.doors import remote
+from tests.agent.harness import wait_until
+from tests.doors.datacenters.east import HOSTS
+from tests.doors.dns_door import DnsDoor
+from tests.doors.test_dns_answers import summary
+from tests.processes import DEADLINE
+
+SRV = ["SRV 1 1 81 0a020001.addr.consul.", f"SRV 1 1 82 fd{'0' * 29}2.addr.consul."]
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "expected"),
+    [
+        ("web.service", "A", ["A 10.1.0.1"]),
+        ("web.service.east", "A", ["A 10.1.0.1"]),
+        ("web.service.west", "A", ["A 10.2.0.1"]),
+        ("WEB.service.West.dc", "AAAA", ["AAAA fd00::2"]),
+        ("v2.web.service.west", "TXT", ['TXT "k=v"']),
+        ("web.service.west", "SRV", SRV),
+        ("_web._tcp.service.west", "SRV", SRV),
+        ("_web._v2.west.dc", "SRV", SRV[:1]),
+        ("w1.web.instance.west", "A", ["A 10.2.0.1"]),
+        ("main.big.db.service.west", "A", ["A 10.2.0.3"]),
+        ("only.service.west", "A", ["A 10.2.0.5"]),
+        ("only-84.only.instance.west", "A", []),
+        ("a.node.west", "A", [f"A {HOSTS['west']}"]),
+        ("a.node.west", "TXT", ['TXT "site=west"']),
+        ("0a020001.addr.west", "A", ["A 10.2.0.1"]),
+        ("web.query", "A", ["A 10.1.0.1"]),
+        ("only.query", "A", ["A 10.2.0.5"]),
+        ("only.query.east.dc", "A", ["A 10.2.0.5"]),
+        ("_only._tcp.query", "SRV", ["SRV 1 1 85 0a020005.addr.consul."]),
+        ("big.db.query", "A", ["A 10.2.0.3"]),
+        *((it, "A", []) for it in ("west", "west.dc", "service.west", "db.service.west")),
+        *((it, "A", []) for it in ("_tcp.service.west", "web.instance.west", "query", "db.query")),
+    ],
+)
+def test_records(east, name, kind, expected):
+    assert summary(east.dns.ask(name, kind)) == ("NOERROR", expected)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("only.service", "none.service.west", "v1.web.service.west", "g1.node.west"),
+        *("web.service.north", "north", "service.north.dc", "web.west", "none.query"),
+    ],
+)
+def test_names_that_do_not_exist(east, name):
+    assert summary(east.dns.ask(name, tcp=True)) == ("NXDOMAIN", [])
+
+
+def test_a_reverse_lookup_has_the_name_of_the_agent(east):
+    query = dns.message.make_query("1.0.1.10.in-addr.arpa", "PTR")
+    answer = dns.query.udp(query, "127.0.0.1", DEADLINE, east.dns.port)
+
+    assert summary(answer) == ("NOERROR", ["PTR web.service.east.consul."])
+
+
+def test_a_host_name_is_read_in_the_datacenter_of_its_instance(east):
+    east.export("named", address="a.node.consul", port=1)
+    east.here.register("link", address="named.service.west.disco.internal")
+    wait_until(lambda: east.dns.addresses("link.service") == {HOSTS["west"]})
+
+    answer = east.dns.ask("named.service.west", "SRV")
+    assert summary(answer) == ("NOERROR", ["SRV 1 1 1 a.node.west.consul."])
+    assert [it.to_text() for it in answer.additional] == [
+        f"a.node.west.consul. 0 IN A {HOSTS['west']}"
+    ]
+
+
+def test_no_answer_outlives_a_change(east):
+    """The door caches local answers after it has given eight."""
+
+    def shows(name, *addresses):
+        wait_until(lambda: east.dns.addresses(name) == {*addresses})
+        assert all(east.dns.addresses(name) == {*addresses} for _ in range(10))
+
+    there = east.export("moves", address="10.2.0.6")
+    east.here.register("moves", id="here", address="10.1.0.6")
+    shows("moves.query", "10.1.0.6")
+    east.here.maint("moves/here")
+    shows("moves.query", "10.2.0.6")
+    shows("moves.service.west", "10.2.0.6")
+    there.close()
+    shows("moves.service.west")
+    shows("moves.query")
+    assert summary(east.dns.ask("moves.query")) == ("NOERROR", [])
+    east.export("moves", address="10.2.0.7")
+    shows("moves.query", "10.2.0.7")
+
+
+@contextmanager
+def paused(agent):
+    agent.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        agent.process.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
+def test_queries_that_wait_delay_no_others_and_leave_room_for_names_in_use(east, kind):
+    agent = east.sites["east"]["a"]
+    tcp = kind == socket.SOCK_STREAM
+    names = [f"r{it}.service.west" for it in range(5)] + ["v2.web.service.west", "web.service"]
+
+    def answers(count):
+        frames = (
+            reader.read(int.from_bytes(reader.read(2))) if tcp else client.recv(2_000)
+            for _ in range(count)
+        )
+        found = map(dns.message.from_wire, frames)
+        return {it.question[0].name[0].decode(): dns.rcode.to_text(it.rcode()) for it in found}
+
+    with (
+        DnsDoor(agent.socket, module="tests.doors.datacenters.few_places") as door,
+        socket.socket(type=kind) as client,
+        client.makefile("rb") as reader,
+    ):
+        client.settimeout(DEADLINE)
+        client.connect(("127.0.0.1", door.ready().port))
+        assert door.addresses("v2.web.service.west") == {"10.2.0.1"}
+        with paused(agent):
+            for name in names:
+                query = dns.message.make_query(f"{name}.consul", "A")
+                client.send(query.to_wire(prepend_length=tcp))
+            if tcp:
+                client.shutdown(socket.SHUT_WR)
+            early = answers(3)
+        late = answers(4)
+        door.stop()
+
+    assert early == {"web": "NOERROR", "r3": "SERVFAIL", "r4": "SERVFAIL"}
+    assert late == {"v2": "NOERROR"} | dict.fromkeys(("r0", "r1", "r2"), "NXDOMAIN")
+
+
+def test_random_names_make_few_views(east, monkeypatch):
+    """Names that exist are found all the same, and then get a view of their own."""
+    monkeypatch.setattr(remote, "GUESSES_MAX", 3)
+    asked, ask = set(), remote.Remotes._list
+    monkeypatch.setattr(remote.Remotes, "_list", lambda *it: asked.update(it[2]) or ask(*it))
+
+    async def run():
+        remotes = remote.Remotes(east.sites["east"]["a"].socket)
+
+        async def ports(name):
+            found = await remotes.find("west", [name], lambda it: it.instances)
+            return [it.port for it in found.named(name)]
+
+        try:
+            assert await asyncio.gather(*(ports(f"r{it}") for it in range(50))) == [[]] * 50
+            assert await ports("web") == [81, 82]
+            assert asked == {"r0", "r1", "r2"}
+            assert await ports("web") == [81, 82]
+            assert "web" in asked
+        finally:
+            await remotes.close()
+
+    asyncio.run(run())
+
+
+@pytest.mark.doors
+@pytest.mark.skipif(not shutil.which("dig"), reason="needs dig")
+@pytest.mark.parametrize("transport", ["+notcp", "+tcp"])
+def test_dig(east, transport):
+    def dig(*question):
+        command = ["dig", "-r", "@127.0.0.1", "-p", str(east.dns.port), "+short", transport]
+        return subprocess.check_output([*command, *question], text=True, timeout=DEADLINE).split()
+
+    *_, port, target = dig("_web._v2.service.west.dc.disco.internal", "SRV")
+    assert (port, dig(target)) == ("81", ["10.2.0.1"])
+    assert dig("only.query.consul") == ["10.2.0.5"]

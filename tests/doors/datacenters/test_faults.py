@@ -1,0 +1,63 @@
+"""What the doors answer while another datacenter cannot be reached."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import dns.rcode
+
+from tests.agent.harness import wait_until
+from tests.doors.datacenters.east import east_and_west
+from tests.doors.datacenters.test_http import blocked, index_of
+from tests.doors.door import HttpDoor
+from tests.doors.test_dns_answers import summary
+from tests.processes import DEADLINE
+
+STALE = "X-Disco-Stale-Ms"
+
+
+def test_stale_then_unreachable_then_back():
+    with (
+        east_and_west(stale_after="3s", hide_after="8s") as east,
+        ThreadPoolExecutor() as pool,
+        HttpDoor(east.sites["east"]["a"].socket, module="tests.doors.datacenters.patient") as door,
+    ):
+        east.here.register("local", address="10.1.0.1")
+        east.export("web", address="10.2.0.1", port=80)
+        assert east.dns.addresses("web.query") == {"10.2.0.1"}
+        index, woken = blocked(pool, door, "health/service/web")
+        _, missing = blocked(pool, door, "health/service/none")
+
+        east.sites.cut()
+        wait_until(lambda: STALE in door.ask("/v1/instances?service=web&dc=west").headers)
+        for path in ("resolve/web?dc=west", "instances?service=web&failover"):
+            found = door.ask(f"/v1/{path}")
+            assert (found.json[0]["state"], int(found.headers[STALE]) >= 3_000) == ("suspect", True)
+        found = door.ask("/v1/health/service/web?passing&dc=west")
+        assert (len(found.json), index_of(found), woken.done()) == (1, index, False)
+        assert int(found.headers["X-Consul-LastContact"]) >= 3_000
+        assert east.dns.addresses("web.service.west") == {"10.2.0.1"}
+
+        for each in (woken, missing):
+            assert each.result(DEADLINE)[::2] == (500, b"No path to datacenter")
+        found = door.ask("/v1/resolve/web?dc=west")
+        assert (found.status, found.json["error"]["kind"]) == (503, "dc-unreachable")
+        assert "west" in door.ask("/v1/resolve/web?failover").json["error"]["message"]
+        for name in ("web.service.west", "web.query"):
+            assert east.dns.ask(name).rcode() == dns.rcode.SERVFAIL
+        assert summary(east.dns.ask("service.west")) == ("NOERROR", [])
+        assert east.dns.addresses("local.query") == {"10.1.0.1"}
+
+        east.sites.heal()
+        wait_until(lambda: east.dns.addresses("web.service.west") == {"10.2.0.1"})
+        found = door.ask("/v1/health/service/web?dc=west")
+        assert (len(found.json), index_of(found) >= index) == (1, True)
+
+
+def test_no_name_is_denied_while_no_gateway_answers():
+    """The agent has never heard which datacenters there are."""
+    with east_and_west() as east:
+        east.sites["east"]["g1"].kill()
+        names = ("web.service.west", "west", "web.query")
+        with ThreadPoolExecutor() as pool:
+            codes = [it.rcode() for it in pool.map(east.dns.ask, names)]
+
+    assert codes == [dns.rcode.SERVFAIL] * 3
