@@ -13,7 +13,7 @@ from aiohttp import web
 
 from discoagent.consul.names import service_name
 from discoagent.doors.follower import Subscriber
-from discoagent.doors.http.answers import STALE_HEADER, Query, dump
+from discoagent.doors.http.answers import STALE_HEADER, Query, dump, in_turns
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.catalog import Catalog
@@ -81,7 +81,12 @@ class _Frozen:
         return self._indexes.of((self.datacenter, name), self._contents[name])
 
     async def wait_change(self, service: str | None, after: int, timeout: float) -> int:  # noqa: ASYNC109
-        return self.index if service is None else self.service_index(service)
+        if service is None:
+            return self.index
+        if service not in self._contents:  # in turns, because a service may be large
+            shown = [_shown(it) async for it in in_turns(self._snapshot.named(service))]
+            self._contents[service] = hash(tuple(shown))
+        return self.service_index(service)
 
     def subscribe(self, subscriber: Subscriber) -> Callable[[], None]:
         return lambda: None
