@@ -180,6 +180,7 @@ def test_events_from_a_door_that_starts_before_the_agent() -> None:
         assert (early.response.status, early.response.headers["Content-Type"]) == (200, STREAM_TYPE)
         assert early.response.readline() == b": the agent is away\n"
         assert door.ask("/v1/services").status == 503
+        assert door.ask("/v1/watch?dc=east&from=x").status == 503  # it may be the own
         assert "Host 'a'" in told_to_reconnect(door, Host="a")  # it does not know its node yet
         with start_agent(directory) as agent:
             early.next("synced")

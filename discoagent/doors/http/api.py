@@ -350,6 +350,8 @@ class EventStreams:
         token = request.headers.get("Last-Event-ID") or query.one("from") or None
         services, expression = query.all("service"), query.one("filter")
         dc = other_datacenter(self._follower, query)
+        if dc and not self._follower.status:  # it may turn out to be the own
+            raise AgentUnavailable("the agent has not answered yet")
         if dc and token:
             raise refuse_together("from", "dc")
         if len(self._tasks) >= STREAMS_MAX:
