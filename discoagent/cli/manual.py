@@ -22,7 +22,7 @@ from discoagent.errors import NoInstance
 
 CONFIGURATION, OUTPUTS = "agent.toml", "outputs"  # made from the file of `init`, and the schemas
 PAGES = (
-    *("concepts", "services", "integrations", "operating"),
+    *("concepts", "services", "integrations", "operating", "datacenters"),
     *(CONFIGURATION, OUTPUTS, "consul", "compatibility", "protocol"),
     *("http", "dns", "containers", "local-api", "reference", "limits"),
 )

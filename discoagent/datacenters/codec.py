@@ -31,7 +31,7 @@ from discoagent.core.limits import (
 )
 from discoagent.datacenters.limits import (
     ERROR_BYTES_MAX,
-    HOST_BYTES_MAX,
+    PACKED_HOST_BYTES_MAX,
     PAGE_BYTES,
     REMOTES_MAX,
     WANTS_MAX,
@@ -243,6 +243,6 @@ def _read_change(reader: Reader, view: ViewKey) -> Change:
     if view.name not in ("", name):
         raise WireError("reference", f"the view of {view.name} has a change of {name}")
     position = reader.integer("change.incarnation"), reader.integer("change.clock")
-    state, host = reader.choice("change.state", _STATES), reader.blob("host", HOST_BYTES_MAX)
+    state, host = reader.choice("change.state", _STATES), reader.blob("host", PACKED_HOST_BYTES_MAX)
     steps = dict(_rows(reader, "change.steps", PAGE_BYTES, 7, read_step))
     return Change(name, node, position, state, host, steps)

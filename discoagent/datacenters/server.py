@@ -136,7 +136,9 @@ class Server(Generic[A]):
                 behind.append(want)
         updates += self._pages(behind, now)
         asker.refused = {it.view for it in refused}
-        if dated:
+        if any(it.page and it.last for it in updates):  # its dates are those of its first page
+            asker.dated = NEVER
+        elif dated:
             asker.dated = now
         return Answer(ask, now - asker.arrived, tuple(updates), tuple(refused), dated)
 

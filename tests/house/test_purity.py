@@ -71,6 +71,20 @@ def test_the_core_only_computes() -> None:
     assert foreign | used == set()
 
 
+def test_the_protocol_between_datacenters_only_computes() -> None:
+    """Beside the core it needs patterns, and for its codec what `wire` has."""
+    allowed = COMPUTES | {"fnmatch", "msgpack", "sys"}
+    ours = ("discoagent.core", "discoagent.datacenters", "discoagent.wire")
+    foreign = {
+        f"{shown(path)}: {name}"
+        for path in python_files("discoagent/datacenters")
+        for name in imports(path)
+        if not name.startswith(ours) and name not in allowed
+    }
+
+    assert foreign == set()
+
+
 STORY = """
 import sys
 

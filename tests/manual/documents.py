@@ -34,7 +34,7 @@ MANUAL = ROOT / "discoagent" / "manual"
 README = ROOT / "README.md"
 PAGES = (
     *("concepts", "services", "integrations", "operating", "consul", "compatibility", "protocol"),
-    *("http", "dns", "containers", "local-api", "reference", "limits"),
+    *("http", "dns", "containers", "local-api", "reference", "limits", "datacenters"),
 )
 DOCUMENTS = (README, *(MANUAL / f"{name}.md" for name in PAGES))
 

@@ -60,6 +60,15 @@ LIMITS = {
     "a message between agents": "MESSAGE_BYTES_MAX",
     "installed cluster keys": "KEYS_INSTALLED_MAX",
     "quarantine, until the next try": "QUARANTINE",
+    "views of an agent": "VIEWS_MAX",
+    "of these, unused ones without entries": "EMPTY_VIEWS_KEPT",
+    "a view lasts after its last use": "VIEW_LINGER",
+    "a query waits for a new view": "FIRST_WAIT",
+    "views that a gateway imports, or exports": "GATEWAY_VIEWS_MAX",
+    "views that it imports from one datacenter": "WANTS_MAX",
+    "datacenters that a gateway reads": "config/REMOTES_MAX",
+    "addresses of one of them": "config/ADDRESSES_MAX",
+    "a message on the WAN": "datacenters/FRAME_BYTES_MAX",
     "nodes up to which every event has a token": "NODES_TOLD",
     "recent changes of a node that are kept for catching up, at least": "RING_STEPS_MIN",
     "unless they are larger than": "RING_BYTES_MAX",
@@ -289,7 +298,19 @@ def test_counters(part, folders):
     counted |= set(re.findall(r'_count, reason="([a-z-]+)"', text))
     counted |= {f"{it}-unknown" for it in re.findall(r'\b_unknown[(]"(\w+)"', text)}
 
-    assert explained(section("reference", part)) == counted - {"router", "dealer"}
+    assert explained(section("reference", part)) == counted - {
+        "router",
+        "dealer",
+        "wan-router",
+        "wan-dealer",
+    }
+
+
+def test_counters_of_other_datacenters():
+    text = "".join(sources("datacenters").values())
+    counted = re.findall(r'counters\["(\w+)", "([\w-]+)"\]', text)
+
+    assert explained(section("reference", "remote")) == set(map(".".join, counted))
 
 
 def test_counters_of_messages():

@@ -83,6 +83,7 @@ def test_members(agent: AgentProcess, asker: Raw) -> None:
         "labels": {},
         "key": None,
         "quarantined": None,
+        "gateway": False,
         "checks": [],
         "maint": None,
     }
