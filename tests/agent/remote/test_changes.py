@@ -1,6 +1,5 @@
 """Real agents of two datacenters, while their settings change or their WAN fails."""
 
-
 import pytest
 
 from discoagent import Disco
