@@ -206,7 +206,7 @@ class ApiServer:
 
     def _list(self, caller: Caller, call: operations.ListCall) -> None:
         def answer(queries: EntryQueries, quality: Quality) -> None:
-            self.pages(caller, pages_of(queries.spread(call), call.filter), quality())
+            self.pages(caller, queries.listed(call), quality())
 
         def fail_over() -> None:
             self._datacenters.fail_over(self._later(caller), call, self.quality, answer)
@@ -377,8 +377,9 @@ class ApiServer:
         services, topics = (
             None if names is None else frozenset(names) for names in (call.services, call.topics)
         )
-        scope = Scope(services, topics, call.filter, self._datacenters.remote_name(call.dc) or "")
-        if scope.datacenter:
+        scope = Scope(services, topics, call.filter)
+        if (dc := self._datacenters.remote_name(call.dc)) is not None:
+            scope = scope._replace(datacenter=dc, any_case=call.any_case)
             self._datacenters.watch(self, caller, call, scope)
             return
         watch = self._watches.open(

@@ -240,7 +240,7 @@ def _read_change(reader: Reader, view: ViewKey) -> Change:
         return key, (Entry(view.kind, name, key, owner, body) if present else None, cause)
 
     name, node = sys.intern(read_name("change.name")), sys.intern(reader.name("change.node"))
-    if view.name not in ("", name):
+    if view.name and view != ViewKey.of(view.datacenter, view.kind, name):
         raise WireError("reference", f"the view of {view.name} has a change of {name}")
     position = reader.integer("change.incarnation"), reader.integer("change.clock")
     state, host = reader.choice("change.state", _STATES), reader.blob("host", PACKED_HOST_BYTES_MAX)

@@ -39,6 +39,9 @@ class Exporter:
         self._matches: dict[Kind, Callable[[str], object]] = {}
         self._filled: dict[str, dict[tuple[Export, SliceKey], None]] = {}  # slices with entries
         self._described: dict[str, Standing | None] = {}  # of their nodes, at the last tick
+        self._spellings: dict[str, set[str]] = {}  # of services, other than in lower case
+        for name in replica.names(Kind.SERVICE):
+            self._spelt(name, present=True)
 
     def export(self, patterns: Mapping[Kind, Iterable[str]], now: float) -> None:
         """Export the services and topics that match these patterns from now on, and no others."""
@@ -56,21 +59,21 @@ class Exporter:
 
     def refusal(self, key: ViewKey) -> Refusal | None:
         """Return why a view is not served. What is not exported is served as empty."""
-        return None if key.datacenter == self._datacenter else Refusal.UNKNOWN
+        return None if key == ViewKey.of(self._datacenter, key.kind, key.name) else Refusal.UNKNOWN
 
     def follow(self, events: Iterable[EntryEvent], now: float) -> None:
         """Process all events of one call of the replica."""
         tables = self.shelf.tables
-        if not tables:
-            return
         changed: dict[tuple[Export, SliceKey], None] = {}
         for _, node, entry, before, cause, _ in events:
             about = entry or before
             assert about is not None
-            if not self._exports(about.kind, about.name):
+            if about.kind is Kind.SERVICE:
+                self._spelt(about.name, present=entry is not None)
+            if not tables or not self._exports(about.kind, about.name):
                 continue
             for name in (about.name, ""):
-                if table := tables.get(ViewKey(self._datacenter, about.kind, name)):
+                if table := tables.get(ViewKey.of(self._datacenter, about.kind, name)):
                     changed[table, _put(table, node, about, entry, cause)] = None
         self._describe(changed, now)
 
@@ -89,6 +92,18 @@ class Exporter:
                 table.wake()
             table.date, table.steady_date = steadiness.date, steadiness.steady_date
 
+    def _spelt(self, service: str, *, present: bool) -> None:
+        """Note that a service has an instance, or has lost one."""
+        folded = service.lower()
+        if folded == service:
+            return
+        spellings = self._spellings.setdefault(folded, set())
+        spellings.add(service)
+        if not present and not self._replica.some(Kind.SERVICE, service, None, 1):
+            spellings.remove(service)
+        if not spellings:
+            del self._spellings[folded]
+
     def _exports(self, kind: Kind, name: str) -> bool:
         return kind in self._matches and bool(self._matches[kind](name))
 
@@ -102,7 +117,8 @@ class Exporter:
         """Add the exported names that a table has no slices of."""
         _, kind, name = table.key
         known = {name for name, _ in table.slices}
-        names = [name] if name else self._replica.names(kind)
+        others = self._spellings.get(name, ()) if kind is Kind.SERVICE else ()
+        names = [name, *others] if name else self._replica.names(kind)
         names = [it for it in names if it not in known and self._exports(kind, it)]
         places = self._replica.places(kind, names) if names else ()
         added = {(table, _put(table, node, it, it, UNKNOWN)): None for _, _, node, it in places}

@@ -17,11 +17,19 @@ NOWHERE: Position = (0, 0)
 
 
 class ViewKey(NamedTuple):
-    """The services or the topics of a datacenter: one by its name, or all if that is empty."""
+    """The services or the topics of a datacenter: one by its name, or all if that is empty.
+
+    The view of a service has all spellings of its name, because DNS and Consul ignore case.
+    """
 
     datacenter: str
     kind: Kind
     name: str = ""
+
+    @classmethod
+    def of(cls, datacenter: str, kind: Kind, name: str) -> "ViewKey":
+        """Return the key of the view that has this name."""
+        return cls(datacenter, kind, name.lower() if kind is Kind.SERVICE else name)
 
 
 class Cursor(NamedTuple):

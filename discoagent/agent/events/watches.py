@@ -313,30 +313,33 @@ class Watches:
             return
         entry = logged.event.entry or logged.event.before
         assert entry is not None
-        self._publish(logged, "", ((entry.kind, None), (entry.kind, entry.name)))
+        of_all = self._by_group.get(("", (entry.kind, None)), ())
+        self._publish(logged, chain(of_all, self._by_group.get(("", (entry.kind, entry.name)), ())))
 
     def publish_remote(self, datacenter: str, group: Group, events: Iterable[EntryEvent]) -> None:
         """Send the events of one view of another datacenter to its watches."""
-        if (datacenter, group) in self._by_group:
-            now = self._wall_ms()
-            for event in events:
-                logged = LoggedEvent(0, event.cause.at or now, event, None)
-                self._publish(logged, datacenter, (group,))
+        if (feeds := self._by_group.get((datacenter, group))) is None:
+            return
+        now = self._wall_ms()
+        for event in events:
+            entry = event.entry or event.before
+            assert entry is not None
+            logged = LoggedEvent(0, event.cause.at or now, event, None)
+            self._publish(logged, (it for it in feeds if it.scope.concerns(entry)))
 
-    def _publish(self, logged: LoggedEvent, datacenter: str, groups: Iterable[Group]) -> None:
+    def _publish(self, logged: LoggedEvent, feeds: Iterable[Feed]) -> None:
         packed: dict[tuple[bool, bool], bytes | Unfiltered] = {}
-        for group in groups:
-            for feed in self._by_group.get((datacenter, group), ()):
-                if not feed.idle and not feed.reading:
-                    continue
-                key = (feed.scope.wanted is None, not datacenter and self._wants_token(feed))
-                if (event := packed.get(key)) is None:
-                    event = packed[key] = self._pack(feed, logged, with_token=key[1])
-                for watch in feed.add(event):
-                    self._schedule(watch)
-                self._added[feed.uid] += 1
-                if self._added[feed.uid] > PENDING_PER_USER // 2:
-                    self._shorten(feed.uid)
+        for feed in feeds:
+            if not feed.idle and not feed.reading:
+                continue
+            key = (feed.scope.wanted is None, not feed.scope.datacenter and self._wants_token(feed))
+            if (event := packed.get(key)) is None:
+                event = packed[key] = self._pack(feed, logged, with_token=key[1])
+            for watch in feed.add(event):
+                self._schedule(watch)
+            self._added[feed.uid] += 1
+            if self._added[feed.uid] > PENDING_PER_USER // 2:
+                self._shorten(feed.uid)
 
     def caught_up(self) -> None:
         """Report that the agent knows everything again that its previous incarnation knew."""

@@ -43,6 +43,7 @@ class ListCall(NamedTuple):
     wait_ms: int = 0
     dc: str | None = None
     failover: bool = False
+    any_case: bool = False
 
 
 class GetCall(NamedTuple):
@@ -223,6 +224,7 @@ class WatchCall(NamedTuple):
     filter: Filter | None = None
     dc: str | None = None
     resumed: bool = False
+    any_case: bool = False
 
 
 class SeenCall(NamedTuple):
@@ -420,7 +422,7 @@ def _at(ms: int, **arguments: Any) -> AtCall:
 
 OPERATIONS: Mapping[str, Operation] = {
     "hello": Operation(HelloCall, {}),
-    "list": Operation(ListCall, {**_LIST, **_DC, "failover": rules.flag}),
+    "list": Operation(ListCall, {**_LIST, **_DC, "failover": rules.flag, "any_case": rules.flag}),
     "at": Operation(_at, {"ms": rules.number, **_LIST}),
     "history": Operation(
         HistoryCall,
@@ -542,6 +544,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "seen": rules.number,
             "kept": rules.flag,
             "resumed": rules.flag,
+            "any_case": rules.flag,
             **_DC,
             "filter": rules.or_none(_filter),
             **_WAIT,

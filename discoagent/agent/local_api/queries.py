@@ -46,17 +46,22 @@ Group = tuple[Kind, str | None]
 class Scope(NamedTuple):
     """The services and topics of a watch; an empty set means all, None means none.
 
-    `wanted` is a filter for instances; `datacenter` is empty for the own one.
+    `wanted` is a filter for instances; `datacenter` is empty for the own one. In another, the
+    services may be meant in `any_case`.
     """
 
     services: frozenset[str] | None = frozenset()
     topics: frozenset[str] | None = None
     wanted: Filter | None = None
     datacenter: str = ""
+    any_case: bool = False
 
     def groups(self) -> list[Group]:
-        """Return the groups in this scope."""
-        named = [(Kind.SERVICE, self.services), (Kind.PRESENCE, self.topics)]
+        """Return the groups in this scope; in another datacenter they are its views."""
+        services = self.services
+        if services and self.datacenter:
+            services = frozenset(map(str.lower, services))
+        named = [(Kind.SERVICE, services), (Kind.PRESENCE, self.topics)]
         return [
             (kind, name) for kind, names in named if names is not None for name in names or (None,)
         ]
@@ -64,6 +69,8 @@ class Scope(NamedTuple):
     def concerns(self, entry: Entry) -> bool:
         """Return whether this entry belongs to one of the services or topics."""
         names = self.topics if entry.kind is Kind.PRESENCE else self.services
+        if self.any_case and entry.kind is Kind.SERVICE and names:
+            return entry.name.lower() in map(str.lower, names)
         return entry.shown and names is not None and (not names or entry.name in names)
 
     def shows(self, node: str, entry: Entry) -> bool:
@@ -258,6 +265,10 @@ class EntryQueries:
         self._visible = visible
         self._me = me
         self._reason = reason
+
+    def listed(self, call: ListCall) -> Iterator[list[Row]]:
+        """Yield the pages of the answer to `list`."""
+        return pages_of(self.spread(call), call.filter)
 
     def spread(self, call: ListCall) -> Iterator[list[Row]]:
         """Yield the rows for `list` as they are now, in parts, some of them empty."""

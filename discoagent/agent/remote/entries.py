@@ -1,8 +1,11 @@
 """The entries of remote views, in the form in which queries read those of the replica."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice
 
+from discoagent.agent.local_api.operations import ListCall
+from discoagent.agent.local_api.queries import EntryQueries, Scope
+from discoagent.agent.local_api.rows import Row, RowFormat
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import Entry, Kind
 from discoagent.core.index import PART_ENTRIES, Place, Shown, in_order
@@ -10,7 +13,7 @@ from discoagent.datacenters.view import View
 
 
 class ViewEntries:
-    """A `Visible`. Its views are those of a request, so each has only names that were asked for."""
+    """A `Visible`. Its views are those of a request: they have its names in each spelling."""
 
     def __init__(self, views: Sequence[View], *, stale: bool) -> None:
         """The usable instances of stale views are `suspect`."""
@@ -26,13 +29,14 @@ class ViewEntries:
     ) -> Iterator[list[Place]]:
         """Yield the places of the present entries in order, in parts."""
         views = [view for view in self._views if view.key.kind is kind]
+        names = frozenset(names)
         if sum(view.size for view in views) > PART_ENTRIES:
-            return in_order(self.parts(kind, node), frozenset(names))
+            return in_order(self.parts(kind, node), names)
         places = [
             (name, entry_id, holder, entry)
             for view in views
             for (name, holder), it in view.slices.items()
-            if node in (None, holder)
+            if node in (None, holder) and (not names or name in names)
             for entry_id, entry in it.entries.items()
         ]
         places.sort()
@@ -72,3 +76,21 @@ class ViewEntries:
             for key, it in view.slices.items()
             if name in (None, key[0]) and node in (None, key[1])
         )
+
+
+class ViewQueries(EntryQueries):
+    """The queries of the views of a request. With `any_case` all that these have is meant."""
+
+    def __init__(
+        self, entries: ViewEntries, rows: RowFormat, reason: Callable[[str, str], str]
+    ) -> None:
+        super().__init__(entries, rows, "", reason)
+
+    def spread(self, call: ListCall) -> Iterator[list[Row]]:
+        """Yield the rows for `list`."""
+        return super().spread(call._replace(services=()) if call.any_case else call)
+
+    def shown(self, scope: Scope, node: str | None = None) -> Iterable[Shown | None]:
+        """Return the present entries for a watch."""
+        every = scope.any_case and scope.services
+        return super().shown(scope._replace(services=frozenset()) if every else scope, node)

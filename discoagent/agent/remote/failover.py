@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 
 from discoagent.agent.local_api.operations import ListCall
-from discoagent.agent.local_api.queries import EntryQueries, pages_of
+from discoagent.agent.local_api.queries import EntryQueries
 from discoagent.agent.local_api.replies import Later, Quality, Reading
 from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.views import READABLE, Views
@@ -49,7 +49,7 @@ class Failover:
         by_distance = not self._driver.settings.failover
         if by_distance:
             self._federation.want_directory(self._driver.now())
-        if _finds(local, call):
+        if any(local.listed(call)):
             then(local, quality)
             # The views are held all the same: they may be needed when the WAN is down, too.
             with suppress(InvalidRequest):
@@ -62,7 +62,7 @@ class Failover:
 
     def _candidates(self, call: ListCall) -> Sequence[View]:
         names = self._driver.settings.failover or self._federation.nearest(self._driver.now())
-        return self._views.pinned(ViewKey(it, Kind.SERVICE, call.services[0]) for it in names)
+        return self._views.pinned(ViewKey.of(it, Kind.SERVICE, call.services[0]) for it in names)
 
     def _decided(self, views: Sequence[View], call: ListCall, now: float) -> bool:
         """Return whether no view that is loading could change the outcome."""
@@ -75,8 +75,4 @@ class Failover:
         return True
 
     def _has(self, view: View, call: ListCall) -> bool:
-        return _finds(self._views.reading([view])[0], call)
-
-
-def _finds(queries: EntryQueries, call: ListCall) -> bool:
-    return any(pages_of(queries.spread(call), call.filter))
+        return any(self._views.reading([view])[0].listed(call))

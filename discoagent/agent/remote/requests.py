@@ -7,12 +7,12 @@ from typing import Any
 
 from discoagent.agent.events.watches import OpenWatch, RemoteEntries, Watches
 from discoagent.agent.local_api.operations import WatchCall
-from discoagent.agent.local_api.queries import EntryQueries, Scope
+from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.replies import Caller, Later, Reading, Replies
 from discoagent.agent.operator.findings import Finding
 from discoagent.agent.remote import reports
 from discoagent.agent.remote.driver import FederationDriver
-from discoagent.agent.remote.entries import ViewEntries
+from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.agent.remote.failover import Failover
 from discoagent.agent.remote.views import Views
 from discoagent.core.entry import Kind
@@ -36,7 +36,7 @@ class RemoteRequests:
         self, later: Later, dc: str, kind: Kind, names: Collection[str], then: Reading
     ) -> None:
         """Run a query for these names, or all. A view that is new is waited for."""
-        views = self._views.pinned(ViewKey(dc, kind, name) for name in sorted(set(names)) or [""])
+        views = self._views.pinned(sorted({ViewKey.of(dc, kind, it) for it in names or [""]}))
 
         def answer() -> None:
             self._views.check(views)
@@ -72,9 +72,7 @@ class RemoteRequests:
         dc = scope.datacenter
         groups = sorted((kind, name or "") for kind, name in scope.groups())
         views = self._views.pinned(ViewKey(dc, *group) for group in groups)
-        queries = EntryQueries(
-            ViewEntries(views, stale=False), self._views.rows(dc), "", lambda *_: ""
-        )
+        queries = ViewQueries(ViewEntries(views, stale=False), self._views.rows(dc), lambda *_: "")
         remote = RemoteEntries(queries.rows, queries.shown, partial(self._views.unpin, views))
         name, number, asker = caller
         try:

@@ -7,7 +7,7 @@ from discoagent.agent.local_api.replies import Quality
 from discoagent.agent.local_api.rows import RowFormat
 from discoagent.agent.remote import reports
 from discoagent.agent.remote.driver import FederationDriver
-from discoagent.agent.remote.entries import ViewEntries
+from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.core.entry import Entry
 from discoagent.core.peer import NEVER
 from discoagent.datacenters.limits import FIRST_WAIT, VIEWS_MAX
@@ -105,10 +105,9 @@ class Views:
         quality = {"partial": False, "datacenter": dc, "age_ms": round(age * 1000)}
         if stale:
             quality["stale_ms"] = quality["age_ms"]
-        queries = EntryQueries(
+        queries = ViewQueries(
             ViewEntries(views, stale=stale),
             RowFormat(dc, _hosts(views)),
-            "",
             lambda _node, _state: f"no news from {dc} for {age:.1f} s",
         )
         return queries, lambda: quality
@@ -118,7 +117,7 @@ class Views:
 
         def host(node: str, entry: Entry) -> bytes | None:
             for name in (entry.name, ""):
-                view = self._shelf.tables.get(ViewKey(dc, entry.kind, name))
+                view = self._shelf.tables.get(ViewKey.of(dc, entry.kind, name))
                 if view is not None and (it := view.slices.get((entry.name, node))) and it.host:
                     return it.host
             return None
@@ -128,11 +127,12 @@ class Views:
 
 def _hosts(views: Sequence[View]) -> Callable[[str, Entry], bytes | None]:
     """Return a function for the host of an entry's node; it may be called after later changes."""
-    slices = {view.key.name: view.slices for view in views}
-    of_all = slices.get("")
+    slices = {view.key: view.slices for view in views}
+    dc, only = views[0].key.datacenter, views[0].slices if len(views) == 1 else None
 
     def host(node: str, entry: Entry) -> bytes | None:
-        it = (slices[entry.name] if of_all is None else of_all).get((entry.name, node))
+        of_view = slices[ViewKey.of(dc, entry.kind, entry.name)] if only is None else only
+        it = of_view.get((entry.name, node))
         return (it.host or None) if it else None
 
     return host

@@ -74,6 +74,24 @@ def test_a_watch_has_each_change_with_its_cause(sites, west, node):
     assert seen[-1].before.datacenter == "west"
 
 
+def test_names_match_exactly_unless_any_case_is_asked_for(east, west):
+    west.register("api-Mixed", port=1, **STATIC)
+    west.ask("seen", wait_ms=20_000)
+    exact = east.watch("api-mixed", dc="west")
+    loose = east.watch("API-MIXED", dc="west", any_case=True)
+    assert (exact.present(), len(loose.present())) == ([], 1)
+
+    for service in ("api-MIXED", "api-mixed"):
+        west.register(service, port=2, **STATIC)
+
+    assert [next(loose).instance.service for _ in range(2)] == ["api-MIXED", "api-mixed"]
+    assert next(exact).instance.service == "api-mixed"
+    assert [it.service for it in east.list("api-Mixed", "web-none", dc="west")] == ["api-Mixed"]
+    assert len(east.list("api-mixed", dc="west", any_case=True)) == 3
+    assert len(east.list("Api-mixed", failover=True, any_case=True)) == 3
+    assert east.list("Api-mixed", failover=True) == []
+
+
 def test_what_is_not_exported_does_not_exist(east, west):
     for service in ("secret", "api-open"):
         west.register(service, port=5, **STATIC)
