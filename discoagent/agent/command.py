@@ -32,6 +32,7 @@ from discoagent.config import config
 from discoagent.config.config import Config, ConfigError, DoorPlace
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
+from discoagent.model.cluster_key import ClusterKey
 from discoagent.system import logs, streams
 from discoagent.system.systemd import Manager
 
@@ -189,8 +190,7 @@ def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
 
 
 def _check_files(loaded: Config) -> int:
-    """Print all errors in the key file and the service files; return the exit code."""
-    from discoagent.agent.keyring import read_key_file
+    """Print all errors in the key files and the service files; return the exit code."""
     from discoagent.agent.registry.declarations import Problem
     from discoagent.agent.registry.service_reader import read_all
 
@@ -201,20 +201,39 @@ def _check_files(loaded: Config) -> int:
             service.uid(os.geteuid())
         except DiscoError as error:
             problems.append(Problem(service.file, service.line, error.field, error.message))
+    refusals = _check_keys(loaded, warnings)
     for warning in warnings:
         click.echo(f"warning: {warning}", err=True)
     code = OK
-    try:
-        read_key_file(loaded)
-    except DiscoError as error:
-        click.echo(f"discoagent: {error}", err=True)
-        code = error.code
+    for refusal in refusals:
+        click.echo(f"discoagent: {refusal}", err=True)
+        code = code or refusal.code
     for problem in problems:
         click.echo(f"discoagent: {problem}", err=True)
         code = code or CONFIGURATION
     if code == OK:
         click.echo("the configuration is valid")
     return code
+
+
+def _check_keys(loaded: Config, warnings: list[str]) -> list[DiscoError]:
+    """Return the errors in the key files of the cluster and of the WAN, and add to `warnings`."""
+    from discoagent.agent.keyring import read_key_file
+
+    refusals: list[DiscoError] = []
+    keys: list[ClusterKey] = []
+    try:
+        keys += read_key_file(loaded)
+    except DiscoError as error:
+        refusals.append(error)
+    if loaded.gateway is not None:
+        from discoagent.agent.remote.wan import check_keys
+
+        try:
+            warnings += check_keys(loaded.gateway, keys)
+        except DiscoError as error:
+            refusals.append(error)
+    return refusals
 
 
 def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:

@@ -83,6 +83,8 @@ class Supervisor:
         try:
             check_release(directory.path)  # before any file is written
             self._keyring = Keyring(self.config, directory.path, self._clock.wall_ms)
+            for warning in self._check_gateway(self.config, ()):
+                _log.warning("%s", warning)
             store = self._open_store(directory)
             try:
                 self._keyring.load_node_key()
@@ -261,10 +263,7 @@ class Supervisor:
             _log_reload(problems, warnings, changed, restart)
         if not problems:
             if not dry_run:
-                self.config = reloaded(self.config, new)
-                self._keyring.use_file(keys, insecure=self.config.insecure)
-                logs.set_level(self.config.log_level)
-                incarnation.reconfigure(self.config)
+                problems = self._apply(incarnation, new, keys)
             files = incarnation.registry.services
             outcome = await files.apply_in_turns(dry_run=dry_run, actor=actor)
             services = outcome.to_json()
@@ -280,6 +279,34 @@ class Supervisor:
             "warnings": warnings,
         }
 
+    def _apply(
+        self, incarnation: Incarnation, new: Config, keys: tuple[ClusterKey, ...]
+    ) -> list[str]:
+        """Put a checked configuration in force; return the problems that have arisen since."""
+        former, self.config = self.config, reloaded(self.config, new)
+        self._keyring.use_file(keys, insecure=self.config.insecure)
+        logs.set_level(self.config.log_level)
+        try:
+            incarnation.reconfigure(self.config)
+        except DiscoError as error:  # a key file of the WAN has changed again, or its port is taken
+            self.config = replace(self.config, gateway=former.gateway)
+            _log.error("gateway not reloaded: %s", error)
+            return [error.message]
+        return []
+
+    def _check_gateway(self, config: Config, keys: Collection[ClusterKey]) -> list[str]:
+        """Raise DiscoError if the gateway could not start or change; else return warnings.
+
+        `keys` are cluster keys that are about to be used.
+        """
+        if config.gateway is None:
+            return []
+        from discoagent.agent.remote import wan  # only a gateway needs its memory
+
+        if self.config.gateway is None:
+            wan.check_listen(config.gateway)
+        return wan.check_keys(config.gateway, {*keys, *filter(None, self._keyring.keys.cluster)})
+
     async def _read_again(self) -> tuple[Config, tuple[ClusterKey, ...], list[str]]:
         """Return the configuration, the keys of its key file, and the problems.
 
@@ -287,7 +314,9 @@ class Supervisor:
         """
         try:
             new = await asyncio.to_thread(self._load)  # large files must not delay heartbeats
-            return new, self._keyring.read_file(new), []
+            keys = self._keyring.read_file(new)
+            warnings = await asyncio.to_thread(self._check_gateway, new, keys)
+            return replace(new, warnings=(*new.warnings, *warnings)), keys, []
         except ConfigError as error:
             return self.config, (), error.problems
         except DiscoError as error:
@@ -296,8 +325,11 @@ class Supervisor:
     async def _addresses(self, peers: Collection[KnownPeer]) -> tuple[endpoints.Endpoint, str]:
         """Return where to listen, and the address at which peers reach this host.
 
-        Raises NoAddressError while the network is not ready for either.
+        Raises NoAddressError while the network is not ready for either, or for the gateway.
         """
+        if self.config.gateway is not None and self.config.gateway.listen is not None:
+            listen = endpoints.parse(self.config.gateway.listen, port_max=65_535)
+            await network.listenable(listen, "gateway.listen")
         bind = endpoints.parse(self.config.bind, field="bind", any_port=True)
         listening = await network.listenable(bind, "bind")
         if self.config.advertise is not None:

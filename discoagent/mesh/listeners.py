@@ -74,10 +74,11 @@ def lend(listener: socket.socket, borrower: "zmq.Socket[bytes]", key: ClusterKey
 
     The connections that it has accepted before end.
     """
+    copy = os.dup(listener.fileno())  # first: if that fails, nothing has changed
     if former := borrower.get_string(zmq.LAST_ENDPOINT).rstrip("\0"):
         borrower.unbind(former)
     serve(borrower, key)
-    borrower.set(zmq.USE_FD, os.dup(listener.fileno()))
+    borrower.set(zmq.USE_FD, copy)
     borrower.bind("tcp://127.0.0.1:0")  # libzmq reads the descriptor's own address
 
 

@@ -64,10 +64,11 @@ class WanSockets:
             if listen is not None:
                 count = partial(self._count, "wan-router")
                 self.port = WanPort(self._context, listen, key, on_ask=on_ask, count=count)
-        except (DiscoError, zmq.ZMQError) as error:
+        except DiscoError:
             self.close()
-            if isinstance(error, DiscoError):
-                raise
+            raise
+        except (OSError, zmq.ZMQError) as error:
+            self.close()
             raise DiscoError(f"gateway.listen: cannot listen on {listen}: {error}") from error
 
     def use(self, key: ClusterKey, remotes: Mapping[Remote, tuple[ClusterKey, ...]]) -> None:

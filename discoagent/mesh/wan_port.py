@@ -8,6 +8,7 @@ A connection that floods is ended, but libzmq keeps its messages until they are 
 its host gets no new connection. If they pile up nevertheless, the ROUTER is replaced.
 """
 
+import contextlib
 import logging
 import resource
 import time
@@ -71,7 +72,7 @@ class WanPort:
         on_ask: Callable[[bytes, bytes], None],
         count: Callable[[str], None],
     ) -> None:
-        """Listen. Raises DiscoError as `listen_alone`, zmq.ZMQError if no descriptor is left.
+        """Listen. Raises DiscoError as `listen_alone`, OSError or ZMQError without descriptors.
 
         `on_ask` gets the id of a connection and a frame, and may raise WireError. `count` gets the
         reason of each dropped frame and failed connection.
@@ -109,8 +110,8 @@ class WanPort:
     def use_key(self, key: ClusterKey) -> None:
         """Admit only gateways with this key. If it is another one, all connections end."""
         if key != self._key:
-            self._key = key
             lend(self._listener, self._router, key)
+            self._key = key
             self._drain.arm()
 
     def tell(self, name: bytes, frame: bytes) -> None:
@@ -142,37 +143,32 @@ class WanPort:
 
     def close(self) -> None:
         """Close everything. The authenticator ends with the context."""
-        self._close_router()
+        for part in (self._monitor, self._drain, self._router):
+            part.close()
         self._listener.close()
 
     def _open(self) -> None:
         router = new_wan_router(self._context)
-        try:
+        with contextlib.ExitStack() as undo:
+            undo.callback(router.close)
             events = ACCEPTED | HANDSHAKE_FAILED
-            self._monitor = Monitor(self._context, router, events, self._on_event, ACCEPT_TURN)
-        except zmq.ZMQError:
-            router.close()
-            raise
-        self._router, self._drain = router, Drain(router, self._take)
+            monitor = Monitor(self._context, router, events, self._on_event, ACCEPT_TURN)
+            undo.callback(monitor.close)
+            lend(self._listener, router, self._key)
+            undo.pop_all()
+        self._router, self._monitor, self._drain = router, monitor, Drain(router, self._take)
         self._skipping = False  # the further parts of a message
-        lend(self._listener, router, self._key)
-
-    def _close_router(self) -> None:
-        self._monitor.close()
-        self._drain.close()
-        self._router.close()
 
     def _replace_router(self) -> None:
         """Drop all queues at once. The askers connect again."""
-        monitor, drain, router = self._monitor, self._drain, self._router
+        former = (self._monitor, self._drain, self._router)
         try:
             self._open()
-        except zmq.ZMQError:  # the next look tries again
+        except (OSError, zmq.ZMQError):  # the next look tries again
             self._count("descriptors")
             return
-        monitor.close()
-        drain.close()
-        router.close()
+        for part in former:
+            part.close()
         self._abandoned = 0
 
     # ---- connections

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 
 import zmq
 
@@ -48,11 +49,15 @@ class Gateway(WanSockets):
     async def echo(self, address, frame=b"hello"):
         """Ask as a gateway does, again on each new connection, until the frame has come back."""
         told, links = len(self.told), 0
-        while frame not in self.told[told:]:
-            await until(lambda n=links: frame in self.told[told:] or len(self.linked) > n)
-            if frame not in self.told[told:]:
+
+        def has_come():
+            nonlocal links
+            if len(self.linked) > links:
                 links = len(self.linked)
                 self.ask("west", address, frame)
+            return frame in self.told[told:]
+
+        await until(has_come)
 
 
 def _valid(frame):
@@ -84,9 +89,13 @@ def mock_gateway(key=KEY, **options):
 
 
 class Relay:
-    """Forwards TCP with a delay each way. A connection that meets a cut stays silent for ever."""
+    """Forwards TCP with a delay each way. A connection that meets a cut stays silent for ever.
 
-    def __init__(self, to, delay=0.0):
+    So does one that has carried `most` bytes in one direction.
+    """
+
+    def __init__(self, to, delay=0.0, most=math.inf):
+        self._most = most
         self.cut = False
         self.accepted = 0
         self._to, self._delay, self._writers = to, delay, []
@@ -112,9 +121,10 @@ class Relay:
         writer.close()
 
     async def _copy(self, reader, writer):
-        later = asyncio.get_running_loop().call_later
-        while (data := await reader.read(65_536)) and not self.cut:
+        later, left = asyncio.get_running_loop().call_later, self._most
+        while (data := await reader.read(65_536)) and not self.cut and left > 0:
+            left -= len(data)
             later(self._delay, lambda it=data: writer.is_closing() or writer.write(it))
-        if self.cut:
+        if data:
             await asyncio.Future()
         later(self._delay, writer.close)
