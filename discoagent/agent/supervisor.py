@@ -260,10 +260,12 @@ class Supervisor:
         warnings = [] if problems else list(new.warnings)
         if not dry_run:
             self._manager.reloading()
+            problems = problems or self._apply(incarnation, reloaded(self.config, new))
             _log_reload(problems, warnings, changed, restart)
         if not problems:
             if not dry_run:
-                problems = self._apply(incarnation, new, keys)
+                self._keyring.use_file(keys, insecure=self.config.insecure)
+                logs.set_level(self.config.log_level)
             files = incarnation.registry.services
             outcome = await files.apply_in_turns(dry_run=dry_run, actor=actor)
             services = outcome.to_json()
@@ -279,19 +281,13 @@ class Supervisor:
             "warnings": warnings,
         }
 
-    def _apply(
-        self, incarnation: Incarnation, new: Config, keys: tuple[ClusterKey, ...]
-    ) -> list[str]:
-        """Put a checked configuration in force; return the problems that have arisen since."""
-        former, self.config = self.config, reloaded(self.config, new)
-        self._keyring.use_file(keys, insecure=self.config.insecure)
-        logs.set_level(self.config.log_level)
+    def _apply(self, incarnation: Incarnation, config: Config) -> list[str]:
+        """Put a checked configuration in force, or return the problem that has arisen since."""
         try:
-            incarnation.reconfigure(self.config)
+            incarnation.reconfigure(config)
         except DiscoError as error:  # a key file of the WAN has changed again, or its port is taken
-            self.config = replace(self.config, gateway=former.gateway)
-            _log.error("gateway not reloaded: %s", error)
             return [error.message]
+        self.config = config
         return []
 
     def _check_gateway(self, config: Config, keys: Collection[ClusterKey]) -> list[str]:

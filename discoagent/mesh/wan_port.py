@@ -37,12 +37,13 @@ from discoagent.model.cluster_key import ClusterKey
 from discoagent.quota import Quota
 from discoagent.wire.fields import WireError
 
-STRANGERS_MAX = 256
-ASKERS_MAX = 4_096  # of which the hosts together get a little less
+STRANGERS_MAX = 256  # each may make libzmq hold a frame
+STRANGERS_PER_HOST_MAX = 64
+ASKERS_MAX = 4_096
 ASKERS_PER_HOST_MAX = 512
 FILES_SHARE = 8  # strangers, and askers, each get at most one in so many of the descriptors
-IDLE_SECONDS = 20.0  # without a valid message; a gateway asks at least every 2 s
-UNREAD_BYTES_MAX = 64 * 1024 * 1024  # of the answers to all askers
+SILENT_ASKER_SECONDS = 20.0  # without a valid message; a gateway asks at least every 2 s
+UNREAD_TELLS_BYTES_MAX = 64 * 1024 * 1024  # of the answers to all askers
 ABANDONED_BYTES_MAX = 128 * 1024 * 1024  # the backlogs of ended connections
 ACCEPT_TURN = 0.005  # seconds: libzmq accepts by itself, and the limits must keep up with it
 HOSTS_LOGGED_MAX = 256
@@ -88,9 +89,10 @@ class WanPort:
         self._strangers = defaultdict[bytes, list[_Caller]](list)  # by host, the oldest first
         self._askers: dict[bytes, _Caller] = {}  # by name
         self._rates = Rates(FRAMES_PER_SECOND)
-        self._unread = UnreadAnswers(UNREAD_BYTES_MAX)
+        self._unread = UnreadAnswers(UNREAD_TELLS_BYTES_MAX)
         self._barred: set[bytes] = set()  # hosts; the authenticator's thread reads it
         self._abandoned = 0  # bytes, since the ROUTER was last empty
+        self._piled_up = False  # they were too many at the last look, and still wait
         self._logged: set[tuple[bytes, str]] = set()
         self._listener = listen_alone(listen, "gateway.listen")
         self.bound = Endpoint(*self._listener.getsockname()[:2])
@@ -132,13 +134,14 @@ class WanPort:
         for caller in list(self._callers.values()):
             if not caller.look():
                 self._forget(caller)
-            elif now - caller.heard_at > IDLE_SECONDS:
+            elif now - caller.heard_at > SILENT_ASKER_SECONDS:
                 self._end(caller, "refused")
         for caller in flooding(self._callers.values()):
             self._bar(caller, "flood", "it sends faster than this gateway reads")
-        if self._abandoned > ABANDONED_BYTES_MAX and self._drain.arm_if_readable():
+        if self._piled_up:
             self._replace_router()
-        elif self._barred or self._abandoned:
+        self._piled_up = self._abandoned > ABANDONED_BYTES_MAX
+        if self._barred or self._abandoned:
             self._drain.arm()  # which lifts the bars if nothing waits
 
     def close(self) -> None:
@@ -192,11 +195,18 @@ class WanPort:
             self._forget(known)
         if peer is None:
             return None
-        if len(self._callers) - self._quota.taken >= self._strangers_max:
-            self._end(max(self._strangers.values(), key=len)[0], "refused")
-        caller = self._callers[descriptor] = _Caller(TcpConnection(descriptor, peer))
+        caller = _Caller(TcpConnection(descriptor, peer))
+        self._make_room(caller.host)
+        self._callers[descriptor] = caller
         self._strangers[caller.host].append(caller)
         return caller
+
+    def _make_room(self, host: bytes) -> None:
+        """End a stranger, if a further one of this host would be too many."""
+        if len(self._strangers.get(host, ())) >= STRANGERS_PER_HOST_MAX:
+            self._end(self._strangers[host][0], "refused")
+        elif len(self._callers) - self._quota.taken >= self._strangers_max:
+            self._end(max(self._strangers.values(), key=len)[0], "refused")
 
     def _prove(self, caller: _Caller) -> None:
         """Count a stranger as an asker, or end it if its host has too many."""
@@ -246,7 +256,7 @@ class WanPort:
             first = self._router.recv(zmq.NOBLOCK, copy=False)
         except zmq.Again:
             self._barred.clear()
-            self._abandoned = 0
+            self._abandoned, self._piled_up = 0, False
             raise
         if self._skipping:
             self._skipping = first.more

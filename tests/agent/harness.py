@@ -232,6 +232,12 @@ class AgentProcess:
         return int(status.split("VmRSS:")[1].split()[0])
 
     @property
+    def peak_kb(self) -> int:
+        """The most memory that the process has had."""
+        status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")
+        return int(status.split("VmHWM:")[1].split()[0])
+
+    @property
     def bind(self) -> str:
         """The address of its ROUTER; the agent must have been ready."""
         line = next(line for line in self.lines if line.startswith("ready "))

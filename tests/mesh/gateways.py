@@ -69,12 +69,20 @@ def _valid(frame):
 @contextlib.contextmanager
 def asker(address, key=KEY, source="127.0.0.1", **options):
     """Yield a bare DEALER with the key, which does not connect a second time."""
-    with raw(zmq.DEALER) as dealer:
+    with raw(zmq.DEALER) as dealer, dealer.get_monitor_socket(zmq.EVENT_DISCONNECTED):
         for name, value in {"RECONNECT_IVL": -1, **options}.items():
             dealer.set(getattr(zmq, name), value)
         curve.dial(dealer, key, curve.NodeKey.new())
         dealer.connect(f"tcp://{source}:0;{address}")
-        yield dealer
+        try:
+            yield dealer
+        finally:
+            dealer.disable_monitor()
+
+
+def has_ended(dealer, seconds=0.0):
+    """Return whether the connection of an `asker` has ended, or does so in this time."""
+    return bool(dealer.get_monitor_socket().poll(seconds * 1000))
 
 
 @contextlib.contextmanager

@@ -165,15 +165,15 @@ async def test_large_questions_beyond_the_rate():
                     )
 
 
-@pytest.mark.parametrize("source", ["127.0.0.1", ELSEWHERE])
+@pytest.mark.parametrize("limit", ["STRANGERS_MAX", "STRANGERS_PER_HOST_MAX"])
 @run
-async def test_many_connections_without_the_key(monkeypatch, source):
+async def test_many_connections_without_the_key(monkeypatch, limit):
     """A new gateway gets through, even from the same host."""
-    monkeypatch.setattr(wan_port, "STRANGERS_MAX", 10)
+    monkeypatch.setattr(wan_port, limit, 10)
     async with serving() as west:
         with contextlib.ExitStack() as stack, Gateway() as north:
             for _ in range(100):
-                stack.enter_context(connect(west, source))
+                stack.enter_context(connect(west))
             await until(lambda: west.counters[REFUSED] == 90)
             assert west.port.connections == 11
             north.read(west.address)
@@ -210,7 +210,7 @@ async def test_idle_connections_end(monkeypatch):
     with Gateway() as west, connect(west), asker(west.address) as dealer:
         dealer.send(b"once")
         await until(lambda: west.asked and west.port.connections == 2)
-        monkeypatch.setattr(wan_port, "IDLE_SECONDS", 0.1)
+        monkeypatch.setattr(wan_port, "SILENT_ASKER_SECONDS", 0.1)
         await until(lambda: west.counters[REFUSED] == 2)
 
         assert west.port.connections == 0
@@ -218,7 +218,7 @@ async def test_idle_connections_end(monkeypatch):
 
 @run
 async def test_an_asker_that_never_reads(monkeypatch):
-    monkeypatch.setattr(wan_port, "UNREAD_BYTES_MAX", 8 * WAN_FRAME_BYTES_MAX)
+    monkeypatch.setattr(wan_port, "UNREAD_TELLS_BYTES_MAX", 8 * WAN_FRAME_BYTES_MAX)
     large = bytes(WAN_FRAME_BYTES_MAX)
     async with serving() as west:
         west.answer = lambda frame: large if frame == b"more" else frame
@@ -247,8 +247,10 @@ async def test_an_asker_that_never_reads(monkeypatch):
 async def test_answers_that_end_the_connection(monkeypatch, messages, reason):
     monkeypatch.setattr(inflow, "BACKLOG_BYTES_MAX", 2_000_000)
     monkeypatch.setattr("discoagent.mesh.wan_link.SILENCE_SECONDS", 2 * DEADLINE)
-    with Gateway() as east, mock_gateway(SNDHWM=0) as (router, address):
-        async with Relay(endpoints.parse(address), most=5_000_000) as relay:
+    # The relay ends last: libzmq aborts a sender that closes as a half-sent message breaks off.
+    async with contextlib.AsyncExitStack() as last:
+        with Gateway() as east, mock_gateway(SNDHWM=0) as (router, address):
+            relay = await last.enter_async_context(Relay(endpoints.parse(address), most=5_000_000))
             east.read(relay.address)
             await until(lambda: east.linked)
             east.ask("west", relay.address, b"first")

@@ -1,7 +1,6 @@
 """What subscribers can cost a whole agent."""
 
 import contextlib
-from pathlib import Path
 
 import pytest
 import zmq
@@ -14,10 +13,6 @@ from tests.mesh.peers import raw
 KEY = ClusterKey(b"k" * 32)
 
 
-def peak_kb(agent):
-    return int(Path(f"/proc/{agent.pid}/status").read_text().split("VmHWM:")[1].split()[0])
-
-
 @pytest.mark.parametrize("key", [None, KEY], ids=["insecure", "keyed"])
 def test_a_flood_of_subscriptions(key):
     """2 MB of distinct ones, even from a host that has the key, would be a tree of 90 MB."""
@@ -28,7 +23,7 @@ def test_a_flood_of_subscriptions(key):
         quick = {"timing.heartbeat_interval": "200ms"}
         agent = stack.enter_context(start_agent(directory, arguments=flags, settings=quick))
         host, _, port = agent.bind.rpartition(":")
-        before = peak_kb(agent)
+        before = agent.peak_kb
         flooder = stack.enter_context(raw(zmq.XSUB))
         flooder.set_hwm(0)
         dial(flooder, key, NodeKey.new())
@@ -42,6 +37,6 @@ def test_a_flood_of_subscriptions(key):
         honest.connect(f"tcp://{host}:{int(port) + 1}")
         assert honest.poll(int(DEADLINE * 1000))
 
-        print(f"{peak_kb(agent) - before} KiB more")
-        assert peak_kb(agent) - before < 20 * 1024
+        print(f"{agent.peak_kb - before} KiB more")
+        assert agent.peak_kb - before < 20 * 1024
         wait_until(lambda: "mesh.pub.flood" in agent.status()["counters"])
