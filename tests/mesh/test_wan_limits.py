@@ -85,6 +85,21 @@ async def test_an_oversized_question():
 
 
 @run
+async def test_another_key_while_a_question_of_many_parts_is_skipped():
+    """libzmq aborts if the rest of a message that is half read goes away."""
+    with Gateway() as east, Gateway() as west, asker(west.address) as dealer:
+        dealer.send_multipart([b""] * 50_000)
+        async with asyncio.timeout(DEADLINE):
+            while not west.port._skipping:
+                await asyncio.sleep(0)
+        west.read(keys=(OTHER_KEY,))
+        east.read(west.address, keys=(OTHER_KEY,))
+        await east.echo(west.address)
+
+        assert west.asked == [b"hello"]
+
+
+@run
 async def test_a_question_of_several_parts():
     async with serving() as west:
         with asker(west.address) as dealer:

@@ -42,10 +42,6 @@ def port(sites):
     return sites.settings["west", "g1"]["gateway"]["listen"]
 
 
-def counted(gateway, name):
-    return gateway.status()["counters"].get("remote", {}).get(name, 0)
-
-
 def withstands(sites, name, abuse):
     """Run `abuse` against a gateway, while it answers and east follows the changes of west."""
     gateway, service = sites[name]["g1"], f"web-{next(_ids)}"
@@ -81,7 +77,8 @@ def test_a_wrong_key(sites, port):
                 until_cut_off(dealer, MIB)
 
     withstands(sites, "west", abuse)
-    wait_until(lambda: counted(sites["west"]["g1"], "wan-router.handshake") >= 200)
+    status = sites["west"]["g1"].status
+    wait_until(lambda: status()["counters"].get("remote.wan-router.handshake", 0) >= 200)
 
 
 def test_garbage_on_many_connections(sites, port):
