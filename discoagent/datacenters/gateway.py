@@ -22,7 +22,7 @@ from discoagent.datacenters.view import Terms
 class Role(NamedTuple):
     """The patterns that a gateway exports, and the addresses of each datacenter that it reads.
 
-    `link_error` returns why the connection to a datacenter's address fails, or "".
+    `link_error` names a datacenter's address and why its connection fails; or returns "".
     """
 
     services: Sequence[str] = ()
@@ -98,7 +98,7 @@ class Gateway:
     def _error(self, source: Source, poll: Poll, now: float) -> str:
         name, address = source
         if now - poll.heard >= self.importer.terms.stale_after:
-            return f"{address}: {self._role.link_error(name, address) or 'no answer'}"
+            return self._role.link_error(name, address) or f"{address} does not answer"
         if poll.datacenter != name:
             return f"{address} is a gateway of {poll.datacenter}, not of {name}"
         return ""

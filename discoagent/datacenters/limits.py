@@ -18,6 +18,7 @@ DIRECTORY_LINGER = 60.0
 VIEWS_MAX = 1_024  # of an agent's clients
 GATEWAY_VIEWS_MAX = 8_192  # that a gateway imports, and as many that it exports
 WANTS_MAX = 2_048  # in one Ask, so also a gateway's views of one datacenter
+NEW_WANTS_MAX = 128  # of these that one answer begins; the rest follows in the next ones
 WANTS_HELD_MAX = 200_000  # in all waiting Asks on one hop
 ASKERS_MAX = 8_192  # on one hop
 EMPTY_VIEWS_KEPT = 128  # unused ones; so random names displace only each other

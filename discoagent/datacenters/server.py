@@ -61,6 +61,7 @@ class Server(Generic[A]):
     def asked(self, name: A, ask: Ask, now: float) -> bool:
         """Hold an Ask in place of the asker's last one; return False if there is no room for it."""
         asker = self._askers.get(name) or Asker()
+        ask = _limited(ask, asker)
         wants = self._wants - asker.wants + len(ask.wants)
         full = name not in self._askers and len(self._askers) >= limits.ASKERS_MAX
         if full or wants > limits.WANTS_HELD_MAX:
@@ -154,3 +155,12 @@ class Server(Generic[A]):
                 update = tables[want.view].update(want, now)
                 size += bytes_of(update.changes)
                 yield update
+
+
+def _limited(ask: Ask, asker: Asker) -> Ask:
+    """Leave out new views beyond a number, so that no Ask takes long. The asker repeats them."""
+    new = [it for it in ask.wants if it.view not in asker.pinned and it.view not in asker.refused]
+    if len(new) <= limits.NEW_WANTS_MAX:
+        return ask
+    later = set(new[limits.NEW_WANTS_MAX :])
+    return ask._replace(wants=tuple(it for it in ask.wants if it not in later))

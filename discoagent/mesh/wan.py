@@ -116,11 +116,6 @@ class WanSockets:
         link = self.links.get((datacenter, address))
         return f"{address} is not configured" if link is None else link.error
 
-    def wrong_key(self, datacenter: str, address: str) -> bool:
-        """Return whether a remote gateway refuses all keys."""
-        link = self.links.get((datacenter, address))
-        return link is not None and link.wrong_key
-
     def close(self) -> None:
         """Close everything, unless that is done. Queued frames are dropped."""
         self._timer.cancel()

@@ -131,8 +131,7 @@ class _Session(Inflow):
 class WanLink:
     """The link to one address of a remote gateway.
 
-    `error` is the reason why it is not connected, else empty. `wrong_key`: a gateway there has
-    refused all keys.
+    `error` is the reason why it is not connected, else empty.
     """
 
     def __init__(
@@ -169,11 +168,6 @@ class WanLink:
         self._pause = 0.0
         self._logged: set[str] = set()  # since a connection last proved to work
         self._begin()
-
-    @property
-    def wrong_key(self) -> bool:
-        """True if a gateway there has refused all keys."""
-        return bool(self._refusing)
 
     def ask(self, frame: bytes) -> None:
         """Queue a frame, unless the link is down or its queue is full."""

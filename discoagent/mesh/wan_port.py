@@ -33,6 +33,7 @@ from discoagent.mesh.sockets import (
     peer_of,
     send_routed,
 )
+from discoagent.mesh.turns import Turns
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.quota import Quota
 from discoagent.wire.fields import WireError
@@ -52,7 +53,7 @@ _log = logging.getLogger("discoagent")
 
 
 class _Caller(Inflow):
-    """A connection to the port. `name` is its routing id, once it has sent a valid message."""
+    """A connection to the port. `name` is its routing id, once it has sent a message."""
 
     def __init__(self, connection: TcpConnection) -> None:
         super().__init__(connection)
@@ -89,6 +90,7 @@ class WanPort:
         self._strangers = defaultdict[bytes, list[_Caller]](list)  # by host, the oldest first
         self._askers: dict[bytes, _Caller] = {}  # by name
         self._rates = Rates(FRAMES_PER_SECOND)
+        self._turns = Turns(self._deliver)
         self._unread = UnreadAnswers(UNREAD_TELLS_BYTES_MAX)
         self._barred: set[bytes] = set()  # hosts; the authenticator's thread reads it
         self._abandoned = 0  # bytes, since the ROUTER was last empty
@@ -138,6 +140,7 @@ class WanPort:
                 self._end(caller, "refused")
         for caller in flooding(self._callers.values()):
             self._bar(caller, "flood", "it sends faster than this gateway reads")
+        self._turns.sweep()
         if self._piled_up:
             self._replace_router()
         self._piled_up = self._abandoned > ABANDONED_BYTES_MAX
@@ -146,7 +149,7 @@ class WanPort:
 
     def close(self) -> None:
         """Close everything. The authenticator ends with the context."""
-        for part in (self._monitor, self._drain, self._router):
+        for part in (self._monitor, self._drain, self._router, self._turns):
             part.close()
         self._listener.close()
 
@@ -270,16 +273,20 @@ class WanPort:
             self._bar(caller, "frames", "it sends messages of several parts")
         elif caller.floods:
             self._bar(caller, "flood", "it sends faster than this gateway reads")
-        elif self._rates.allows(caller.connection, cost_of(len(frame)), time.monotonic()):
-            self._deliver(caller, first.bytes, frame.bytes)
-        else:
+        elif not self._offer(caller, first.bytes, frame.bytes):
             self._count("rate")
 
-    def _deliver(self, caller: _Caller, name: bytes, frame: bytes) -> None:
+    def _offer(self, caller: _Caller, name: bytes, frame: bytes) -> bool:
         if not caller.name:
             caller.name, self._askers[name] = name, caller
+        allowed = self._rates.allows(caller.connection, cost_of(len(frame)), time.monotonic())
+        return allowed and self._turns.offer(caller.host, caller, frame)
+
+    def _deliver(self, caller: _Caller, frame: bytes) -> None:
+        if self._callers.get(caller.connection.descriptor) is not caller:  # it has ended meanwhile
+            return
         try:
-            self._on_ask(name, frame)
+            self._on_ask(caller.name, frame)
         except WireError as error:
             self._count(error.reason)
             self._warn(caller, "invalid", f"an invalid message ({error})")

@@ -135,6 +135,22 @@ def test_a_cursor_beyond_the_log_gets_the_differences_by_a_snapshot(hop):
     ]
 
 
+def test_one_answer_begins_few_views_and_refused_ones_hold_up_no_other(hop, monkeypatch):
+    monkeypatch.setattr(limits, "NEW_WANTS_MAX", 1)
+    views = [hop.importer.shelf.pin(it, 0) for it in (WEB._replace(name="third"), WEB, API)]
+
+    for _ in range(2):
+        hop.round()
+    assert [it.condition(0) for it in views] == [
+        Condition.LIMIT,
+        Condition.FRESH,
+        Condition.LOADING,
+    ]
+    hop.round()
+
+    assert views[2].condition(0) is Condition.FRESH
+
+
 def test_a_refusal_is_told_once_and_not_in_a_loop(hop):
     view = hop.importer.shelf.pin(WEB._replace(name="third"), 0)
 

@@ -93,7 +93,6 @@ async def test_each_failure_has_its_reason_and_is_logged_once(caplog):
             attempts = proxy.accepted
             await until(lambda: proxy.accepted > attempts + 2)
 
-            assert [at for at in reasons if east.wrong_key("west", at)] == [stranger.address]
             assert sorted(warnings(caplog)) == sorted(
                 f"datacenter west: {east.error('west', at)}" for at in reasons
             )
@@ -193,11 +192,11 @@ async def test_a_removed_key_ends_its_connections(side):
             west.read(keys=(OTHER_KEY,))
         else:
             east.read(west.address, keys=(OTHER_KEY,))
-        await until(lambda: east.wrong_key("west", west.address))
+        await until(lambda: "another WAN key" in east.error("west", west.address))
 
         east.read(west.address, keys=(KEY, OTHER_KEY))
         await east.echo(west.address)
-        assert not east.wrong_key("west", west.address)
+        assert not east.error("west", west.address)
 
 
 @run
