@@ -57,6 +57,7 @@ GROUPS: dict[str, dict[str, str]] = {
     },
     "Cluster": {
         "members": "cluster:members",
+        "datacenters": "cluster:datacenters",
         "status": "cluster:status",
         "join": "cluster:join",
         "leave": "cluster:leave",
@@ -107,6 +108,7 @@ MEANT = {
     "maint": "maintenance disable enable",
     "run": "exec start",
     "members": "nodes node peers agents hosts cluster member",
+    "datacenters": "datacenter dc dcs sites regions wan",
     "status": "info state self",
     "leave": "stop quit exit shutdown",
     "forget": "force-leave evict",
@@ -122,7 +124,12 @@ MEANT = {
 }
 """The words of other tools for our commands: the error for each names the command."""
 ALIASES = {word: name for name, words in MEANT.items() for word in words.split()}
-OPTION_ALIASES = {"--json": "-o json", "--wide": "-o wide", "--format": "-o"}
+OPTION_ALIASES = {
+    "--json": "-o json",
+    "--wide": "-o wide",
+    "--format": "-o",
+    "--datacenter": "--dc",
+}
 
 
 class Discoctl(BaseCommand, click.Group):
@@ -316,7 +323,10 @@ def _nearest_option(error: click.NoSuchOption) -> str:
     if error.ctx is None or not error.option_name.startswith("--"):
         return ""
     known = [name for param in error.ctx.command.params for name in param.opts]
-    return nearest(error.option_name, known, OPTION_ALIASES)
+    if error.option_name == "--dc":
+        return "; this command concerns only the own datacenter"
+    aliases = {word: ours for word, ours in OPTION_ALIASES.items() if ours.split()[0] in known}
+    return nearest(error.option_name, known, aliases)
 
 
 def nearest(word: str, known: Iterable[str], aliases: Mapping[str, str]) -> str:

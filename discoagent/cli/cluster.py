@@ -1,4 +1,4 @@
-"""Commands on the agent and its peers: `members status join leave forget ping converged`."""
+"""The agent and its peers: `members datacenters status join leave forget ping converged`."""
 
 from typing import TYPE_CHECKING
 
@@ -14,7 +14,7 @@ from discoagent.cli.command import (
     finish,
     subcommand,
 )
-from discoagent.cli.views import JOINS, MEMBERS, STANDINGS
+from discoagent.cli.views import DATACENTERS, JOINS, MEMBERS, MEMBERS_WITH_GATEWAYS, STANDINGS
 from discoagent.errors import Refused, TimeoutExpired
 
 if TYPE_CHECKING:
@@ -44,7 +44,31 @@ def members(options: GlobalOptions) -> int:
     """
     printer = options.printer()
     with options.disco() as disco:
-        printer.many(disco.members(), MEMBERS)
+        found = disco.members()
+        printer.many(found, MEMBERS_WITH_GATEWAYS if any(it.gateway for it in found) else MEMBERS)
+        return finish(printer, disco)
+
+
+@subcommand(
+    "datacenters",
+    example="discoctl datacenters\ndiscoctl datacenters -o json",
+    exits={5: "the agent is not ready yet: other datacenters may be missing"},
+    formats=output.NAMED,
+)
+def datacenters(options: GlobalOptions) -> int:
+    """List the datacenters: this one first, then the nearest.
+
+    This is the view of the agent on this host, through the gateways of its cluster:
+
+    \b
+    local        the datacenter of this agent
+    reachable    its answers arrive
+    stale        no answer for `remote.stale_after`; --dc shows the last one
+    unreachable  no answer for `remote.hide_after`, or never; --dc fails
+    """
+    printer = options.printer()
+    with options.disco() as disco:
+        printer.many(disco.datacenters(), DATACENTERS)
         return finish(printer, disco)
 
 

@@ -15,7 +15,7 @@ import click
 
 from discoagent.cli import output
 from discoagent.cli.output import Printer
-from discoagent.cli.views import When
+from discoagent.cli.views import When, span
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
 
@@ -33,7 +33,7 @@ EXITS = {
     2: "invalid command line or value; nothing was changed",
     3: "no agent listens on the socket",
     4: "refused: this user or this node may not do that",
-    5: "incomplete: the agent does not know everything yet, or not all nodes answered",
+    5: "incomplete: the agent does not know everything yet, or a node or datacenter is silent",
     6: "conflict: a running owner has the id or the port",
     7: "internal error, or the output cannot be written",
     124: "the agent did not answer in time, or --timeout ended the wait",
@@ -41,6 +41,7 @@ EXITS = {
     141: "the output pipe was closed, for example by `head`",
 }
 NOT_READY = {5: "the agent is not ready yet: the answer may lack instances of other nodes"}
+NOT_READY_OR_SILENT = {5: f"{NOT_READY[5]}; or the datacenter of --dc is stale or unreachable"}
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -200,9 +201,17 @@ def completes(kind: str) -> Completer:
         from discoagent.cli import completion
 
         options = ctx.find_object(GlobalOptions) or GlobalOptions()
-        return completion.names(kind, options.socket, incomplete)
+        return completion.names(kind, options.socket, incomplete, ctx.params.get("dc"))
 
     return complete
+
+
+dc_option = click.option(
+    "--dc",
+    metavar="NAME",
+    help="Ask this datacenter; `discoctl datacenters` lists them.",
+    shell_complete=completes("datacenters"),
+)
 
 
 def among(words: Iterable[str]) -> Completer:
@@ -394,15 +403,26 @@ def usage(message: str, field: str | None = None) -> Never:
     raise InvalidRequest(message, kind="usage", field=field)
 
 
+def outdated(datacenter: str | None, seconds: float) -> str:
+    """Return the remark on an answer that may be so old; `datacenter`: None for the own."""
+    if datacenter is None:
+        reason = "most other nodes are silent, so this agent may be cut off"
+    else:
+        reason = f"datacenter {datacenter} is silent"
+    return f"{reason}: the answer may be {span(1000 * seconds)} old"
+
+
 def finish(printer: Printer, disco: "Disco", code: int = 0) -> int:
     """Return the exit code of a query.
 
-    It is 5 if the agent was not ready when it answered, or if its event log lacks a part of the
-    time that was asked for.
+    It is 5 if the agent was not ready when it answered, if its event log lacks a part of the time
+    that was asked for, or if the answer is a stale one of another datacenter.
     """
     missing = disco.missing
     if disco.partial:
         printer.info("the agent is not ready yet: instances of other nodes may be missing")
+    elif disco.remote is not None and disco.stale is not None:
+        printer.info(outdated(disco.remote, disco.stale))
     elif missing is None:
         return code
     elif missing.since is None:

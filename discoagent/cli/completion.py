@@ -97,32 +97,34 @@ def answer(group: click.Command, variable: str, obj: object) -> int:
     return 0
 
 
-def names(kind: str, socket: str | None, incomplete: str) -> "list[CompletionItem[str]]":
-    """Return the agent's names that begin so; none if it does not answer quickly."""
+def names(
+    kind: str, socket: str | None, incomplete: str, dc: str | None = None
+) -> "list[CompletionItem[str]]":
+    """Return the names of a datacenter that begin so; none if the agent does not answer quickly."""
     from discoagent.client import Disco
 
     try:
         with Disco(socket, timeout=ANSWER_SECONDS) as disco:
             return [
                 CompletionItem(name, help=plain(about))
-                for name, about in KINDS[kind](disco)
+                for name, about in (KINDS[kind](disco) if dc is None else OF_DC[kind](disco, dc))
                 if name.startswith(incomplete)
             ]
     except DiscoError:
         return []
 
 
-def _services(disco: "Disco") -> Names:
-    return ((it["service"], f"{it['usable']} usable") for it in disco.services())
+def _services(disco: "Disco", dc: str | None = None) -> Names:
+    return ((it["service"], f"{it['usable']} usable") for it in disco.services(dc=dc))
 
 
-def _instances(disco: "Disco", node: str | None = None) -> Names:
-    for it in disco.list(node=node, all=True):
+def _instances(disco: "Disco", dc: str | None = None, node: str | None = None) -> Names:
+    for it in disco.list(node=node, all=True, dc=dc):
         yield it.name, f"{endpoint(it.address, it.port)} {it.state}"
 
 
 def _own_instances(disco: "Disco") -> Names:
-    return _instances(disco, disco.ping()["node"])
+    return _instances(disco, node=disco.ping()["node"])
 
 
 def _nodes(disco: "Disco") -> Names:
@@ -134,8 +136,16 @@ def _nodes_and_instances(disco: "Disco") -> Names:
     yield from _instances(disco)
 
 
-def _topics(disco: "Disco") -> Names:
-    return ((it["topic"], f"{it['keys']} keys") for it in disco.presence())
+def _topics(disco: "Disco", dc: str | None = None) -> Names:
+    return ((it["topic"], f"{it['keys']} keys") for it in disco.presence(dc=dc))
+
+
+def _datacenters(disco: "Disco", _dc: str | None = None) -> Names:
+    return ((it.name, it.state) for it in disco.datacenters())
+
+
+def _nodes_with_instances(disco: "Disco", dc: str) -> Names:
+    return ((node, dc) for node in sorted({it.node for it in disco.list(all=True, dc=dc)}))
 
 
 KINDS: Mapping[str, Callable[["Disco"], Names]] = {
@@ -145,4 +155,13 @@ KINDS: Mapping[str, Callable[["Disco"], Names]] = {
     "nodes": _nodes,
     "topics": _topics,
     "nodes and instances": _nodes_and_instances,
+    "datacenters": _datacenters,
 }
+OF_DC: Mapping[str, Callable[["Disco", str], Names]] = {
+    "services": _services,
+    "instances": _instances,
+    "nodes": _nodes_with_instances,
+    "topics": _topics,
+    "datacenters": _datacenters,
+}
+"""The kinds of the commands with `--dc`, once that is given."""

@@ -37,10 +37,11 @@ def metrics(options: GlobalOptions) -> int:
     printer = options.printer()
     with options.disco() as disco:
         status = disco.status()
+        datacenters = disco.datacenters() if status["gateways"] else []
     if printer.in_json:
-        printer.many(list(prometheus.families(status)), FAMILIES)
+        printer.many(list(prometheus.families(status, datacenters)), FAMILIES)
     else:
-        printer.line(prometheus.text(status).rstrip("\n"))
+        printer.line(prometheus.text(status, datacenters).rstrip("\n"))
     return 0
 
 

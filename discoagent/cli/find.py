@@ -9,21 +9,23 @@ import click
 from discoagent.cli import output
 from discoagent.cli.command import (
     DURATION,
-    NOT_READY,
+    NOT_READY_OR_SILENT,
     PAIR,
     PARTIAL,
     GlobalOptions,
     among,
     completes,
+    dc_option,
     filter_option,
     finish,
+    outdated,
     subcommand,
     usage,
     whole_number,
 )
 from discoagent.cli.output import Printer
-from discoagent.cli.views import INSTANCES, SERVICES, span
-from discoagent.errors import NoInstance
+from discoagent.cli.views import INSTANCES, SERVICES
+from discoagent.errors import DatacenterUnreachable, DiscoError, NoInstance
 from discoagent.model.instance import Instance
 
 if TYPE_CHECKING:
@@ -39,8 +41,11 @@ SORTED_BY = (
     "list",
     example="discoctl list web --tag v2\ndiscoctl list --all -o json\n"
     "discoctl list -f 'meta.zone != \"a\" and port > 8000'\n"
-    "discoctl list --sort -updated_at --limit 5",
-    exits={1: "SERVICE, --tag, --node or -f is given, and no instance matches", **NOT_READY},
+    "discoctl list --sort -updated_at --limit 5\ndiscoctl list web --dc west",
+    exits={
+        1: "SERVICE, --tag, --node or -f is given, and no instance matches",
+        **NOT_READY_OR_SILENT,
+    },
     formats=output.INSTANCE,
 )
 @click.argument("services", nargs=-1, metavar="[SERVICE]...", shell_complete=completes("services"))
@@ -64,6 +69,7 @@ SORTED_BY = (
 )
 @click.option("--near", is_flag=True, help="Nearest nodes first, this one before all: --sort rtt.")
 @click.option("--limit", type=whole_number(1), metavar="N", help="Print at most N instances.")
+@dc_option
 def list_command(
     options: GlobalOptions,
     *,
@@ -75,6 +81,7 @@ def list_command(
     sort: str | None,
     near: bool,
     limit: int | None,
+    dc: str | None,
 ) -> int:
     """List the usable instances of all services, or of some.
 
@@ -89,9 +96,12 @@ def list_command(
     by = "rtt" if near else (sort or "").removeprefix("-")
     if sort is not None and by not in SORTED_BY:
         usage(f"--sort: unknown key {by!r}; use one of {', '.join(SORTED_BY)}", "sort")
+    if dc is not None and options.moment is not None:
+        usage("--dc: the event log has only this datacenter; run `discoctl at` there", "dc")
     counts_hidden = printer.format == "table" and printer.out.isatty() and not everything
     with options.disco() as disco:
-        asked_for = disco.list if options.moment is None else partial(disco.at, options.moment)
+        moment = options.moment
+        asked_for = partial(disco.list, dc=dc) if moment is None else partial(disco.at, moment)
         found = asked_for(
             *services,
             tag=list(tags) or None,
@@ -110,7 +120,7 @@ def list_command(
             printer.many(found[:limit], INSTANCES)
         if hidden:
             more = "more " if found else ""
-            printer.info(f"{hidden} {more}not usable; `discoctl list --all` shows why")
+            printer.info(f"{hidden} {more}not usable; `discoctl list --all{_in(dc)}` shows why")
         asked = bool(services or tags or node is not None or filter is not None)
         return finish(printer, disco, 1 if asked and not found else 0)
 
@@ -118,31 +128,39 @@ def list_command(
 def _distance(disco: "Disco") -> Callable[[Instance], float]:
     from discoagent.client.choice import distance
 
-    return distance(disco.members())
+    return distance(disco.members() if disco.remote is None else ())
+
+
+def _in(dc: str | None) -> str:
+    """Return the option for a command that is suggested."""
+    return "" if dc is None else f" --dc {dc}"
 
 
 @subcommand(
     "services",
     example="discoctl services\ndiscoctl services -o name",
-    exits=NOT_READY,
+    exits=NOT_READY_OR_SILENT,
     formats=output.NAMED,
 )
-def services(options: GlobalOptions) -> int:
+@dc_option
+def services(options: GlobalOptions, dc: str | None) -> int:
     """List the services, with the number of instances by state."""
     printer = options.printer()
     with options.disco() as disco:
-        printer.many(disco.services(), SERVICES)
+        printer.many(disco.services(dc=dc), SERVICES)
         return finish(printer, disco)
 
 
 @subcommand(
     "resolve",
     example="discoctl resolve db\ndiscoctl resolve db --near --prefer zone=a\n"
+    "discoctl resolve db --failover\n"
     "curl $(discoctl resolve web --one --wait 10s -o url)\n"
     'eval "$(discoctl resolve db -o env)"; psql -h "$DB_HOST" -p "$DB_PORT"',
     exits={
         1: "no usable instance has a port, or none appeared within --wait",
-        5: "the answer may be outdated (see above), or the agent is not ready yet",
+        5: "the answer may be outdated (see above), a datacenter is unreachable, or the agent "
+        "is not ready yet",
     },
     formats=output.RESOLVE,
 )
@@ -165,6 +183,12 @@ def services(options: GlobalOptions) -> int:
     help="Nearest nodes first, this one before all, by the round trip that `members` shows.",
 )
 @click.option("--stale-ok", is_flag=True, help="Exit with 0 even if the answer may be outdated.")
+@dc_option
+@click.option(
+    "--failover",
+    is_flag=True,
+    help="If this datacenter has no usable instance, print those of the first other that has some.",
+)
 def resolve(
     options: GlobalOptions,
     *,
@@ -174,6 +198,8 @@ def resolve(
     prefer: tuple[tuple[str, str], ...],
     near: bool,
     stale_ok: bool,
+    dc: str | None,
+    failover: bool,
 ) -> int:
     """Print the addresses of a service, one HOST:PORT per line.
 
@@ -181,18 +207,33 @@ def resolve(
     then by the number of matches, then by distance.
 
     While most other nodes are silent, the agent itself may be cut off from the network. The command
-    then prints the last known addresses, and on stderr their possible age, and exits with 5.
+    then prints the last known addresses, and on stderr their possible age, and exits with 5. So
+    it does while the other datacenter that is asked is silent.
+
+    --failover tries the datacenters of `remote.failover` in the agent's configuration, by default
+    the three nearest.
     """
+    from discoagent.client import calls
     from discoagent.client.choice import choose, in_order, resolvable
 
+    if failover and dc is not None:
+        usage("--dc and --failover exclude each other: give one of them", "failover")
     printer = options.printer()
     with options.disco(waits=wait is not None) as disco:
         if wait is not None:
-            from discoagent.cli.watch import wait_until
+            from discoagent.cli.watch import wait_remote, wait_until
 
-            wait_until(options, disco, service, lambda now: bool(resolvable(now)), patience=wait)
+            asked = calls.candidates(service, dc=dc, failover=failover)
+            remotely = partial(wait_remote, asked=asked, stale_ok=stale_ok)
+            waiting = wait_until if dc is None and not failover else remotely
+            waiting(options, disco, service, lambda now: bool(resolvable(now)), patience=wait)
         members = disco.members() if prefer or near else ()
-        found = resolvable(disco.list(service))
+        with_port = calls.WITH_PORT if failover else None
+        found = resolvable(disco.list(service, filter=with_port, dc=dc, failover=failover))
+        if failover and found and disco.remote is not None:
+            printer.info(
+                f"{service} has no usable instance here; datacenter {disco.remote} answers"
+            )
         if one and found:
             printer.one(choose(found, prefer, members, near=near), INSTANCES)
         elif found or (printer.format == "json" and not one):
@@ -200,21 +241,24 @@ def resolve(
                 found = in_order(found, prefer, members, near=near)
             printer.many(found, INSTANCES)
         if not found and not disco.partial and (disco.stale is None or stale_ok):
-            raise NoInstance(
-                f"{service}: no usable instance with a port; "
-                f"`discoctl list {service} --all` lists all instances"
-            )
-        return finish(printer, disco, _staleness(printer, disco.stale, stale_ok=stale_ok))
+            raise _none(service, dc, disco.unreachable)
+        code = _staleness(printer, disco, stale_ok=stale_ok)
+        return finish(printer, disco, code) if disco.remote is None else code
 
 
-def _staleness(printer: Printer, stale: float | None, *, stale_ok: bool) -> int:
+def _none(service: str, dc: str | None, unreachable: tuple[str, ...]) -> DiscoError:
+    """Return the error of a `resolve` that has found nothing."""
+    none = f"{service}: no usable instance with a port"
+    if unreachable:
+        return DatacenterUnreachable(f"{none}; unreachable datacenters: {', '.join(unreachable)}")
+    return NoInstance(f"{none}; `discoctl list {service} --all{_in(dc)}` lists all instances")
+
+
+def _staleness(printer: Printer, disco: "Disco", *, stale_ok: bool) -> int:
     """Print the possible age of an answer; return the exit code for it."""
-    if stale is None:
+    if disco.stale is None:
         return 0
-    printer.info(
-        "most other nodes are silent, so this agent may be cut off: "
-        f"the answer may be {span(1000 * stale)} old"
-    )
+    printer.info(outdated(disco.remote, disco.stale))
     return 0 if stale_ok else PARTIAL
 
 
@@ -224,12 +268,13 @@ def _staleness(printer: Printer, stale: float | None, *, stale_ok: bool) -> int:
     exits={
         1: "there is no such instance, or ID is a service that has several",
         2: "several instances have this id",
-        **NOT_READY,
+        **NOT_READY_OR_SILENT,
     },
     formats=output.INSTANCE,
 )
 @click.argument("id", metavar="ID", shell_complete=completes("instances"))
-def get(options: GlobalOptions, id: str) -> int:  # noqa: A002
+@dc_option
+def get(options: GlobalOptions, id: str, dc: str | None) -> int:  # noqa: A002
     """Show all fields of one instance.
 
     ID is the name of the service if it has one instance, on this node or else in the cluster. If
@@ -238,5 +283,5 @@ def get(options: GlobalOptions, id: str) -> int:  # noqa: A002
     """
     printer = options.printer()
     with options.disco() as disco:
-        printer.instance(disco.get(id))
+        printer.instance(disco.get(id, dc=dc))
         return finish(printer, disco)

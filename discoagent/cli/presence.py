@@ -7,10 +7,11 @@ from discoagent.cli import output
 from discoagent.cli.child import PASSED_ON, Signals, WrapperDisco, run_registered
 from discoagent.cli.command import (
     DURATION,
-    NOT_READY,
+    NOT_READY_OR_SILENT,
     PAIR,
     GlobalOptions,
     completes,
+    dc_option,
     finish,
     subcommand,
     usage,
@@ -32,11 +33,12 @@ NO_META = {
 @subcommand(
     "presence",
     example="discoctl presence\ndiscoctl presence room:1 -o json",
-    exits={1: "no key is tracked in TOPIC", **NOT_READY},
+    exits={1: "no key is tracked in TOPIC", **NOT_READY_OR_SILENT},
     formats=output.NAMED,
 )
 @click.argument("topic", required=False, metavar="[TOPIC]", shell_complete=completes("topics"))
-def presence(options: GlobalOptions, topic: str | None) -> int:
+@dc_option
+def presence(options: GlobalOptions, topic: str | None, dc: str | None) -> int:
     """List the topics of presence, or the keys of one topic.
 
     A key, such as a user in a chat room, has one meta for each `discoctl track` on any node: the
@@ -45,9 +47,9 @@ def presence(options: GlobalOptions, topic: str | None) -> int:
     printer = options.printer()
     with options.disco() as disco:
         if topic is None:
-            printer.many(disco.presence(), TOPICS)
+            printer.many(disco.presence(dc=dc), TOPICS)
             return finish(printer, disco)
-        metas = disco.tracked(topic)
+        metas = disco.tracked(topic, dc=dc)
         _print_metas(printer, metas)
         return finish(printer, disco, 0 if metas else 1)
 

@@ -45,7 +45,8 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
         1: "--once: the template, the check or CMD of --exec failed",
         2: "invalid command line, OUT is no path for a file, or jinja2 is missing",
         4: "this user may not write OUT",
-        5: "--once: the agent was not ready, or isolated, until --timeout was over",
+        5: "--once: the agent was not ready, or isolated, or a datacenter was unreachable, until "
+        "--timeout was over",
         7: "--once: the disk of OUT is full, or fails",
     },
     formats=(),
@@ -103,17 +104,21 @@ def render(
 ) -> int:
     """Write a file from a template whenever services change.
 
-    TEMPLATE is a jinja2 template. It has service(NAME, tag=, node=, all=), services(), members(),
-    node, and the filters hostport, quote and resolvable. An instance has the fields of
+    TEMPLATE is a jinja2 template. It has service(NAME, tag=, node=, all=, dc=), services(),
+    members(), node, and the filters hostport, quote and resolvable. An instance has the fields of
     `discoctl list -o json`.
 
     OUT is replaced by rename, at most twice a second, and never while the agent is away, not ready
     or isolated. If the template or the check fails, OUT stays as it is until the next change.
     `-` is stdout; a device or a pipe is written to. For a container, mount the directory of OUT: a
     file that is mounted alone keeps its old text.
+
+    OUT is not written before each datacenter in the template has answered. Later its instances stay
+    while it is stale, and are left out once it is unreachable.
     """
     if problem := missing("jinja2"):
         usage(problem)
+    from discoagent.cli.remote_services import RemoteServices
     from discoagent.cli.rendering import DONE, Rendering, RenderSchedule, attempts
     from discoagent.cli.template import Template
 
@@ -124,15 +129,16 @@ def render(
     instances = WatchedInstances()
     patience = usual_timeout() if options.timeout is None else options.timeout
     with options.disco(waits=True) as disco:
+        remote, node = RemoteServices(disco), disco.ping()["node"]
         rendering = Rendering(
             disco,
-            Template(template, instances, disco.ping()["node"], disco.members, report),
+            Template(template, instances, remote, node=node, members=disco.members, report=report),
             target,
             report=report,
             **how,
         )
         ends = time.monotonic() + patience
-        for code in attempts(disco, instances, rendering, RenderSchedule(pause, max_wait)):
+        for code in attempts(disco, instances, remote, rendering, RenderSchedule(pause, max_wait)):
             if once and code is not None:
                 return code
             if once and rendering.hindrance is not None and time.monotonic() >= ends:

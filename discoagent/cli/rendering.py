@@ -11,9 +11,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from discoagent.cli.remote_services import RemoteServices
 from discoagent.cli.template import NAMES_SECONDS, Template
 from discoagent.client.choice import WatchedInstances
-from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired
 from discoagent.system.output_files import OutputFile
 
 if TYPE_CHECKING:
@@ -23,14 +24,20 @@ DONE, FAILED = 0, 1
 APART_SECONDS = 0.5  # between two new files, and so between two reloads
 RETRY_SECONDS = 1.0  # before another attempt if the agent is not ready, or the disk is full
 LOOK_SECONDS = 1.0  # between two checks of the nodes, whose changes are no events
+REMOTE_SECONDS = 0.1  # between two looks at the watches of other datacenters
 COMMAND_SECONDS = 60.0  # for --check and --exec
 EXEC_PAUSE_MAX = 60.0  # between two runs of a failing --exec; the pauses double up to this
 
 
 def attempts(
-    disco: "Disco", instances: WatchedInstances, rendering: "Rendering", pace: "RenderSchedule"
+    disco: "Disco",
+    instances: WatchedInstances,
+    remote: RemoteServices,
+    rendering: "Rendering",
+    pace: "RenderSchedule",
 ) -> Iterator[int | None]:
     """Follow the services, render when it is due, and yield each exit code; None: not yet."""
+    looked = 0.0  # at the nodes
     with disco.watch(on_link=rendering.take_link) as watch:
         while not watch.closed:
             now = time.monotonic()
@@ -43,13 +50,17 @@ def attempts(
             if rendering.exec_retry.is_due(now):
                 rendering.execute()
                 continue
-            event = watch.poll(LOOK_SECONDS if due is None else min(due - now, LOOK_SECONDS))
+            longest = REMOTE_SECONDS if remote else LOOK_SECONDS
+            event = watch.poll(longest if due is None else min(due - now, longest))
             if event is not None:
                 instances.apply(event)
             elif not instances.synced:
                 yield None
-            if event is not None or rendering.uses_members:
-                pace.change(time.monotonic())
+            now = time.monotonic()
+            look = rendering.uses_members and now >= looked + LOOK_SECONDS
+            if remote.take_changes() or event is not None or look:
+                looked = now
+                pace.change(now)
 
 
 class RenderSchedule:
@@ -149,20 +160,26 @@ class Rendering:
         """
         self.hindrance = self._find_hindrance()
         if self.hindrance is not None:
-            self._say(f"{self._target.path} stays as it is: {self.hindrance}")
-            return None, now + RETRY_SECONDS
+            return self._wait(now)
         try:
             text = self._template.render().encode(errors="surrogateescape")
-        except (AgentUnavailable, TimeoutExpired):  # from a request for the members
-            return None, now + RETRY_SECONDS
+        except (AgentUnavailable, DatacenterUnreachable, TimeoutExpired) as error:
+            self.hindrance = error.message  # of a request for the members, or another datacenter
+            return self._wait(now)
         except Exception as error:  # noqa: BLE001 - an expression in a template may raise any
             self._say(self._template.fault(error))
-            return FAILED, None
+            # The agent may accept later what it refuses now, such as a new datacenter.
+            return FAILED, now + RETRY_SECONDS if isinstance(error, DiscoError) else None
         try:
             return self._update(text, now)
         except DiscoError as error:
             self._say(error.message)
             return error.code, now + RETRY_SECONDS
+
+    def _wait(self, now: float) -> tuple[None, float]:
+        """Report the hindrance; return the same as `attempt`."""
+        self._say(f"{self._target.path} stays as it is: {self.hindrance}")
+        return None, now + RETRY_SECONDS
 
     def _update(self, text: bytes, now: float) -> tuple[int | None, float | None]:
         """Put a text into the file, unless it is there; return the same as `attempt`."""

@@ -65,6 +65,7 @@ OUTPUTS = (
     JsonOutput("retrack", "tracked"),
     JsonOutput("untrack", "tracked"),
     JsonOutput("members", "member", ARRAY),
+    JsonOutput("datacenters", "datacenter", ARRAY),
     JsonOutput("status", "status"),
     JsonOutput("join", "joined", ARRAY),
     JsonOutput("leave", "left"),

@@ -13,6 +13,7 @@ import jinja2
 
 from discoagent import endpoints
 from discoagent.cli import views
+from discoagent.cli.remote_services import RemoteServices
 from discoagent.client.choice import WatchedInstances
 from discoagent.model.instance import Instance, Json, Member
 from discoagent.system import text_files
@@ -85,7 +86,8 @@ class Template:
         server {{ it | hostport }};
         {% endfor %}
 
-    After `render`, `used` has the number of instances of each service in the text.
+    After `render`, `used` has the number of instances of each service in the text; one of
+    another datacenter is `NAME in DC` there.
     `used_members` is True if the text depends on the nodes, `used_names` if on host names.
     """
 
@@ -93,14 +95,18 @@ class Template:
         self,
         path: Path,
         instances: WatchedInstances,
+        remote: RemoteServices,
+        *,
         node: str,
         members: Callable[[], list[Member]],
         report: Callable[[str], None],
     ) -> None:
         self._path = path
         self._instances = instances
+        self._remote = remote
         self._members = members
         self.used: dict[str, int] = {}
+        self._used_as: dict[tuple[str, str], str] = {}  # by datacenter and service
         self.used_members = False
         self.used_names = False
         self._names = HostNames(report)
@@ -126,7 +132,10 @@ class Template:
     def render(self) -> str:
         """Return the text. Raises jinja2.TemplateError, and what an expression in it raises."""
         self.used, self.used_members, self.used_names = {}, False, False
-        return self._environment.get_template(self._path.name).render()
+        self._used_as.clear()
+        text = self._environment.get_template(self._path.name).render()
+        self._remote.end_unused()
+        return text
 
     def fault(self, error: Exception) -> str:
         """Return the error of a template as one line with its place."""
@@ -147,13 +156,17 @@ class Template:
         tag: str | None = None,
         node: str | None = None,
         all: bool = False,  # noqa: A002, FBT001, FBT002 - as templates call it
+        dc: str | None = None,
     ) -> list[Instance]:
         found = [
             it
-            for it in self._instances.of(name)
+            for it in (self._instances.of(name) if dc is None else self._remote.of(dc, name))
             if (all or it.usable) and tag in (None, *it.tags) and node in (None, it.node)
         ]
-        self.used[name] = self.used.get(name, 0) + len(found)
+        key = name if dc is None else f"{name} in {dc}"
+        self.used[key] = self.used.get(key, 0) + len(found)
+        if found:
+            self._used_as[found[0].datacenter, name] = key
         return sorted(found, key=lambda it: (it.node, it.id))
 
     def _resolvable(self, instances: Iterable[Instance]) -> list[Instance]:
@@ -163,8 +176,9 @@ class Template:
         self.used_names |= bool(names)
         unresolved = self._names.unresolved(names)
         for it in given:
-            if it.address in unresolved and self.used.get(it.service):
-                self.used[it.service] -= 1
+            key = self._used_as.get((it.datacenter, it.service), it.service)
+            if it.address in unresolved and self.used.get(key):
+                self.used[key] -= 1
         return [it for it in given if it.address not in unresolved]
 
     def _services(self) -> list[Json]:

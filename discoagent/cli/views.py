@@ -10,7 +10,17 @@ from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from discoagent.model.instance import Event, Instance, Json, JsonView, Lifetime, Member, Owner
+from discoagent.model.datacenter import Datacenter
+from discoagent.model.instance import (
+    DEFAULT_DATACENTER,
+    Event,
+    Instance,
+    Json,
+    JsonView,
+    Lifetime,
+    Member,
+    Owner,
+)
 from discoagent.model.presence import AnyEvent, PresenceEvent
 
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -20,6 +30,7 @@ COLOURS = {
     "alive": "green",
     "ready": "green",
     "ok": "green",
+    "reachable": "green",
     "problem": "red",
     "same": "green",
     "added": "green",
@@ -30,6 +41,7 @@ COLOURS = {
     "maint": "yellow",
     "draining": "yellow",
     "behind": "yellow",
+    "stale": "yellow",
     "updated": "yellow",
     "reset": "yellow",
     "not ready": "yellow",
@@ -38,6 +50,7 @@ COLOURS = {
     "removed": "red",
     "failed": "red",
     "silent": "red",
+    "unreachable": "red",
     "left": "bright_black",
     "synced": "bright_black",
 }
@@ -258,23 +271,42 @@ def _member_state(it: Member) -> str:
     return it.state if health == PASSING else f"{it.state} ({plain(health)})"
 
 
+_MEMBER_COLUMNS: tuple[Column[Member], ...] = (
+    Column("NODE", lambda it: it.node),
+    Column("STATE", _member_state),
+    Column("ADDRESS", lambda it: plain(it.address)),
+    Column("INSTANCES", lambda it: str(it.instances)),
+    Column("HEARD", lambda it: span(it.heard_ms)),
+    Column("RTT", lambda it: round_trip(it.rtt_ms)),
+    Column("VERSION", lambda it: plain(it.version)),
+    Column("INCARNATION", lambda it: str(it.incarnation), wide=True),
+    Column("LABELS", lambda it: pairs(it.labels), wide=True),
+    Column("KEY", lambda it: it.key or "-", wide=True),
+    Column("QUARANTINED", lambda it: it.quarantined or "-", wide=True),
+)
 MEMBERS: TableView[Member] = TableView(
-    (
-        Column("NODE", lambda it: it.node),
-        Column("STATE", _member_state),
-        Column("ADDRESS", lambda it: plain(it.address)),
-        Column("INSTANCES", lambda it: str(it.instances)),
-        Column("HEARD", lambda it: span(it.heard_ms)),
-        Column("RTT", lambda it: round_trip(it.rtt_ms)),
-        Column("VERSION", lambda it: plain(it.version)),
-        Column("INCARNATION", lambda it: str(it.incarnation), wide=True),
-        Column("LABELS", lambda it: pairs(it.labels), wide=True),
-        Column("KEY", lambda it: it.key or "-", wide=True),
-        Column("QUARANTINED", lambda it: it.quarantined or "-", wide=True),
-    ),
+    _MEMBER_COLUMNS,
     name=lambda it: it.node,
     to_json=Member.to_json,
     none="no members",
+)
+MEMBERS_WITH_GATEWAYS = MEMBERS._replace(
+    columns=(*_MEMBER_COLUMNS, Column("GATEWAY", lambda it: "yes" if it.gateway else "-"))
+)
+
+DATACENTERS: TableView[Datacenter] = TableView(
+    (
+        Column("DATACENTER", lambda it: plain(it.name)),
+        Column("STATE", lambda it: it.state),
+        Column("RTT", lambda it: round_trip(it.rtt_ms)),
+        Column("HEARD", lambda it: "-" if it.heard_ms is None else span(it.heard_ms)),
+        Column("GATEWAYS", lambda it: str(it.gateways)),
+        Column("ERROR", lambda it: plain(it.error or "-")),
+    ),
+    name=lambda it: plain(it.name),
+    to_json=Datacenter.to_json,
+    none="no datacenters",
+    prose=True,
 )
 
 JOINS: TableView[JsonView] = TableView(
@@ -362,16 +394,13 @@ def instance_lines(it: Instance, when: When) -> Iterator[tuple[str, str]]:
     yield "", it.name
     yield "State", _explained(it, why(it, when))
     yield "Address", plain(endpoint(it.address, it.port))
+    if it.node_address is not None or it.datacenter != DEFAULT_DATACENTER:
+        yield "Datacenter", plain(it.datacenter)
     yield "Lifetime", lifetime(it.lifetime)
     yield "Owner", owner(it.owner)
     yield "Tags", words(it.tags)
     yield "Meta", pairs(it.meta)
-    if it.display_name is not None:
-        yield "Shown as", plain(it.display_name)
-    if it.weights is not None:
-        yield "Weights", f"passing {it.weights['passing']}, warning {it.weights['warning']}"
-    for name, (address, port, *_) in it.tagged_addresses.items():
-        yield "Also at", plain(f"{endpoint(address, port)} ({name})")
+    yield from _optional_lines(it)
     for check in it.checks:
         yield "Check", plain(check_line(check))
         if about := _about_check(check):
@@ -383,6 +412,15 @@ def instance_lines(it: Instance, when: When) -> Iterator[tuple[str, str]]:
     yield "Registered", when.ago(it.registered_at)
     yield "Updated", when.ago(it.updated_at)
     yield "Ref", it.ref
+
+
+def _optional_lines(it: Instance) -> Iterator[tuple[str, str]]:
+    if it.display_name is not None:
+        yield "Shown as", plain(it.display_name)
+    if it.weights is not None:
+        yield "Weights", f"passing {it.weights['passing']}, warning {it.weights['warning']}"
+    for name, (address, port, *_) in it.tagged_addresses.items():
+        yield "Also at", plain(f"{endpoint(address, port)} ({name})")
 
 
 def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
@@ -404,6 +442,10 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
     remarks += [] if it.get("secure") else [f"insecure: {insecure}"]
     state = "ready" if it["ready"] else "not ready"
     yield "State", state + (f" ({'; '.join(remarks)})" if remarks else "")
+    if it.get("datacenter"):
+        yield "Datacenter", plain(it["datacenter"])
+    if it.get("gateways"):
+        yield "Gateways", ", ".join(it["gateways"])
     yield "Members", ", ".join(f"{n} {state}" for state, n in it["members"].items()) or "-"
     yield "Instances", f"{it['instances']['local']} local, {it['instances']['total']} in all"
     yield "Bind", plain(f"{it['bind']}, advertised as {it['advertise']}")

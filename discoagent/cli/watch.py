@@ -11,22 +11,26 @@ import click
 
 from discoagent.cli import output
 from discoagent.cli.command import (
+    PARTIAL,
     GlobalOptions,
     completes,
+    dc_option,
     files,
     filter_option,
+    outdated,
     subcommand,
     usage,
     whole_number,
 )
 from discoagent.cli.output import dump, info
-from discoagent.cli.views import INSTANCES
+from discoagent.cli.views import INSTANCES, plain
 from discoagent.errors import TimeoutExpired
 from discoagent.model.instance import Instance
 from discoagent.system.output_files import OutputFile
 
 if TYPE_CHECKING:
     from discoagent.client import Disco, WatchBase
+    from discoagent.client.session import Call
     from discoagent.model.presence import AnyEvent
 
 USABLE = 'port != null and state in ["passing", "warning"]'  # a watch has no overlays
@@ -43,7 +47,11 @@ E = TypeVar("E", bound="AnyEvent")
     "discoctl watch web --usable -- ./reload\n"
     'discoctl watch web --from "$(cat at)" --save-token at -- ./reload',
     takes_command="[-- CMD...]",
-    exits={0: "--count is reached", 124: "--timeout ended the wait; without it there is no limit"},
+    exits={
+        0: "--count is reached",
+        5: "the datacenter of --dc is unreachable at the start, or stale with --count 0",
+        124: "--timeout ended the wait; without it there is no limit",
+    },
     formats=output.NAMED,
 )
 @click.argument("services", nargs=-1, metavar="[SERVICE]...", shell_complete=completes("services"))
@@ -80,6 +88,7 @@ E = TypeVar("E", bound="AnyEvent")
     is_flag=True,
     help="Only instances that clients can connect to: with a port, and passing or warning.",
 )
+@dc_option
 def watch(
     options: GlobalOptions,
     *,
@@ -87,6 +96,7 @@ def watch(
     from_token: str | None,
     save_token: str | None,
     usable: bool,
+    dc: str | None,
     command: tuple[str, ...] | None,
     **what: Any,
 ) -> int:
@@ -99,7 +109,13 @@ def watch(
 
     CMD is run once after `synced` and again whenever there are new events, never twice at a time.
     It gets the events as jsonl on stdin, and the last token in DISCO_TOKEN.
+
+    Events of another datacenter have no token. Its instances stay while it is stale, and are
+    removed once it is unreachable.
     """
+    for option, token in (("from", from_token), ("save-token", save_token)):
+        if dc is not None and token is not None:
+            usage(f"--{option}: events of another datacenter have no token; leave it out", option)
     if what["topics"] and not what["services"]:
         for option, given in (("-f", what["filter"] is not None), ("--usable", usable)):
             if given:
@@ -109,7 +125,8 @@ def watch(
         what["filter"] = _usable(what["filter"])
     saved = None if save_token is None else TokenFile(save_token)
     with options.disco(waits=True) as disco:
-        begin = partial(_beginning(disco, **what), from_token=from_token)
+        begin = partial(_beginning(disco, **what), from_token=from_token, dc=dc)
+        stale = dc is not None and _report_stale(options, disco, dc)
         if command is None:
             output.end_with_reader()
             _print(options.stream_printer(), reconnecting(options, begin), count, saved)
@@ -117,7 +134,16 @@ def watch(
             hook = Hook(command, quiet=options.quiet)
             events = reconnecting(options, lambda **how: batches(begin(**how)))
             _run(hook, events, count, saved)
-    return 0
+    return PARTIAL if stale and count == 0 else 0
+
+
+def _report_stale(options: GlobalOptions, disco: "Disco", dc: str) -> bool:
+    """Return whether a datacenter is stale, and say so: its events do not show that."""
+    for it in disco.datacenters():
+        if it.name == dc.lower() and it.state == "stale":
+            info(outdated(it.name, (it.heard_ms or 0) / 1000), quiet=options.quiet)
+            return True
+    return False
 
 
 def _usable(expression: str | None) -> str:
@@ -182,18 +208,28 @@ def _run(
     help="Wait for N usable instances.  [default: 1]",
 )
 @click.option("--gone", is_flag=True, help="Wait until the service has no instance, usable or not.")
-def wait(options: GlobalOptions, *, service: str, count: int | None, gone: bool) -> int:
+@dc_option
+def wait(
+    options: GlobalOptions, *, service: str, count: int | None, gone: bool, dc: str | None
+) -> int:
     """Wait until a service has a usable instance, or none at all.
 
-    Nothing is printed, unless -o is given: then the usable instances.
+    Nothing is printed, unless -o is given: then the usable instances. The wait goes on while the
+    datacenter of --dc is stale or unreachable.
     """
+    from discoagent.client import calls
     from discoagent.client.choice import enough
 
     if gone and count is not None:
         usage("--gone and --count exclude each other: give one of them", "gone")
     printer = options.printer()
+    met = enough(count or 1, gone=gone)
     with options.disco(waits=True) as disco:
-        present = wait_until(options, disco, service, enough(count or 1, gone=gone))
+        if dc is None:
+            present = wait_until(options, disco, service, met)
+        else:
+            asked = calls.instances([service], all=True, dc=dc)
+            present = wait_remote(options, disco, service, met, asked=asked)
     if options.format is not None:
         printer.many([it for it in present if it.usable], INSTANCES)
     return 0
@@ -235,6 +271,37 @@ def wait_until(
     return found.all()
 
 
+def wait_remote(
+    options: GlobalOptions,
+    disco: "Disco",
+    service: str,
+    met: Callable[[list[Instance]], bool],
+    *,
+    asked: "Call[list[Instance]]",
+    patience: float | None = None,
+    stale_ok: bool = False,
+) -> list[Instance]:
+    """Wait as `wait_until` does, for a query of other datacenters; after `patience` return none."""
+    from discoagent.client._sync.polling import poll_until
+
+    def report(hindrance: str) -> None:
+        info(f"still waiting: {plain(hindrance)}", quiet=options.quiet)
+
+    started, bound = time.monotonic(), _bound(options, patience)
+    pool = disco._pool  # noqa: SLF001 - not for the users of the library
+    try:
+        return poll_until(pool, asked, met, seconds=bound, stale_ok=stale_ok, report=report)
+    except TimeoutExpired as error:
+        if patience is not None and time.monotonic() - started >= patience == bound:
+            return []
+        raise TimeoutExpired(f"{service}: {error}") from error
+
+
+def _bound(options: GlobalOptions, patience: float | None) -> float | None:
+    """Return the shorter of `--timeout` and the command's own limit; None: there is neither."""
+    return min((it for it in (patience, options.timeout) if it is not None), default=None)
+
+
 class PatienceOverError(Exception):
     """The command's own limit is reached, as opposed to `--timeout`."""
 
@@ -266,7 +333,7 @@ def reconnecting(
         text = "the agent is back" if up else "the agent went away; waiting for it"
         info(text, quiet=options.quiet)
 
-    bound = min((it for it in (patience, options.timeout) if it is not None), default=None)
+    bound = _bound(options, patience)
     try:
         yield from begin(timeout=bound, on_link=report)
     except TimeoutExpired as error:

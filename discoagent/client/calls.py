@@ -42,6 +42,7 @@ EXAMINATION_SECONDS = 30.0  # the agent dials many peers
 RELOAD_SECONDS = 30.0  # the service files may have thousands of services
 CONVERGE_SECONDS = 1.0
 FIRST_VIEW_SECONDS = 1.5  # the agent's longest wait for its first answer from another datacenter
+WITH_PORT = "port > 0"
 MOMENT_RULE = "a time such as 2026-01-31T12:00:00Z, or -10m for ten minutes ago"
 
 
@@ -188,7 +189,7 @@ def datacenters() -> "Call[list[Datacenter]]":
     def read(_: list[Any], body: Any) -> list[Datacenter]:
         return [Datacenter(*(it[key] for key in Datacenter._fields)) for it in body["datacenters"]]
 
-    return Call("datacenters", {}, read, waits=True)
+    return Call("datacenters", {}, read, waits=True, extra_seconds=FIRST_VIEW_SECONDS)
 
 
 def _query(
@@ -256,7 +257,7 @@ def candidates(
     failover: bool = False,
 ) -> Call[list[Instance]]:
     """Ask for the instances among which `resolve` chooses; one without a port stops no failover."""
-    with_port = "port > 0" if failover else None
+    with_port = WITH_PORT if failover else None
     return instances([service], tag=tag, filter=with_port, dc=dc, failover=failover)
 
 

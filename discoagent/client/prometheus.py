@@ -4,9 +4,10 @@
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple, get_args
 
+from discoagent.model.datacenter import Datacenter, DatacenterState
 from discoagent.model.instance import NO_META, Instance, Json, JsonView, Member
 
 TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -30,9 +31,9 @@ class Family(NamedTuple):
         return {"name": self.name, "type": self.type, "help": self.help, "samples": samples}
 
 
-def text(status: JsonView) -> str:
-    """Return the metrics in a `status` answer as text."""
-    return exposition(families(status))
+def text(status: JsonView, datacenters: Sequence[Datacenter] = ()) -> str:
+    """Return the metrics in the answers to `status` and `datacenters` as text."""
+    return exposition(families(status, datacenters))
 
 
 def exposition(shown: Iterable[Family]) -> str:
@@ -40,8 +41,8 @@ def exposition(shown: Iterable[Family]) -> str:
     return "".join(f"{line}\n" for family in shown for line in _lines(family))
 
 
-def families(status: JsonView) -> Iterator[Family]:
-    """Yield the metrics in a `status` answer."""
+def families(status: JsonView, datacenters: Sequence[Datacenter] = ()) -> Iterator[Family]:
+    """Yield the metrics in the answers to `status` and `datacenters`."""
     yield _gauge("info", "Always 1; the labels identify the agent.", [(_identity(status), 1)])
     for name, what in (
         ("ready", "1 if the agent has completed its first sync, or has started alone."),
@@ -71,7 +72,37 @@ def families(status: JsonView) -> Iterator[Family]:
         "Instances registered here, and in the whole cluster.",
         [({"where": where}, number) for where, number in status["instances"].items()],
     )
+    if datacenters:
+        yield from of_datacenters(datacenters)
     yield from _counters(status["counters"])
+
+
+def of_datacenters(found: Sequence[Datacenter]) -> Iterator[Family]:
+    """Yield the metrics of datacenters; what was never measured has no sample."""
+    yield _gauge(
+        "datacenter_state",
+        "1 for the state in which this agent sees a datacenter, 0 for the others.",
+        [
+            ({"datacenter": it.name, "state": state}, int(it.state == state))
+            for it in found
+            for state in get_args(DatacenterState)
+        ],
+    )
+    yield _gauge(
+        "datacenter_gateways",
+        "Gateways of a datacenter that answer.",
+        [({"datacenter": it.name}, it.gateways) for it in found],
+    )
+    yield _gauge(
+        "datacenter_rtt_seconds",
+        "Round-trip time between the gateways of this datacenter and another.",
+        [({"datacenter": it.name}, it.rtt_ms / 1000) for it in found if it.rtt_ms is not None],
+    )
+    yield _gauge(
+        "datacenter_heard_seconds",
+        "Seconds since the last answer of a datacenter.",
+        [({"datacenter": it.name}, it.heard_ms / 1000) for it in found if it.heard_ms is not None],
+    )
 
 
 def _identity(status: JsonView) -> dict[str, str]:

@@ -242,7 +242,7 @@ def error_of(body: Any) -> DiscoError:
 
 def _explained(call: Call[Any], error: DiscoError) -> DiscoError:
     """Return the error; if the agent knows nothing of datacenters, one that says so."""
-    lacks_argument = error.field in ("dc", "failover") and "is not an argument" in error.message
+    lacks_argument = error.field in ("dc", "failover") and " argument of " in error.message
     if lacks_argument or (call.operation == "datacenters" and error.field == "operation"):
         return InvalidRequest(
             "this agent is too old to ask other datacenters: upgrade it to 0.4.0 or later",

@@ -16,7 +16,7 @@ from discoagent.cli.command import EXITS
 from tests.cli.ctl import ARGV, Ask, command, ctl, environment
 
 PROMISED = {
-    "check",
+    *("check", "datacenters"),
     *("list", "services", "get", "resolve", "register", "run", "update", "deregister", "ttl"),
     *("renew", "maint", "drain", "presence", "track", "retrack", "untrack", "watch", "wait"),
     *("members", "join", "leave", "forget", "status", "ping", "converged", "why", "history", "at"),

@@ -69,6 +69,7 @@ CASES: list[tuple[str, str, str, int]] = [
     ("retrack room REF", "tracked", ONE, 0),
     ("untrack room REF", "tracked", ONE, 0),
     ("members", "member", ARRAY, 0),
+    ("datacenters", "datacenter", ARRAY, 0),
     ("status", "status", ONE, 0),
     ("status --wait-ready 1s", "status", ONE, 0),
     ("join 127.0.0.1:1 --timeout 100ms", "joined", ARRAY, 1),

@@ -258,3 +258,40 @@ def test_the_scratch_directory_of_a_killed_process_is_removed_by_the_next(scratc
     assert set(scratch.iterdir()) == {used.path, own.path, *foreign}
     used.close()
     own.close()
+
+
+ABROAD = """
+import os, urllib.request
+from discoagent import Disco
+here, there = Disco(), Disco(os.environ["DISCO_SOCKET_DC2"])
+db = here.resolve("db", failover=True)
+print(db.datacenter, db.node, len(there.list(dc="dc1")), *there.status()["gateways"])
+door = f"http://{os.environ['CONSUL_HTTP_ADDR']}"
+print(b'datacenter="dc2",state="reachable"} 1' in urllib.request.urlopen(f"{door}/metrics").read())
+"""
+
+
+def test_a_command_in_two_datacenters(scratch: Path) -> None:
+    ran = ctl("dev", "--datacenters", "2", "--http", "--", sys.executable, "-c", ABROAD)
+
+    assert ran == (0, "dc2 dev-3 3 dev-3 dev-4\nTrue\n", "")
+    assert list(scratch.iterdir()) == []
+
+
+def test_the_way_to_each_datacenter_is_printed() -> None:
+    with started("dev", "1", "--datacenters", "2", "--dns") as dev:
+        first, ready, second, _, dig = (line(dev) for _ in range(5))
+        found = []
+        for exported in (first, second):
+            with Disco(socket_of(exported), timeout=ANSWER_SECONDS) as disco:
+                found.append(disco.status()["datacenter"])
+        *_, port, name, kind = dig.split()
+        query = dns.message.make_query(name, kind)
+        answer = dns.query.udp(query, "127.0.0.1", ANSWER_SECONDS, int(port))
+        children = processes(dev)
+        dev.terminate()
+        assert dev.wait(ANSWER_SECONDS) == 0
+
+    assert (ready, found) == ("ready", ["dc1", "dc2"])
+    assert len(answer.answer) == 1
+    assert all(ended(pid) for pid in children)

@@ -81,6 +81,14 @@ def test_the_state_of_a_node_leaves_the_other_nodes():
     assert held.one("web", "1", "b").state == "passing"
 
 
+def test_the_state_of_a_node_leaves_the_datacenter():
+    held = add(Instances(), (*row("web", "1"), None, "east"))
+
+    held.overlay({"a": "suspect"})
+
+    assert [(it.state, it.datacenter) for it in held.of_service("web")] == [("suspect", "east")]
+
+
 @pytest.mark.usefixtures("room_for_four")
 def test_only_the_services_last_asked_for_stay_unpacked():
     held = add(Instances(), *(row(service, name) for service in "xyz" for name in "12"))

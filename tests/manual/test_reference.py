@@ -8,6 +8,7 @@ import typing
 
 import pytest
 
+from discoagent.client import prometheus
 from tests.house.project import PACKAGE, ROOT
 from tests.manual.documents import MANUAL
 from tests.releases import surface
@@ -290,6 +291,7 @@ def test_metrics(offered):
     typed = re.findall(r"(?:gauge|counter|histogram) (\w+)", "\n".join(offered["metrics"]))
     (parts,) = re.findall(r"counters={(.*?)}", "".join(sources("agent").values()), re.DOTALL)
     counters = [f"discoagent_{it}_total" for it in re.findall(r'"(\w+)":', parts)]
+    typed += [it.name for it in prometheus.of_datacenters([])]  # only beside a gateway
 
     assert explained(section("reference", "Metrics")) == {*typed, *counters}
 

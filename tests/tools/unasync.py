@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parents[2] / "discoagent" / "client"
-SOURCES = ("client.py", "handles.py", "operating.py", "registering.py", "resolver.py")
+SOURCES = ("client.py", "handles.py", "operating.py", "polling.py", "registering.py", "resolver.py")
 
 RULES = [
     (re.compile(pattern, re.MULTILINE), replacement)
@@ -23,6 +23,8 @@ RULES = [
         (r"\basync (def|for|with)\b", r"\1"),
         (r"(?<![\w)\]])\(await ([\w.]+\((?:[^()]|\([^()]*\))*\))\)", r"\1"),  # (await f()).x
         (r"\bawait ", ""),
+        (r"^import asyncio\n", ""),
+        (r"\basyncio\.sleep\b", "time.sleep"),
         (r"Async(?=[A-Z])", ""),  # AsyncDisco, AsyncIterator
         (r"\b_async\b", "_sync"),
         (r"for the tasks of one event loop", "for all threads of a process"),

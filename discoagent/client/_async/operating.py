@@ -244,7 +244,9 @@ class AsyncOperatorMethods:
         """
         from discoagent.client import prometheus
 
-        return prometheus.text(await self._pool.ask(calls.status()))
+        status = await self._pool.ask(calls.status())
+        datacenters = await self._pool.ask(calls.datacenters()) if status["gateways"] else []
+        return prometheus.text(status, datacenters)
 
     async def examine(self) -> list[Diagnosis]:
         """Let the agent check its setup, which takes some seconds: it connects to its peers.

@@ -112,8 +112,13 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         return None if ms is None else ms / 1000
 
     @property
+    def remote(self) -> str | None:
+        """The other datacenter that gave the last answer to this thread; None: the own one did."""
+        return self._pool.quality.datacenter
+
+    @property
     def unreachable(self) -> tuple[str, ...]:
-        """The datacenters that were not reached, if this task's last `failover` found nothing."""
+        """The datacenters not reached, if the last answer to this thread is an empty failover."""
         return self._pool.quality.unreachable
 
     def hello(self) -> Greeting:
@@ -352,6 +357,7 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         *,
         gone: bool = False,
         timeout: str | float | None = None,
+        dc: str | None = None,
     ) -> "list[Instance]":
         """Wait until a service has enough usable instances, or none at all.
 
@@ -362,6 +368,8 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             count: the number of usable instances to wait for.
             gone: wait until the service has no instance, usable or not.
             timeout: the longest time to wait, such as "30s", or seconds; None: no limit.
+            dc: the datacenter to ask; None: the own. The wait goes on while it is stale or
+                unreachable.
 
         Returns: the usable instances, sorted by id and node; with `gone` an empty list.
 
@@ -377,6 +385,15 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
 
         seconds = None if timeout is None else calls.timeout_seconds(timeout)
         met = enough(count, gone=gone)
+        if dc is not None:
+            from discoagent.client._sync.polling import poll_until
+
+            asked = calls.instances([service], all=True, dc=dc)
+            try:
+                present = poll_until(self._pool, asked, met, seconds=seconds)
+            except TimeoutExpired as error:
+                raise TimeoutExpired(f"{service}: {error.message}") from error
+            return [it for it in present if it.usable]
         found = WatchedInstances()
         try:
             with self.watch(service, timeout=seconds) as watch:

@@ -243,7 +243,9 @@ class OperatorMethods:
         """
         from discoagent.client import prometheus
 
-        return prometheus.text(self._pool.ask(calls.status()))
+        status = self._pool.ask(calls.status())
+        datacenters = self._pool.ask(calls.datacenters()) if status["gateways"] else []
+        return prometheus.text(status, datacenters)
 
     def examine(self) -> list[Diagnosis]:
         """Let the agent check its setup, which takes some seconds: it connects to its peers.

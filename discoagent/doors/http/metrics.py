@@ -6,6 +6,7 @@ While the agent is away its own metrics are left out, because they would not cha
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import accumulate
 
 from aiohttp import web
@@ -13,6 +14,8 @@ from aiohttp import web
 from discoagent.client import prometheus
 from discoagent.client.prometheus import Family, Sample
 from discoagent.doors.follower import Follower
+from discoagent.errors import DiscoError
+from discoagent.model.datacenter import Datacenter
 
 BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 DOOR = {"door": "http"}
@@ -41,9 +44,17 @@ class Metrics:
     async def metrics(self, _: web.Request) -> web.Response:
         """Return the metrics."""
         follower = self._follower
-        families = [] if follower.stale_ms else list(prometheus.families(follower.status))
+        families: list[Family] = []
+        if not follower.stale_ms:
+            families += prometheus.families(follower.status, await self._datacenters())
         text = prometheus.exposition([*families, *self._families()]) + self._histogram()
         return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})
+
+    async def _datacenters(self) -> list[Datacenter]:
+        if self._follower.status.get("gateways"):
+            with suppress(DiscoError):  # the other metrics are still worth an answer
+                return await self._follower.disco.datacenters()
+        return []
 
     def _families(self) -> Iterator[Family]:
         codes: list[Sample] = [
