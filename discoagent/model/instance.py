@@ -336,7 +336,6 @@ class Instance:
             "service": self.service,
             "id": self.id,
             "node": self.node,
-            "datacenter": self.datacenter,
             "address": self.address,
             "port": self.port,
             "tags": list(self.tags),
@@ -357,6 +356,7 @@ class Instance:
             "weights": self.weights,
             "tagged_addresses": dict(self.tagged_addresses),
             "tag_override": self.tag_override,
+            "datacenter": self.datacenter,
         }
 
     @classmethod
