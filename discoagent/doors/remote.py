@@ -1,30 +1,35 @@
 """The instances of other datacenters, for doors whose clients ignore the case of names.
 
-The agent holds a view of each name that it is asked for. A name that has no instance may be another
-spelling of one that has, which only the view of the whole datacenter shows. That view also answers
-once a door has guessed too many names, so that random names leave the agent room for others.
+The agent holds a view of each name that it is asked for, with all its spellings. A call that waits
+for a new view holds that, so calls for new names take turns: random ones leave room for others.
 """
 
 import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from contextlib import AsyncExitStack
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
-from discoagent.aio import AsyncDisco
+from discoagent.aio import AsyncDisco, AsyncWatch
+from discoagent.client import calls
+from discoagent.client.session import Call
+from discoagent.doors.standby import Standby
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model.datacenter import Datacenter
 from discoagent.model.instance import Instance, Member
 
-GUESSES_MAX = 64  # names without instances that a door has asked its agent for
-GUESS_SECONDS = 600.0  # until the agent ends such a view
-FOUND_MAX = 10_000  # names with instances that are remembered
+NEW_VIEWS_MAX = 128  # that the calls for new names hold at a time
+QUEUED_SECONDS = 3.0  # for which such a call waits for its turn
+FAILOVER_VIEWS = 3  # of one name, unless the agent has a list of datacenters
+IN_USE_MAX = 10_000  # names of one kind that are remembered to have had instances
 # An answer is shared for a moment. A long one takes more work, so it is shared for longer.
 SHARED_SECONDS, SHARED_SECONDS_PER_ROW, SHARED_SECONDS_MAX = 0.02, 0.0002, 1.0
 
 T = TypeVar("T")
-Name = tuple[str | None, str]  # a datacenter, or None for a failover; and a service
+K = TypeVar("K")
+Name = tuple[str | None, str]  # a datacenter, or None for a failover; a service, or "" for all
 
 
 class Snapshot:
@@ -105,86 +110,100 @@ def is_unknown(error: DiscoError) -> bool:
     return isinstance(error, InvalidRequest) and error.field == "dc" and error.kind != "limit"
 
 
+def remember(recent: OrderedDict[K, T], key: K, value: T) -> None:
+    """Set an item, and drop the least recent one beyond `IN_USE_MAX`."""
+    recent[key] = value
+    recent.move_to_end(key)
+    if len(recent) > IN_USE_MAX:
+        recent.popitem(last=False)
+
+
+class RemoteClient(AsyncDisco):
+    """A client that can also ask for the services of other datacenters in any case."""
+
+    async def list_any_case(self, names: Sequence[str], dc: str | None) -> list[Instance]:
+        """Return instances in any state; without `dc` the usable ones of a failover."""
+        call = calls.instances(names, all=dc is not None, dc=dc, failover=dc is None)
+        return await self._pool.ask(_any_case(call))
+
+    def watch_any_case(self, names: Sequence[str], dc: str) -> AsyncWatch:
+        """Watch some services, or all."""
+
+        def call(*arguments: Any, **keywords: Any) -> Call[None]:
+            return _any_case(calls.watch(names, *arguments, **keywords))
+
+        return self._watch(AsyncWatch, call, None, None, None, dc=dc)
+
+
+def _any_case(call: Call[T]) -> Call[T]:
+    return call._replace(arguments={**call.arguments, "any_case": True})
+
+
 class Remotes:
     """Asks the agent about other datacenters. Callers with the same question share its answer."""
 
     def __init__(self, socket: str | None) -> None:
-        self.disco = AsyncDisco(socket)
+        self.disco = RemoteClient(socket)
         """A client of its own, so that calls that wait for a datacenter delay no others."""
+        self.standby = Standby(self.disco, partial(self._note, None))
         self._shared: dict[Hashable, tuple[float, asyncio.Task[Any]]] = {}  # with when it was asked
-        self._guesses: OrderedDict[Name, float] = OrderedDict()  # their last use, the oldest first
-        self._found: OrderedDict[Name, None] = OrderedDict()  # the least recent first
+        self._in_use: OrderedDict[Name, None] = OrderedDict()
+        self._new_views = asyncio.Semaphore(NEW_VIEWS_MAX)
+        self._taking = asyncio.Lock()  # two calls that have some of their views would wait forever
 
     async def close(self) -> None:
         """End all calls and watches."""
+        self.standby.close()
         await self.disco.close()
 
     async def datacenters(self) -> list[Datacenter]:
         """Return the datacenters: the own first, then the nearest."""
         return await self._share("datacenters", self.disco.datacenters, 0.0)
 
-    async def everything(self, dc: str, since: float = 0.0) -> Snapshot:
-        """Return all instances of a datacenter, as asked for at the time `since` or later."""
-        return await self._share((dc, ()), partial(self._list, dc, ()), since)
-
-    async def find(
-        self,
-        dc: str,
-        names: Sequence[str],
-        enough: Callable[[Snapshot], object],
-        since: float = 0.0,
+    async def snapshot(
+        self, dc: str | None, names: Sequence[str], since: float = 0.0, *, in_use: bool = False
     ) -> Snapshot:
-        """Return the instances of some services if these are `enough`, else `everything`."""
-        exact = await self.guess(dc, names, since)
-        if exact is not None and enough(exact):
-            return exact
-        try:
-            found = await self.everything(dc, since)
-        except InvalidRequest as error:
-            if exact is None or error.kind != "limit":
-                raise
-            return exact
-        self._remember(dc, names, found)
+        """Return the instances of services in any case, as asked for at the time `since` or later.
+
+        Without `names` the agent follows the whole datacenter. Without `dc` this is the failover of
+        one service. `in_use`: the call needs no turn.
+        """
+
+        async def ask() -> Snapshot:
+            asked, call = time.monotonic(), partial(self.disco.list_any_case, names, dc)
+            found = await (call() if in_use else self.in_turn(dc, names, call))
+            return Snapshot(found, asked, self.disco.stale, self.disco.unreachable)
+
+        return await self._share((dc, tuple(names)), ask, since)
+
+    def in_use(self, dc: str | None, service: str) -> bool:
+        """Return whether a service has had instances, which a random name has not."""
+        return (dc, service.lower()) in self._in_use
+
+    def _note(self, dc: str | None, service: str) -> None:
+        remember(self._in_use, (dc, service.lower()), None)
+
+    async def in_turn(
+        self, dc: str | None, names: Sequence[str], call: Callable[[], Awaitable[list[Instance]]]
+    ) -> list[Instance]:
+        """Make a call for these services, or all, once there is room for those that are new."""
+        new = sum(not self.in_use(dc, it) for it in names or [""])
+        async with AsyncExitStack() as held:
+            if new:
+                await self._take(held, new if dc else FAILOVER_VIEWS)
+            found = await call()
+        for service in {it.service if names else "" for it in found}:
+            self._note(dc, service)
         return found
 
-    async def guess(
-        self, dc: str | None, names: Sequence[str], since: float = 0.0
-    ) -> Snapshot | None:
-        """Return what `named` does; None if too many names without instances were asked for."""
-        now = time.monotonic()
-        while self._guesses and next(iter(self._guesses.values())) < now - GUESS_SECONDS:
-            self._guesses.popitem(last=False)
-        unsure = [(dc, it) for it in names if (dc, it) not in self._found]
-        if len(self._guesses) + sum(it not in self._guesses for it in unsure) > GUESSES_MAX:
-            return None
-        for name in unsure:
-            self._guesses[name] = now
-            self._guesses.move_to_end(name)
+    async def _take(self, held: AsyncExitStack, views: int) -> None:
         try:
-            return await self.named(dc, names, since)
-        except InvalidRequest:  # the agent has made no view
-            for name in unsure:
-                self._guesses.pop(name, None)
-            raise
-
-    async def named(self, dc: str | None, names: Sequence[str], since: float = 0.0) -> Snapshot:
-        """Return the instances of services; without `dc` those of the failover of one service."""
-        found = await self._share((dc, tuple(names)), partial(self._list, dc, names), since)
-        self._remember(dc, names, found)
-        return found
-
-    def _remember(self, dc: str | None, names: Sequence[str], found: Snapshot) -> None:
-        for name in ((dc, it) for it in names if it in found.services):
-            self._guesses.pop(name, None)
-            self._found[name] = None
-            self._found.move_to_end(name)
-            if len(self._found) > FOUND_MAX:
-                self._found.popitem(last=False)
-
-    async def _list(self, dc: str | None, names: Sequence[str]) -> Snapshot:
-        asked = time.monotonic()
-        found = await self.disco.list(*names, all=dc is not None, dc=dc, failover=dc is None)
-        return Snapshot(found, asked, self.disco.stale, self.disco.unreachable)
+            async with asyncio.timeout(QUEUED_SECONDS), self._taking:
+                for _ in range(min(views, NEW_VIEWS_MAX)):
+                    await held.enter_async_context(self._new_views)
+        except TimeoutError:
+            text = "dc: too many requests wait for new names of other datacenters; try again"
+            raise InvalidRequest(text, kind="limit", field="dc") from None
 
     async def _share(self, key: Hashable, ask: Callable[[], Awaitable[T]], since: float) -> T:
         """Return the result of a call that began at the time `since` or later."""

@@ -25,6 +25,7 @@ class Relay:
     """A TCP port that leads to another one. While `cut`, nothing passes and nothing is lost."""
 
     def __init__(self, target):
+        self.passed = 0  # bytes, in both directions
         self._target = target
         self._listener = socket.create_server((own_loopback(), 0))
         self.address = "{}:{}".format(*self._listener.getsockname())
@@ -55,7 +56,7 @@ class Relay:
                     if key.data is None:
                         self._accept(selector)
                     elif key.fileobj.fileno() >= 0:
-                        _pass_on(selector, key.fileobj, key.data)
+                        self.passed += _pass_on(selector, key.fileobj, key.data)
             for key in list(selector.get_map().values()):
                 key.fileobj.close()
 
@@ -76,10 +77,11 @@ def _pass_on(selector, source, sink):
     with suppress(OSError):
         if data := source.recv(65536):
             sink.sendall(data)
-            return
+            return len(data)
     for each in (source, sink):
         selector.unregister(each)
         each.close()
+    return 0
 
 
 class Sites:

@@ -129,10 +129,12 @@ LIMITS = {
     "HTTP: time to read some of them; then it is closed": "BEHIND_SECONDS_MAX",
     "HTTP: `wait` of a blocking query, by default": "doors/http/WAIT_SECONDS",
     "HTTP: `wait` of a blocking query": "doors/http/WAIT_SECONDS_MAX",
-    "HTTP: remote services whose blocking queries have a watch of their own; others share one": (
-        "SERVICE_WATCHES_MAX"
+    "HTTP: remote services whose blocking queries have a watch; others poll": "SERVICE_WATCHES_MAX",
+    "HTTP: of these, names without instances": "EMPTY_WATCHES_MAX",
+    "views of new remote names that a door waits for at a time": "NEW_VIEWS_MAX",
+    "a request for a further one waits for its turn, then fails with the kind `limit`": (
+        "QUEUED_SECONDS"
     ),
-    "remote names without instances for which a door asks its agent": "GUESSES_MAX",
     "a door's reuse of an answer about another datacenter, for DNS and Consul's routes": (
         "doors/SHARED_SECONDS_MAX"
     ),

@@ -1,21 +1,16 @@
 """The hosts behind the names of other datacenters, and behind a failover."""
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import partial
 
 from discoagent.core.names import is_dns_name
 from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels
-from discoagent.doors.dns.zone import FAILED, NO_HOSTS, Hosts, Zone, canonical, packed
-from discoagent.doors.remote import Remotes, Snapshot, is_unknown
+from discoagent.doors.dns.zone import FAILED, Hosts, Zone, canonical, packed
+from discoagent.doors.remote import Remotes, Snapshot, is_unknown, remember
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance
-
-IN_USE_MAX = 10_000  # names that are remembered to have had an address
-NEAREST = 3  # datacenters in which a failover looks for other spellings of its name
 
 
 class RemoteNames:
@@ -24,59 +19,72 @@ class RemoteNames:
     def __init__(self, remotes: Remotes, domains: Sequence[str]) -> None:
         self._remotes = remotes
         self._domains = sorted(domains, key=len, reverse=True)
-        self._in_use: OrderedDict[Elsewhere, None] = OrderedDict()  # the least recent first
+        # The names that have had an address, with the services that had instances then.
+        self._in_use: OrderedDict[Elsewhere, list[str]] = OrderedDict()
+        self._on_node: OrderedDict[tuple[str, str], str] = OrderedDict()  # a service of each node
         self._empty = Zone(lambda _: ())
 
     def in_use(self, names: Iterable[Elsewhere]) -> bool:
         """Return whether instances have had all of these names, which random ones have not."""
-        return all(it in self._in_use for it in names)
+        return all(it in self._in_use or self._is_standby(it) for it in names)
+
+    def _is_standby(self, name: Elsewhere) -> bool:
+        dc, labels = name
+        return dc is None and self._remotes.in_use(None, forms.untagged(labels[:-1]))
 
     async def find(self, name: Elsewhere) -> Hosts | None:
         """Return the hosts behind a name; None if it does not exist, `FAILED` if that is open."""
         dc, labels = name
-        services = forms.likely_services(labels)
+        services = forms.likely_services(labels) if dc else [forms.untagged(labels[:-1])]
         try:
-            if dc is None:
-                hosts = await self._failover(labels)
-            elif services is None:
-                hosts = self._find(labels, await self._remotes.everything(dc))
-            elif services:
-                found = await self._remotes.find(dc, services, partial(self._find, labels))
-                hosts = self._find(labels, found)
+            if services:
+                found = await self._services(name, services)
+            elif dc and services is None:
+                found = await self._node(dc, labels)
+            elif any(it.name == dc for it in await self._remotes.datacenters()):
+                return self._empty.find(labels)  # each datacenter has it, such as `service`
             else:
-                return await self._without_instances(dc, labels)
+                return await self._denied()
+            if dc is None and not found.instances:
+                return FAILED if found.unreachable else await self._denied()
         except DiscoError as error:
             return None if is_unknown(error) else FAILED
+        hosts = self._find(labels, found)
         if hosts is not None and not hosts.empty:
-            self._in_use[name] = None
-            self._in_use.move_to_end(name)
-            if len(self._in_use) > IN_USE_MAX:
-                self._in_use.popitem(last=False)
+            remember(self._in_use, name, [it for it in services or () if found.spellings(it)])
         return hosts
 
-    async def _without_instances(self, dc: str, labels: Labels) -> Hosts | None:
-        """Find a name that each datacenter has, such as `service`."""
-        if all(it.name != dc for it in await self._remotes.datacenters()):
-            await self._remotes.everything(dc)  # fails as unknown, unless the gateways are silent
-        return self._empty.find(labels)
+    async def _denied(self) -> Hosts | None:
+        """Deny a name, unless no gateway answers: the agent may then not know all datacenters."""
+        own, *_ = await self._remotes.datacenters()
+        return None if own.gateways else FAILED
 
-    async def _failover(self, labels: Labels) -> Hosts | None:
-        name = forms.untagged(labels[:-1])
-        exact = await self._remotes.guess(None, [name])
-        if exact is not None and exact.instances:
-            return self._find(labels, exact)
-        own, *others = await self._remotes.datacenters()
-        near = [it.name for it in others if it.state != "unreachable"][:NEAREST]
-        answers = await asyncio.gather(*map(self._remotes.everything, near), return_exceptions=True)
-        whole = [it for it in answers if isinstance(it, Snapshot)]
-        for spelling in sorted({each for it in whole for each in it.spellings(name)}):
-            found = await self._remotes.named(None, [spelling])
-            if found.instances:
-                return self._find(labels, found)
-        unasked = len(whole) < len(others) if exact is None else exact.unreachable
-        if unasked or not own.gateways:
-            return FAILED
-        return NO_HOSTS if any(self._find(labels, it) for it in whole) else None
+    async def _services(self, name: Elsewhere, services: list[str]) -> Snapshot:
+        """Return the instances of the services that a name may stand for."""
+        before = self._in_use.get(name)
+        try:
+            found = await self._remotes.snapshot(name.datacenter, services, in_use=bool(before))
+        except DiscoError:
+            if not before or before == services:
+                raise
+            # Random names displace empty views, such as that of the service `TAG.NAME`.
+            found = await self._remotes.snapshot(name.datacenter, before, in_use=True)
+        found.derived(self._note_nodes)
+        return found
+
+    def _note_nodes(self, snapshot: Snapshot) -> None:
+        for node, (first, *_) in snapshot.nodes.items():
+            remember(self._on_node, (first.datacenter, node.lower()), first.service)
+
+    async def _node(self, dc: str, labels: Labels) -> Snapshot:
+        """Return instances that tell about a node: if possible those of one service, else all."""
+        node = ".".join(labels[:-1])
+        if (service := self._on_node.get((dc, node))) is not None:
+            found = await self._remotes.snapshot(dc, [service], in_use=True)
+            if (hosts := self._find(labels, found)) is not None and not hosts.empty:
+                return found
+            self._on_node.pop((dc, node), None)
+        return await self._remotes.snapshot(dc, [])
 
     def _find(self, labels: Labels, snapshot: Snapshot) -> Hosts | None:
         zone = snapshot.derived(self._zone)

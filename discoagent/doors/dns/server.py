@@ -50,8 +50,13 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
     def read(name: str) -> list[Instance]:
         return [it for each in follower.spellings(name) for it in follower.instances(each)]
 
+    def stays(service: str) -> None:
+        # A cached answer does not get here, so it is outdated when the next request is due.
+        remotes.standby.keep(service, partial(zone.count, service, 0))
+
+    remotes = Remotes(follower.socket)
     own = [] if endpoints.is_wildcard(host) else [host]
-    zone, reverse = Zone(read, own, _warn_once()), Reverse()
+    zone, reverse = Zone(read, own, _warn_once(), stays), Reverse()
     for names in (zone, reverse):
         names.take_location(follower.location)
         follower.on_location.append(names.take_location)
@@ -73,7 +78,6 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         resolved=resolver.cached,
         reverse=reverse,
     )
-    remotes = Remotes(follower.socket)
     waiting = Waiting(responder, resolver, RemoteNames(remotes, settings.domains))
     door = DnsServer(responder, waiting, may_ask(settings.allow))
     loop = asyncio.get_running_loop()

@@ -172,14 +172,16 @@ class Zone:
         read: Read,
         server: Sequence[str] = (),
         assumed: Callable[[str], None] = lambda _: None,
+        stays: Callable[[str], None] = lambda _: None,
     ) -> None:
         """`server`: the addresses of `ns`, the name of the server itself.
 
         While the datacenter has no name, `assumed` is called with each label that is taken for it.
+        With a gateway, `stays` is called with the service of each failover that ends here.
         """
         self._suffixes: Sequence[Labels] = ()  # the ends of names that stand for this datacenter
         self._gateway = False
-        self._assumed = assumed
+        self._assumed, self._stays = assumed, stays
         self._server = Hosts(addresses=server)
         self._read = read
         self._services: dict[str, dict[str, int]] = {}  # instances, by last label, then by name
@@ -319,7 +321,10 @@ class Zone:
         return self._longer(labels, lambda service: service.tags) or self._longer_srv(labels)
 
     def _untagged(self, labels: list[str]) -> Hosts | None:
-        found = self._tagged(forms.untagged(labels), None)
+        service = forms.untagged(labels)
+        found = self._tagged(service, None)
+        if self._gateway and found is not None and not found.empty:
+            self._stays(service)
         return found or self._longer(labels, lambda _: ()) or self._longer_srv(labels)
 
     def _instance(self, labels: list[str]) -> Hosts | None:

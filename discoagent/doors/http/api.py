@@ -15,7 +15,7 @@ from typing import Any
 
 from aiohttp import web
 
-from discoagent.aio import AsyncDisco, AsyncWatch
+from discoagent.aio import AsyncWatch
 from discoagent.api import check_notation, check_rules
 from discoagent.api.rules import refuse
 from discoagent.client import choice
@@ -32,6 +32,7 @@ from discoagent.doors.http.body import body_of
 from discoagent.doors.http.connections import reset
 from discoagent.doors.http.datacenters import marked, other_datacenter, refuse_together
 from discoagent.doors.http.registrations import Registrar, refuse_commands, sees_output
+from discoagent.doors.remote import Remotes
 from discoagent.errors import (
     AgentUnavailable,
     DiscoError,
@@ -56,9 +57,8 @@ _LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 class Api:
     """The routes."""
 
-    def __init__(self, follower: Follower, registrar: Registrar, remote: AsyncDisco) -> None:
-        """`remote`: the client for questions about other datacenters."""
-        self._remote = remote
+    def __init__(self, follower: Follower, registrar: Registrar, remotes: Remotes) -> None:
+        self._remotes, self._remote = remotes, remotes.disco
         self._follower = follower
         self._registrar = registrar
         self._texts = InstanceTexts(Instance.to_json)
@@ -110,10 +110,23 @@ class Api:
                 and (not tags or set(tags) <= set(it.tags))
                 and (fits is None or fits(it))
             )
-            if not (failover and local == NO_INSTANCES and self._follower.location.gateway):
+            if not (failover and self._fails_over(names[0], found=local != NO_INSTANCES)):
                 return raw_answer(local)
-        found = await self._remote.list(*dict.fromkeys(names), dc=dc, failover=failover, **wanted)
+        found = await self._remote_list([*dict.fromkeys(names)], dc, **wanted)
         return marked(self._remote, raw_answer(await self._texts.array(found)))
+
+    def _fails_over(self, service: str, *, found: bool) -> bool:
+        """Return whether to ask other datacenters, given whether local instances were `found`."""
+        if not self._follower.location.gateway:
+            return False
+        if found:
+            self._remotes.standby.keep(service)
+        return not found
+
+    async def _remote_list(self, names: list[str], dc: str | None, **wanted: Any) -> list[Instance]:
+        """Return the instances of another datacenter; without `dc` those of a failover."""
+        call = partial(self._remote.list, *names, dc=dc, failover=dc is None, **wanted)
+        return await self._remotes.in_turn(dc, names, call)
 
     def _where(self, query: Query) -> tuple[str | None, bool]:
         """Return the other datacenter that a query asks for, and whether it asks for a failover."""
@@ -175,11 +188,9 @@ class Api:
         dc, failover = self._where(query)
         usable = [] if dc else choice.resolvable(self._follower.instances(service))
         found = [it for it in usable if tags <= set(it.tags)]
-        remote = dc or (failover and not found and self._follower.location.gateway)
+        remote = dc or (failover and self._fails_over(service, found=bool(found)))
         if remote:
-            found = await self._remote.list(
-                service, tag=tags, filter="port > 0", dc=dc, failover=failover
-            )
+            found = await self._remote_list([service], dc, tag=tags, filter="port > 0")
         if not found:
             raise choice.none_usable(service, self._remote.unreachable if remote else ())
         random.shuffle(found)

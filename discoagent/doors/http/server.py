@@ -62,7 +62,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     app = web.Application(middlewares=[rules.apply], client_max_size=BODY_BYTES_MAX)
     registrar = Registrar(follower, write=settings.write)
     consul = Consul(follower, registrar, remotes)
-    api = Api(follower, registrar, remotes.disco)
+    api = Api(follower, registrar, remotes)
     presence = PresenceRoutes(follower, registrar, remotes.disco)
     for part in (api, streams, presence, TargetDiscovery(follower), metrics):
         app.add_routes(guarded(follower, part.routes()))

@@ -1,4 +1,4 @@
-"""The HTTP door whose remote blocking queries only a watch wakes, with few such watches."""
+"""The HTTP door whose remote blocking queries only a watch or a poll wakes, with few watches."""
 
 from discoagent.doors.http.__main__ import main
 from discoagent.doors.http.consul import remote, remote_changes

@@ -1,6 +1,5 @@
 """Another datacenter through the DNS door."""
 
-import asyncio
 import shutil
 import signal
 import socket
@@ -12,7 +11,6 @@ import dns.query
 import dns.rcode
 import pytest
 
-from discoagent.doors import remote
 from tests.agent.harness import wait_until
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.dns_door import DnsDoor
@@ -45,8 +43,8 @@ SRV = ["SRV 1 1 81 0a020001.addr.consul.", f"SRV 1 1 82 fd{'0' * 29}2.addr.consu
         ("only.query.east.dc", "A", ["A 10.2.0.5"]),
         ("_only._tcp.query", "SRV", ["SRV 1 1 85 0a020005.addr.consul."]),
         ("big.db.query", "A", ["A 10.2.0.3"]),
-        *((it, "A", []) for it in ("west", "west.dc", "service.west", "db.service.west")),
-        *((it, "A", []) for it in ("_tcp.service.west", "web.instance.west", "query", "db.query")),
+        *((it, "A", []) for it in ("west", "west.dc", "service.west")),
+        *((it, "A", []) for it in ("_tcp.service.west", "web.instance.west", "query")),
     ],
 )
 def test_records(east, name, kind, expected):
@@ -62,6 +60,24 @@ def test_records(east, name, kind, expected):
 )
 def test_names_that_do_not_exist(east, name):
     assert summary(east.dns.ask(name, tcp=True)) == ("NXDOMAIN", [])
+
+
+def test_an_exact_spelling_wins(east):
+    east.export("Twice", address="10.2.0.8")
+    with east.export("twice", address="10.2.0.9", port=1):
+        for name in ("TWICE.service.west", "twice.query"):
+            assert east.dns.addresses(name) == {"10.2.0.9"}
+        (row,) = east.http.ask("/v1/catalog/service/Twice?dc=west").json
+        assert row["ServiceAddress"] == "10.2.0.8"
+    wait_until(lambda: east.dns.addresses("twice.service.west") == {"10.2.0.8"})
+
+
+def test_a_node_outlasts_the_service_that_told_about_it(east):
+    with east.export("brief", address="10.2.0.8"):
+        assert east.dns.addresses("brief.service.west") == {"10.2.0.8"}
+    wait_until(lambda: not east.here.list("brief", dc="west"))
+
+    assert all(east.dns.addresses("a.node.west") == {HOSTS["west"]} for _ in range(50))
 
 
 def test_a_reverse_lookup_has_the_name_of_the_agent(east):
@@ -147,31 +163,6 @@ def test_queries_that_wait_delay_no_others_and_leave_room_for_names_in_use(east,
 
     assert early == {"web": "NOERROR", "r3": "SERVFAIL", "r4": "SERVFAIL"}
     assert late == {"v2": "NOERROR"} | dict.fromkeys(("r0", "r1", "r2"), "NXDOMAIN")
-
-
-def test_random_names_make_few_views(east, monkeypatch):
-    """Names that exist are found all the same, and then get a view of their own."""
-    monkeypatch.setattr(remote, "GUESSES_MAX", 3)
-    asked, ask = set(), remote.Remotes._list
-    monkeypatch.setattr(remote.Remotes, "_list", lambda *it: asked.update(it[2]) or ask(*it))
-
-    async def run():
-        remotes = remote.Remotes(east.sites["east"]["a"].socket)
-
-        async def ports(name):
-            found = await remotes.find("west", [name], lambda it: it.instances)
-            return [it.port for it in found.named(name)]
-
-        try:
-            assert await asyncio.gather(*(ports(f"r{it}") for it in range(50))) == [[]] * 50
-            assert await ports("web") == [81, 82]
-            assert asked == {"r0", "r1", "r2"}
-            assert await ports("web") == [81, 82]
-            assert "web" in asked
-        finally:
-            await remotes.close()
-
-    asyncio.run(run())
 
 
 @pytest.mark.doors

@@ -24,10 +24,12 @@ def test_stale_then_unreachable_then_back():
         east.export("web", address="10.2.0.1", port=80)
         assert east.dns.addresses("web.query") == {"10.2.0.1"}
         index, woken = blocked(pool, door, "health/service/web")
-        _, missing = blocked(pool, door, "health/service/none")
+        none = "/v1/health/service/none?dc=west"
+        none += f"&index={index_of(east.http.ask(none))}"
 
         east.sites.cut()
         wait_until(lambda: STALE in door.ask("/v1/instances?service=web&dc=west").headers)
+        missing = pool.submit(east.http.ask, none)  # no event tells it: it has no instance to lose
         for path in ("resolve/web?dc=west", "instances?service=web&failover"):
             found = door.ask(f"/v1/{path}")
             assert (found.json[0]["state"], int(found.headers[STALE]) >= 3_000) == ("suspect", True)

@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from discoagent.aio import AsyncDisco
 from discoagent.doors.http.consul import remote, remote_changes
+from discoagent.doors.remote import RemoteClient
 from tests.agent.harness import wait_until
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.door import HttpDoor
@@ -160,7 +160,7 @@ def index_of(answer):
 
 @pytest.fixture
 def patient(east):
-    """Return a door whose blocking queries only a watch wakes, with one watch for services."""
+    """Return a door whose blocking queries only a watch or a poll wakes, with few watches."""
     with HttpDoor(east.sites["east"]["a"].socket, module="tests.doors.datacenters.patient") as door:
         yield door
 
@@ -184,9 +184,9 @@ def test_blocking_queries_wake_for_their_change_alone(east, patient):
         _, unchanged = blocked(pool, patient, "health/service/web")
         _, nodes = blocked(pool, patient, "catalog/nodes")
         for path, service in {
+            "health/service/new": "NEW",
             "health/service/one": "one",
             "catalog/service/two": "two",
-            "health/service/new": "NEW",
             "catalog/services": "newer",
             "catalog/node/a": "one",
         }.items():
@@ -205,25 +205,26 @@ def test_blocking_queries_wake_for_their_change_alone(east, patient):
 
 
 def test_watches_are_shared_bounded_and_ended(east, monkeypatch):
-    monkeypatch.setattr(remote_changes, "SERVICE_WATCHES_MAX", 2)
+    monkeypatch.setattr(remote_changes, "SERVICE_WATCHES_MAX", 3)
+    monkeypatch.setattr(remote_changes, "EMPTY_WATCHES_MAX", 1)
     monkeypatch.setattr(remote_changes, "LINGER_SECONDS", 0)
     scopes = set()
 
     async def run():
-        async with AsyncDisco(east.sites["east"]["a"].socket) as disco, asyncio.timeout(DEADLINE):
+        async with RemoteClient(east.sites["east"]["a"].socket) as disco, asyncio.timeout(DEADLINE):
             changes = remote_changes.RemoteChanges(disco)
 
             async def wait(name):
-                await changes.wait("west", name, 0, DEADLINE, exists=not name.startswith("r"))
+                await changes.wait("west", name, 0, 0.1, exists=not name.startswith("r"))
                 scopes.update(changes._watches)
 
-            await asyncio.gather(*map(wait, ("r1", "r2", "web", "web", "only", "Big.Db")))
+            await asyncio.gather(*map(wait, ("r1", "r2", "web", "WEB", "only", "Big.Db")))
             while changes._watches or len(asyncio.all_tasks()) > 1:
                 await asyncio.sleep(0.01)
 
     asyncio.run(run())
 
-    assert scopes == {("west", None), ("west", "web")}
+    assert scopes == {("west", it) for it in ("r1", "web", "only")}
 
 
 def test_an_index_that_was_forgotten_rises(monkeypatch):

@@ -117,24 +117,19 @@ class RemoteReads:
         name = service_name(named(request, "service name")) if has_name else None
         since = 0.0
         while True:
-            snapshot = await self._snapshot(dc, name, since)
+            snapshot = await self._remotes.snapshot(dc, [] if name is None else [name], since)
             answer = await self._route(snapshot, dc, path)(request, query)
             if name is None:
                 subject = dc, request.path, *(tuple(query.all(it)) for it in SELECTING)
                 answer = answer._replace(as_of=self._indexes.of(subject, hash(answer.body)))
-            if answer.as_of != after or time.monotonic() >= end or self._changes.closed:
+            if answer.as_of != after or time.monotonic() >= end or self._changes.closed.is_set():
                 return answer._replace(headers=_age(snapshot))
             # Changes that leave the answer as it is must not keep the door busy.
             await asyncio.sleep(min(snapshot.shared_until, end) - time.monotonic())
             seconds = min(end - time.monotonic(), RECHECK_SECONDS)
-            exists, asked = name in snapshot.services, snapshot.asked
+            exists, asked = bool(snapshot.instances), snapshot.asked
             del snapshot, answer  # each query that waits would hold another one
             since = await self._changes.wait(dc, name, asked, seconds, exists=exists)
-
-    async def _snapshot(self, dc: str, name: str | None, since: float) -> Snapshot:
-        if name is None:
-            return await self._remotes.everything(dc, since)
-        return await self._remotes.find(dc, [name], lambda it: it.instances, since)
 
     def _route(self, snapshot: Snapshot, dc: str, path: str) -> Read:
         return snapshot.derived(_Frozen, dc, self._indexes).routes[path]

@@ -4,58 +4,61 @@ import asyncio
 import time
 from contextlib import suppress
 
-from discoagent.aio import AsyncDisco
+from discoagent.doors.remote import RemoteClient
 from discoagent.errors import DiscoError
-from discoagent.model.instance import Event
 
-SERVICE_WATCHES_MAX = 200  # further services share the watch of their whole datacenter
+# Each watch holds one of the agent's views. The queries for further services poll.
+SERVICE_WATCHES_MAX = 256
+EMPTY_WATCHES_MAX = 64  # of these, for names without instances
 LINGER_SECONDS = 5.0  # of a watch after its last query: a client asks again at once
 RETRY_SECONDS = 1.0  # after the agent has refused a watch
+POLL_SECONDS = 1.0  # for a service with instances that has no watch
+
+Scope = tuple[str, str | None]  # a datacenter, and a service in lower case or None for all
 
 
 class _Watch:
     """A watch of one service or of all, and the queries that wait for its events."""
 
-    def __init__(self, disco: AsyncDisco, dc: str, service: str | None) -> None:
+    def __init__(self, disco: RemoteClient, dc: str, service: str | None) -> None:
         self.changed = 0.0
         """The time of the last event."""
-        self.waiting: dict[str | None, set[asyncio.Future[None]]] = {}  # by name in lower case
+        self.empty = False
+        self.waiting: set[asyncio.Future[None]] = set()
         self.ending: asyncio.TimerHandle | None = None
         self.task = asyncio.create_task(self._run(disco, dc, [service] if service else []))
 
-    def wake(self, event: Event | None = None) -> None:
-        """Wake the queries that an event concerns, or all."""
+    def wake(self) -> None:
+        """Wake the queries."""
         self.changed = time.monotonic()
-        about = event and event.cause != "dc-unreachable" and (event.instance or event.before)
-        for key in (about.service.lower(), None) if about else self.waiting:
-            for woken in self.waiting.get(key, ()):
-                if not woken.done():
-                    woken.set_result(None)
+        for woken in self.waiting:
+            if not woken.done():
+                woken.set_result(None)
 
-    async def _run(self, disco: AsyncDisco, dc: str, services: list[str]) -> None:
+    async def _run(self, disco: RemoteClient, dc: str, services: list[str]) -> None:
         while True:
             with suppress(DiscoError):
-                async with disco.watch(*services, dc=dc) as events:
+                async with disco.watch_any_case(services, dc) as events:
                     synced = False
                     async for event in events:
                         synced = synced or event.kind == "synced"
                         if synced:
-                            self.wake(event)
+                            self.wake()
             self.wake()  # without a watch the queries poll
             await asyncio.sleep(RETRY_SECONDS)
 
 
 class RemoteChanges:
-    """Waits for changes. Only a service that has instances gets a watch of its own."""
+    """Waits for changes. The queries for one service share a watch."""
 
-    def __init__(self, disco: AsyncDisco) -> None:
-        self.closed = False
+    def __init__(self, disco: RemoteClient) -> None:
+        self.closed = asyncio.Event()
         self._disco = disco
-        self._watches: dict[tuple[str, str | None], _Watch] = {}
+        self._watches: dict[Scope, _Watch] = {}
 
     def close(self) -> None:
         """End all watches, and all calls of `wait`."""
-        self.closed = True
+        self.closed.set()
         for watch in self._watches.values():
             watch.task.cancel()
             watch.wake()
@@ -67,29 +70,35 @@ class RemoteChanges:
 
         Returns: the time of the last event; an answer that was asked for later includes it.
         """
-        if self.closed:
+        if self.closed.is_set():
             return since
-        scope = dc, service
-        if not exists or (scope not in self._watches and len(self._watches) >= SERVICE_WATCHES_MAX):
-            scope = dc, None
+        scope = dc, service and service.lower()
+        if service and scope not in self._watches and not self._has_room(exists=exists):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(seconds, POLL_SECONDS) if exists else seconds):
+                    await self.closed.wait()
+            return since
         watch = self._watches.get(scope) or _Watch(self._disco, *scope)
-        self._watches[scope] = watch
+        self._watches[scope], watch.empty = watch, not exists
         if watch.changed > since:
             return watch.changed
         if watch.ending is not None:
             watch.ending.cancel()
-        loop, key = asyncio.get_running_loop(), service and service.lower()
+        loop = asyncio.get_running_loop()
         woken = loop.create_future()
-        watch.waiting.setdefault(key, set()).add(woken)
+        watch.waiting.add(woken)
         try:
             await asyncio.wait([woken], timeout=seconds)
         finally:
-            watch.waiting[key].remove(woken)
-            if not watch.waiting[key]:
-                del watch.waiting[key]
+            watch.waiting.remove(woken)
             if not watch.waiting:
                 watch.ending = loop.call_later(LINGER_SECONDS, self._end, scope)
         return watch.changed
 
-    def _end(self, scope: tuple[str, str | None]) -> None:
+    def _has_room(self, *, exists: bool) -> bool:
+        if len(self._watches) >= SERVICE_WATCHES_MAX:
+            return False
+        return exists or sum(it.empty for it in self._watches.values()) < EMPTY_WATCHES_MAX
+
+    def _end(self, scope: Scope) -> None:
         self._watches.pop(scope).task.cancel()
