@@ -11,9 +11,9 @@ from discoagent.agent.local_api.queries import Queries, Scope
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading, Replies
 from discoagent.agent.operator.findings import Finding
 from discoagent.config.config import Config
-from discoagent.config.datacenters import DEFAULT_NAME
 from discoagent.core.entry import Kind
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
+from discoagent.model.instance import DEFAULT_DATACENTER
 
 if TYPE_CHECKING:
     from discoagent.agent.remote.requests import RemoteRequests
@@ -34,7 +34,7 @@ class Datacenters:
     ) -> None:
         """`at_once` calls a function, and then sends the events and answers that it caused."""
         self.counters: Counter[tuple[str, ...]] = Counter()
-        self._name = config.datacenter or DEFAULT_NAME
+        self._name = config.datacenter or DEFAULT_DATACENTER
         self._config = config
         self._driver = driver
         self._readiness = readiness

@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 from discoagent import endpoints
 from discoagent.config import settings
 from discoagent.config.datacenters import (
-    DEFAULT_NAME,
     GatewaySettings,
     RemoteGateways,
     RemoteSettings,
@@ -28,6 +27,7 @@ from discoagent.core import limits
 from discoagent.core.limits import DEFAULT_BUDGETS, Budgets
 from discoagent.core.timing import Timing
 from discoagent.errors import shorten
+from discoagent.model.instance import DEFAULT_DATACENTER
 from discoagent.store.rows import BOUNDS, Bounds
 from discoagent.system import safe_paths, toml_files
 from discoagent.system.text_files import TextFileError, printable, read_text
@@ -215,7 +215,7 @@ def reloaded(running: Config, new: Config) -> Config:
     """Return the running configuration with those changes that need no restart."""
     new = _with_listen_of(running, new)
     if new.gateway is not None:  # another datacenter may have the name that this one gives up
-        own = (running.datacenter or DEFAULT_NAME).lower()
+        own = (running.datacenter or DEFAULT_DATACENTER).lower()
         others = tuple(each for each in new.gateway.remote if each.name != own)
         new = replace(new, gateway=replace(new.gateway, remote=others))
     return replace(running, **{key: getattr(new, key) for key in (*LIVE, "warnings")})
@@ -531,7 +531,7 @@ def _broken_relations(config: Config, broken: Collection[str]) -> Iterator[str]:
         yield from config.timing.problems()
     if not {"bind", "join", "advertise", "insecure", "key_file"} & set(broken):
         yield from _address_problems(config)
-    own = config.datacenter or DEFAULT_NAME
+    own = config.datacenter or DEFAULT_DATACENTER
     if not any(_top(key) in ("datacenter", "remote") for key in broken):
         yield from config.remote.problems(own)
     if config.gateway and not any(_top(key) in ("datacenter", "gateway", "bind") for key in broken):

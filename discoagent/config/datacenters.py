@@ -22,11 +22,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from discoagent import endpoints
+from discoagent.core.limits import REMOTES_MAX
 from discoagent.errors import shorten
 
-DEFAULT_NAME = "dc1"
 STALE_AFTER_MIN = 3.0  # an answer may take 1 s, and a lost question is repeated after 2 s
-REMOTES_MAX = 255
 ADDRESSES_MAX = 8  # of one remote datacenter
 
 is_label = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)").fullmatch

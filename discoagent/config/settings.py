@@ -39,6 +39,7 @@ from discoagent.core.names import has_control, is_name
 from discoagent.core.timing import Timing
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
+from discoagent.model.instance import DEFAULT_DATACENTER
 from discoagent.store.rows import EVENTS_LEAST
 from discoagent.system import toml_files
 from discoagent.system.text_files import TextFileError
@@ -74,14 +75,14 @@ class HttpSettings:
     token_file: str = ""
     write: bool = True
     hosts: tuple[str, ...] = ()
-    datacenter: str = datacenters.DEFAULT_NAME
+    datacenter: str = DEFAULT_DATACENTER
     max_stale: float = MAX_STALE
     datacenter_is_set: bool = False  # not a key: is `datacenter` given, even as the default?
 
     @property
     def explicit_datacenter(self) -> str | None:
         """Return `datacenter` if it is set; None if the name is the agent's."""
-        is_set = self.datacenter_is_set or self.datacenter != datacenters.DEFAULT_NAME
+        is_set = self.datacenter_is_set or self.datacenter != DEFAULT_DATACENTER
         return self.datacenter if is_set else None
 
     def problems(self) -> Iterator[str]:
@@ -478,7 +479,7 @@ KEYS: Mapping[str, Key] = {
     "limits.node_messages": Key(_whole(100, 1_000_000)),
     "remote.stale_after": Key(_stale_after),
     "remote.hide_after": Key(_duration),
-    "remote.failover": Key(_list(datacenter, "names", datacenters.REMOTES_MAX, "names"), _listed),
+    "remote.failover": Key(_list(datacenter, "names", limits.REMOTES_MAX, "names"), _listed),
     "gateway.listen": Key(_fixed_listen),
     "gateway.key_file": Key(_file),
     "gateway.export": Key(_patterns(_service_pattern), _listed),

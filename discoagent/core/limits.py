@@ -22,6 +22,7 @@ HEALTH_BYTES_MAX = 2 * ENTRY_BYTES_MAX  # of a node: its checks as added, their 
 FEATURES_MAX = 64
 REASON_BYTES_MAX = 1_280
 
+REMOTES_MAX = 255  # datacenters that one gateway reads
 NODES_MAX = 8_192  # nodes that one replica knows, and that one message names
 ENTRIES_PER_NODE_MAX = 500_000  # the last page of a scan lists them all in one message
 ENTRIES_PER_USER_MAX = ENTRIES_PER_NODE_MAX // 2
@@ -30,6 +31,7 @@ PEER_CONNECTIONS_MAX = 2 * NODES_MAX  # one to each of the two ports of a node
 PEER_CONNECTIONS_PER_ADDRESS_MAX = 1_024  # 512 agents can share an address, such as behind NAT
 
 MESSAGE_BYTES_MAX = 4 * 1024 * 1024  # libzmq closes the connection of a peer that sends more
+WAN_FRAME_BYTES_MAX = 1024 * 1024  # the same between gateways
 CHUNK_BYTES_MAX = 512 * 1024  # a delta or page of this size is complete, and the next one begins
 CHUNK_ENTRIES_MAX = 5_000
 SEGMENT_BYTES_MAX = 4 * CHUNK_BYTES_MAX  # a join may remove more entries than one delta names

@@ -28,12 +28,12 @@ from discoagent.core.limits import (
     CAUSE_WORD_BYTES_MAX,
     NAME_BYTES_MAX,
     OWNER_BYTES_MAX,
+    REMOTES_MAX,
 )
 from discoagent.datacenters.limits import (
     ERROR_BYTES_MAX,
     PACKED_HOST_BYTES_MAX,
     PAGE_BYTES,
-    REMOTES_MAX,
     WANTS_MAX,
 )
 from discoagent.datacenters.messages import (

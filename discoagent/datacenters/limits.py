@@ -1,6 +1,11 @@
 """The times (in seconds) and sizes of the protocol between datacenters."""
 
-from discoagent.core.limits import ACTOR_BYTES_MAX, BODY_BYTES_MAX, OWNER_BYTES_MAX
+from discoagent.core.limits import (
+    ACTOR_BYTES_MAX,
+    BODY_BYTES_MAX,
+    OWNER_BYTES_MAX,
+    WAN_FRAME_BYTES_MAX,
+)
 
 HOLD = 0.8  # for which an Ask waits for news; with the next tick that makes a second
 ASK_AGAIN = 2.0  # without an answer
@@ -25,14 +30,12 @@ EMPTY_VIEWS_KEPT = 128  # unused ones; so random names displace only each other
 ENDED_MAX = 10_000  # remembered slices without entries, in one view
 LOG_MIN, LOG_MAX = 256, 200_000  # steps in the log of a view
 TRANSFERS_MAX = 8  # deltas of several pages, in one view
-REMOTES_MAX = 255
 
-FRAME_BYTES_MAX = 1024 * 1024  # on the WAN
 PAGE_BYTES = 256 * 1024  # a page of this size is complete
 PACKED_HOST_BYTES_MAX = 80 * 1024  # the address and the labels of a node
 ERROR_BYTES_MAX = 512
 UPDATE_BYTES_MAX = 260  # without its changes
 
 _STEP_BYTES_MAX = BODY_BYTES_MAX + OWNER_BYTES_MAX + ACTOR_BYTES_MAX + PACKED_HOST_BYTES_MAX + 1024
-assert WANTS_MAX * UPDATE_BYTES_MAX + PAGE_BYTES * 3 // 2 + _STEP_BYTES_MAX < FRAME_BYTES_MAX
+assert WANTS_MAX * UPDATE_BYTES_MAX + PAGE_BYTES * 3 // 2 + _STEP_BYTES_MAX < WAN_FRAME_BYTES_MAX
 assert VIEWS_MAX <= WANTS_MAX

@@ -28,7 +28,7 @@ from zmq.utils.monitor import parse_monitor_message
 
 from discoagent.core.digest import hashed
 from discoagent.core.entry import ReplicaId
-from discoagent.core.limits import MESSAGE_BYTES_MAX, NODES_MAX
+from discoagent.core.limits import MESSAGE_BYTES_MAX, NODES_MAX, WAN_FRAME_BYTES_MAX
 
 TURN = 0.001  # seconds for the messages of one socket before other work gets a turn
 FAREWELL_LINGER_MS = 300  # for sending the last messages to a connected peer
@@ -39,7 +39,6 @@ UNACKNOWLEDGED_MS_MAX = 5000  # closes connections to a vanished host, even with
 RECONNECT_INTERVAL_MS = 200  # libzmq draws each wait from [interval, 2 x interval)
 SMALL_FRAME_BYTES_MAX = 4096  # for heartbeats and handshakes
 SUBSCRIBER_FRAME_BYTES_MAX = 512  # the largest command of a handshake has about 280
-WAN_FRAME_BYTES_MAX = 1024 * 1024
 WAN_HANDSHAKE_TIMEOUT_MS = 10_000
 CURVE_BYTES = 33  # that encryption adds to a frame
 

@@ -14,11 +14,12 @@ from functools import partial
 
 import zmq
 
+from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.endpoints import Endpoint, parse
 from discoagent.errors import DiscoError
 from discoagent.mesh.curve import NodeKey
 from discoagent.mesh.inflow import flooding
-from discoagent.mesh.sockets import WAN_FRAME_BYTES_MAX, new_context
+from discoagent.mesh.sockets import new_context
 from discoagent.mesh.wan_link import WanLink
 from discoagent.mesh.wan_port import WanPort
 from discoagent.model.cluster_key import ClusterKey

@@ -78,7 +78,7 @@ LIMITS = {
     "a query waits for a new view": "FIRST_WAIT",
     "views that a gateway imports, or exports": "GATEWAY_VIEWS_MAX",
     "views that it imports from one datacenter": "WANTS_MAX",
-    "datacenters that a gateway reads": "config/REMOTES_MAX",
+    "datacenters that a gateway reads": "REMOTES_MAX",
     "addresses of one of them": "config/ADDRESSES_MAX",
     "a message on the WAN": "WAN_FRAME_BYTES_MAX",
     "nodes up to which every event has a token": "NODES_TOLD",

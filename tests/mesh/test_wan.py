@@ -9,9 +9,9 @@ import time
 import pytest
 
 from discoagent import endpoints
+from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
-from discoagent.mesh.sockets import WAN_FRAME_BYTES_MAX
 from tests.mesh.gateways import KEY, OTHER_KEY, Gateway, Relay
 from tests.mesh.peers import Peer, needs_ipv6, no_descriptor_left, peers, run, until
 

@@ -9,8 +9,8 @@ import time
 import pytest
 
 from discoagent import endpoints
+from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.mesh import inflow, wan_port
-from discoagent.mesh.sockets import WAN_FRAME_BYTES_MAX
 from tests.mesh.gateways import OTHER_KEY, Gateway, Relay, asker, mock_gateway
 from tests.mesh.peers import DEADLINE, GREETING, run, until
 from tests.mesh.test_hostile import is_cut_off

@@ -25,9 +25,11 @@ def codes(code_of, release, earlier):
 
 
 def test_the_library(codes):
+    """Today's agent `a` has a datacenter, so its rows have further fields."""
     client, agent = codes
     with Site() as site:
-        a, b = site.cluster(agent, agent)
+        a = site.host("a").start(agent, *(["--set", "datacenter=east"] if agent is TODAY else []))
+        b = site.host("b").start(agent, "--join", a.bind)
         application = a.application(client)
         token = application("fill")
         application("watch")
