@@ -61,8 +61,8 @@ class Snapshot:
         return round((self._stale + time.monotonic() - self._arrived) * 1000)
 
     def spellings(self, name: str) -> list[str]:
-        """Return the service with exactly this name, else those that have it in another case."""
-        return [name] if name in self.services else self._spellings.get(name.lower(), [])
+        """Return the services that have this name in any case."""
+        return self._spellings.get(name.lower(), [])
 
     def named(self, name: str) -> list[Instance]:
         """Return the instances of the services that `spellings` returns."""

@@ -12,8 +12,6 @@ from discoagent.errors import DiscoError
 
 RENEW_SECONDS = 60.0  # between two requests for one service
 RENEWING_MAX = 8  # requests at a time
-# As no local instance matches, the agent waits until it knows the other datacenters.
-NO_INSTANCE = "port < 0"
 
 
 class Standby:
@@ -48,4 +46,4 @@ class Standby:
 
     async def _ask(self, service: str) -> None:
         with suppress(DiscoError):
-            await self._disco.list(service, filter=NO_INSTANCE, failover=True)
+            await self._disco.list(service, failover=True)

@@ -1,6 +1,6 @@
 """Failover: a query is answered by the first datacenter that has such instances."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -41,24 +41,31 @@ class Failover:
                 then(*self._views.reading([view]))
                 return
             silent = [it.key.datacenter for it in views if it.condition(now) not in READABLE]
-            if by_distance and len(views) < NEAREST:  # the rest were passed over as unreachable
+            if not self._driver.settings.failover and len(views) < NEAREST:  # passed over
                 known = {it.name for it in self._federation.directory.listed()}
                 silent += sorted(known - {it.key.datacenter for it in views})
             then(local, lambda: {**quality(), "unreachable": silent})
 
-        by_distance = not self._driver.settings.failover
-        if by_distance:
-            self._federation.want_directory(self._driver.now())
         if any(local.listed(call)):
             then(local, quality)
-            # The views are held all the same: they may be needed when the WAN is down, too.
             with suppress(InvalidRequest):
-                self._views.unpin(self._candidates(call))
-            self._driver.wake()
-        elif by_distance:
-            self._driver.wait(self._views.listed(), partial(later, ask_others))
+                self._when_known(partial(self._hold, call))
         else:
-            ask_others()
+            self._when_known(partial(later, ask_others))
+
+    def _when_known(self, then: Callable[[], None]) -> None:
+        """Call `then` once the order of the datacenters is known."""
+        if self._driver.settings.failover:
+            then()
+        else:
+            self._federation.want_directory(self._driver.now())
+            self._driver.wait(self._views.listed(), then)
+
+    def _hold(self, call: ListCall) -> None:
+        """Fetch the views beside local instances, too: the WAN may fail before these do."""
+        with suppress(InvalidRequest):
+            self._views.unpin(self._candidates(call))
+        self._driver.wake()
 
     def _candidates(self, call: ListCall) -> Sequence[View]:
         names = self._driver.settings.failover or self._federation.nearest(self._driver.now())

@@ -50,6 +50,21 @@ def test_a_cut_makes_answers_stale_then_unreachable_and_a_restart_is_no_event():
         assert [it.state for it in disco.list("web", dc="west")] == ["passing"]
 
 
+def test_a_single_local_failover_fetches_what_may_be_needed_during_a_cut():
+    with Sites("east", "west") as sites, sites["east"]["a"].raw() as east:
+        with sites["west"]["a"].raw() as west:
+            west.register("web", port=1, meta={f"k{n}": "x" * 1000 for n in range(15)}, **STATIC)
+            west.ask("seen", wait_ms=20_000)
+        east.register("web", port=2, **STATIC)
+
+        assert [it.port for it in east.list("web", failover=True)] == [2]
+        wait_until(lambda: sites.relays["west", "g1"].passed > 15_000)
+        sites.cut()
+        east.ask("deregister", id="web")
+
+        assert [it.port for it in east.list("web", failover=True)] == [1]
+
+
 def test_a_reload_changes_exports_remotes_and_the_role():
     with Sites("east", "west", export=["web"]) as sites, sites["east"]["a"].raw() as east:
         with sites["west"]["a"].raw() as west:

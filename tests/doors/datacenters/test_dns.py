@@ -62,13 +62,13 @@ def test_names_that_do_not_exist(east, name):
     assert summary(east.dns.ask(name, tcp=True)) == ("NXDOMAIN", [])
 
 
-def test_an_exact_spelling_wins(east):
+def test_all_spellings_share_a_name_as_local_ones_do(east):
     east.export("Twice", address="10.2.0.8")
     with east.export("twice", address="10.2.0.9", port=1):
         for name in ("TWICE.service.west", "twice.query"):
-            assert east.dns.addresses(name) == {"10.2.0.9"}
-        (row,) = east.http.ask("/v1/catalog/service/Twice?dc=west").json
-        assert row["ServiceAddress"] == "10.2.0.8"
+            assert east.dns.addresses(name) == {"10.2.0.8", "10.2.0.9"}
+        rows = east.http.ask("/v1/catalog/service/Twice?dc=west").json
+        assert {it["ServiceAddress"] for it in rows} == {"10.2.0.8", "10.2.0.9"}
     wait_until(lambda: east.dns.addresses("twice.service.west") == {"10.2.0.8"})
 
 
