@@ -31,9 +31,9 @@ def _children():
     return pids - starters
 
 
-@pytest.fixture(autouse=True)
-def no_child_is_left():
-    """Fail a test that leaves a child process behind, and end that process."""
+@contextlib.contextmanager
+def leaving_no_child():
+    """Fail if the block leaves a child process behind, and end that process."""
     before = _children()
     yield
     left = {pid: command_line(pid) or "ended, not waited for" for pid in _children() - before}
@@ -42,6 +42,12 @@ def no_child_is_left():
             os.kill(pid, signal.SIGKILL)
 
     assert left == {}
+
+
+@pytest.fixture(autouse=True)
+def no_child_is_left():
+    with leaving_no_child():
+        yield
 
 
 def _keepers():

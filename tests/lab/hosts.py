@@ -15,7 +15,8 @@ from typing import Any
 from discoagent import Disco, DiscoError
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import DEADLINE, until
-from tests.processes import Running
+from tests.processes import Running, agent
+from tests.releases.running import Code
 
 SOCKET = "/run/discoagent/agent.sock"
 STATE = "/run/discoagent-state"  # a host's own, because its /run is; it stays when its agent ends
@@ -127,11 +128,14 @@ class Host:
         joins = [word for seed in seeds for word in ("--join", seed)]
         self.start_with("--insecure", "--bind", self.endpoint, *joins, *self._flags, *flags)
 
-    def start_with(self, *flags: str) -> None:
-        """Start the agent with only these flags and its state directory; do not wait for it."""
+    def start_with(self, *flags: str, code: Code | None = None) -> None:
+        """Start the agent with only these flags and its state directory; do not wait for it.
+
+        `code`: that of an earlier release.
+        """
         assert self._agent is None
-        argv = [sys.executable, "-m", "discoagent.agent", "--state-dir", STATE, *flags]
-        self._agent = Running(self._lab.command(self.number, argv))
+        argv = [*(code.command("discoagent") if code else agent()), "--state-dir", STATE, *flags]
+        self._agent = Running(self._lab.command(self.number, argv), code and code.environment)
 
     def start_app(self, *services: str) -> None:
         """Start the application; do not wait for it."""
