@@ -45,6 +45,7 @@ class Transfer:
     steady_date: float
     pages: list[tuple[Change, ...]]
     used: float
+    sent: bool = False  # its last page was the last to be asked for
 
 
 S = TypeVar("S", bound=Slice)
@@ -108,6 +109,7 @@ class Table(Generic[S]):
         """Forget a slice without entries."""
         del self.slices[key]
         self._ended.pop(key, None)
+        self._note(None, _MOVED)  # two snapshots with one cursor must have the same pages
 
     def in_use(self, key: SliceKey) -> bool:
         """Return whether a slice without entries must not be forgotten yet."""
@@ -157,9 +159,11 @@ class Table(Generic[S]):
         if base is not None and self.is_at(base):
             return Update(self.key, base, base, _age(self.date, now), _age(self.steady_date, now))
         base, transfer, page = self._continued(want) or (*self._begun(base, now), 0)
-        transfer.used = now
-        ages = _age(transfer.date, now), _age(transfer.steady_date, now)
         last = page == len(transfer.pages) - 1
+        transfer.used, transfer.sent = now, last
+        ages = _age(transfer.date, now), _age(transfer.steady_date, now)
+        if want.cursor is None and self.has_news(transfer.cursor):
+            ages = None, None  # a new view is not shown before the delta that follows
         return Update(self.key, transfer.cursor, base, *ages, transfer.pages[page], page, last)
 
     def _reaches(self, cursor: Cursor) -> bool:
@@ -183,10 +187,22 @@ class Table(Generic[S]):
         cursor = Cursor(self._epoch, self._number)
         transfer = Transfer(cursor, self.date, self.steady_date, pages, now)
         if len(pages) > 1:
-            if base is not None and len(self._transfers) >= limits.TRANSFERS_MAX:
+            if base is not None and not self._make_room(base):
                 return self._begun(None, now)
             self._transfers[base] = transfer
         return base, transfer
+
+    def _make_room(self, base: Cursor) -> bool:
+        """End the transfer of a delta if they are too many; False if the snapshot is to serve."""
+        deltas = {key: it for key, it in self._transfers.items() if key not in (None, base)}
+        if len(deltas) < limits.TRANSFERS_MAX:
+            return True
+        oldest = min(deltas, key=lambda key: (not deltas[key].sent, deltas[key].used))
+        snapshot = self._transfers.get(None)
+        if not deltas[oldest].sent and (snapshot is None or snapshot.cursor > base):
+            return False
+        del self._transfers[oldest]
+        return True
 
     def withdraw_pages(self) -> None:
         """End the transfers in progress: they may have entries that must not be sent any more."""

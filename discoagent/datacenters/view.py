@@ -159,7 +159,9 @@ class View(MergedTable):
 
     def _completed(self, reading: Reading, update: Update) -> Iterable[Change] | None:
         """Collect a page; return all changes of the update if it is the last."""
-        if (update.base, update.cursor) != (reading.base, reading.target) and not update.page:
+        # A Want does not say whether its pages are of a delta or of the snapshot with that target.
+        mistaken = update.cursor == reading.target and update.base != reading.base
+        if mistaken or (update.cursor != reading.target and not update.page):
             self._end_transfer(reading)
             reading.base, reading.target = update.base, update.cursor
         expected = reading.base, reading.target, len(reading.pages)
