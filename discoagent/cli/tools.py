@@ -38,6 +38,7 @@ def lasting(
 @subcommand(
     "sim",
     example="discoctl sim --seeds 1000\ndiscoctl sim --seed 42\n"
+    "discoctl sim --seeds 50 --datacenters\n"
     "discoctl sim --seeds 20 --nodes 8 --services 10 --loss 0.05 --partition 20s --churn 5",
     exits={0: "all checks passed", 1: "a check failed; the output has the command to repeat it"},
 )
@@ -52,6 +53,15 @@ def lasting(
     type=whole_number(1),
     metavar="N",
     help="Run N seeds, starting at --seed or at 0.  [default: 100]",
+)
+@click.option(
+    "--datacenters",
+    type=click.Choice(["one", "all"]),
+    is_flag=False,
+    flag_value="one",
+    metavar="FAILING",
+    help="Simulate several datacenters. FAILING is one (a gateway of each at a time) or all."
+    "  [one if FAILING is left out]",
 )
 @click.option("--nodes", type=whole_number(1, 2_000), metavar="N", help="Number of nodes.")
 @click.option("--services", type=whole_number(0), metavar="N", help="Registrations of each node.")
@@ -71,7 +81,12 @@ def lasting(
     help="Share by which clocks run too fast or too slow.",
 )
 def sim(
-    options: GlobalOptions, *, seed: int | None, seeds: int | None, **profile: float | None
+    options: GlobalOptions,
+    *,
+    seed: int | None,
+    seeds: int | None,
+    datacenters: str | None,
+    **profile: float | None,
 ) -> int:
     """Simulate clusters under faults, and check every step.
 
@@ -83,6 +98,10 @@ def sim(
     """
     printer = options.printer()
     words = [sys.executable, "-m", "discoagent.sim"]
+    if datacenters is not None:
+        if given := [name for name, value in profile.items() if value is not None]:
+            raise click.UsageError(f"--datacenters draws its own faults: leave out --{given[0]}")
+        words += ["--datacenters", datacenters]
     params = click.get_current_context().command.params
     durations = {param.name for param in params if param.type is DURATION}
     for name, value in {"seed": seed, "seeds": seeds, **profile}.items():

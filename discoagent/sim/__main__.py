@@ -5,10 +5,13 @@ import json
 import statistics
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from discoagent.model import duration
 from discoagent.sim.chaos import Report, run_seed
+from discoagent.sim.datacenters import chaos as datacenters
+from discoagent.sim.datacenters.profile import Failing
 from discoagent.sim.profile import Profile
 
 SEEDS = 100
@@ -20,8 +23,7 @@ PROGRESS_EVERY = 5.0  # seconds
 def main(words: Sequence[str]) -> int:
     """Run the worlds that the command line requests; return the exit code, 1 if a check failed."""
     asked = _parser().parse_args(words)
-    given = {name: getattr(asked, name) for name in PROFILE if getattr(asked, name) is not None}
-    profile = Profile.asked(**given) if given else None
+    run, flags = _worlds(asked)
     alone = asked.seed is not None and asked.seeds is None
     log = print if alone and not (asked.quiet or asked.json) else None
     first = asked.seed or 0
@@ -29,7 +31,7 @@ def main(words: Sequence[str]) -> int:
     began, progress = time.monotonic(), _Progress()
     reports, failed = list[Report](), list[Report]()
     for seed in seeds:
-        report = run_seed(seed, log, profile, None if log else progress.at)
+        report = run(seed, echo=log, progress=None if log else progress.at)
         reports.append(report)
         if report.failure is not None:
             failed.append(report)
@@ -38,7 +40,7 @@ def main(words: Sequence[str]) -> int:
     figures = _figures(reports) | {"took_seconds": round(time.monotonic() - began, 3)}
     if asked.json:
         failures = [
-            {"seed": it.seed, "failure": str(it.failure), "replay": _command(it.seed, given)}
+            {"seed": it.seed, "failure": str(it.failure), "replay": _command(it.seed, flags)}
             for it in failed
         ]
         print(json.dumps({"seeds": len(reports), "failures": failures} | figures))
@@ -48,7 +50,7 @@ def main(words: Sequence[str]) -> int:
             print(*report.tail, sep="\n")
         print(f"seed {report.seed} failed: {report.failure}")
         print(f"profile: {report.profile}")
-        print(f"replay: {_command(report.seed, given)}")
+        print(f"replay: {_command(report.seed, flags)}")
     print(f"{len(reports)} seeds, {len(failed)} failed")
     _print_figures(figures, agreed=len(failed) < len(reports))
     if alone:
@@ -60,6 +62,12 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m discoagent.sim", description=__doc__)
     parser.add_argument("--seed", type=int, help="run this world and print its log")
     parser.add_argument("--seeds", type=int, help=f"number of worlds, from --seed on ({SEEDS})")
+    parser.add_argument(
+        "--datacenters",
+        type=Failing,
+        choices=list(Failing),
+        help="several datacenters, in each of which one gateway fails at a time, or all",
+    )
     parser.add_argument("--nodes", type=int)
     parser.add_argument("--services", type=int, help="registrations of each node at the start")
     parser.add_argument("--seconds", type=float, help="duration of the faults")
@@ -81,10 +89,20 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _command(seed: int, given: dict[str, float]) -> str:
-    """Return the command that repeats one world with its log."""
+def _worlds(asked: argparse.Namespace) -> tuple[Callable[..., Report], list[str]]:
+    """Return the function that runs a seed, and the flags that choose it."""
+    given = {name: getattr(asked, name) for name in PROFILE if getattr(asked, name) is not None}
+    if (failing := asked.datacenters) is not None:
+        if given:
+            _parser().error(f"--datacenters draws its own faults: leave out --{next(iter(given))}")
+        return partial(datacenters.run_seed, failing=failing), [f"--datacenters {failing}"]
     unit = dict.fromkeys(DURATIONS, "s")
     flags = [f"--{name} {value:.12g}{unit.get(name, '')}" for name, value in given.items()]
+    return partial(run_seed, profile=Profile.asked(**given) if given else None), flags
+
+
+def _command(seed: int, flags: list[str]) -> str:
+    """Return the command that repeats one world with its log."""
     return " ".join(["discoctl sim --seed", str(seed), *flags])
 
 

@@ -35,7 +35,7 @@ class Report:
     """The result of one seed. `failure` is None if every check passed."""
 
     seed: int
-    profile: Profile
+    profile: object
     failure: CheckFailed | None
     digest: str
     steps: int
@@ -58,7 +58,7 @@ class Chaos:
         self._nobody_comes = False
         self._snapshots: dict[str, Snapshot] = {}
         self._rates: tuple[tuple[float, Callable[[], None]], ...] = (
-            (world.profile.writes, self._write),
+            (world.profile.writes, self.write),
             (world.profile.cuts, self._cut),
             (world.profile.crashes, self._crash),
             (world.profile.pauses, self._pause),
@@ -137,7 +137,8 @@ class Chaos:
     def _some_key(self, node: str) -> Key | None:
         return self._rng.choice(list(self._world.hosts[node].services) or [None])
 
-    def _write(self) -> None:
+    def write(self) -> None:
+        """Register, update or end some entries of one node."""
         running = self._running()
         if not running:
             return

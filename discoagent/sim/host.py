@@ -97,6 +97,7 @@ class Host(Station):
         self.boot = f"{name}-boot-0"
         self.services: dict[Key, ModelEntry] = {}
         self.seeds: tuple[str, ...] = ()
+        self.features: tuple[str, ...] = ()
         self.observer = Observer()
         self.advertise = ""  # as configured; else the agent looks its address up
         # The incarnation that its state directory holds. A full disk has an old one, from when the
@@ -180,7 +181,8 @@ class Host(Station):
         `stored` is where its store ends: it settles at its first Welcome, unless that knows more.
         """
         self._store_ends = stored
-        record = MemberRecord(self.advertise or self.endpoint, "sim", boot=self.boot)
+        endpoint = self.advertise or self.endpoint
+        record = MemberRecord(endpoint, "sim", features=self.features, boot=self.boot)
         world = self.world
         with world.profile.knobs.applied():
             self.replica = Replica(

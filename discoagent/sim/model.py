@@ -127,6 +127,7 @@ class Model:
     """All incarnations and registrations of a world."""
 
     def __init__(self) -> None:
+        self.datacenter = ""  # at the end of each owner, so that entries of two never look alike
         self.lives: dict[ReplicaId, ModelReplica] = {}
         self.registrations: list[ModelEntry] = []
         self.endings: set[tuple[str, Key, Cause]] = set()
@@ -158,7 +159,7 @@ class Model:
     def register(self, kind: Kind, name: str, instance: str, owner: bytes) -> ModelEntry:
         """Record a new registration."""
         serial = len(self.registrations)
-        entry = Entry(kind, name, instance, owner, b"%d 0" % serial)
+        entry = Entry(kind, name, instance, owner + self.datacenter.encode(), b"%d 0" % serial)
         registration = ModelEntry(serial, entry)
         self.registrations.append(registration)
         return registration

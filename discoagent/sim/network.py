@@ -105,13 +105,17 @@ class Network:
         for goes_on in self._clogged.pop((source, target), []):
             goes_on()
 
+    def mend(self, source: str, target: str) -> None:
+        """End the cut in one direction, if there is one."""
+        if self.cuts.pop((source, target), None) is not None:
+            self._reconnect(source, target)
+
     def heal(self) -> None:
         """End all faults. Waiting messages are sent as the connections return."""
         for way in sorted(self._clogged):
             self.unclog(*way)
-        healed, self.cuts = sorted(self.cuts), {}
-        for source, target in healed:
-            self._reconnect(source, target)
+        for way in sorted(self.cuts):
+            self.mend(*way)
 
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether messages in this direction are dropped."""

@@ -41,7 +41,7 @@ class Knobs:
     def applied(self) -> AbstractContextManager[None]:
         """Return a context in which the core has these limits."""
         wanted = _settings(self)
-        return self._applied(wanted) if wanted else AS_THEY_ARE
+        return changed(wanted) if wanted else AS_THEY_ARE
 
     @property
     def changes_bytes(self) -> int:
@@ -50,17 +50,18 @@ class Knobs:
             return limits.MESSAGE_BYTES_MAX
         return SEGMENT_CHUNKS * self.chunk_bytes + STEP_BYTES_MAX
 
-    @staticmethod
-    @contextmanager
-    def _applied(wanted: "Settings") -> Iterator[None]:
-        before = [(module, name, getattr(module, name)) for module, name, _ in wanted]
-        for module, name, value in wanted:
+
+@contextmanager
+def changed(wanted: Settings) -> Iterator[None]:
+    """Give some constants other values for a while."""
+    before = [(module, name, getattr(module, name)) for module, name, _ in wanted]
+    for module, name, value in wanted:
+        setattr(module, name, value)
+    try:
+        yield
+    finally:
+        for module, name, value in before:
             setattr(module, name, value)
-        try:
-            yield
-        finally:
-            for module, name, value in before:
-                setattr(module, name, value)
 
 
 @functools.cache

@@ -95,9 +95,13 @@ class World(Cluster):
             host.comes_back(registration, self.random.uniform(0.05, back_within))
 
     def _add_host(self, name: str, node: str) -> Host:
-        host = self.hosts[name] = (ChargedHost if self.profile.charged else Host)(self, name, node)
-        host.verify = Checks(self, host).after
+        host = self.hosts[name] = self._new_host(name, node)
         insort(self.names, name)
+        return host
+
+    def _new_host(self, name: str, node: str) -> Host:
+        host = (ChargedHost if self.profile.charged else Host)(self, name, node)
+        host.verify = Checks(self, host).after
         return host
 
     def _stored(self, host: Host, restore: Restore) -> StoreCopy:

@@ -3,6 +3,8 @@
 If no check fails for a mutant, a check or its story no longer tests anything.
 """
 
+import inspect
+import textwrap
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -28,6 +30,16 @@ def seeds(first: int = 0) -> None:
 def seeds_from(first: int) -> Story:
     """Return the random worlds without the first ones, which are known to pass and cost time."""
     return partial(seeds, first)
+
+
+def rewrite(patch: pytest.MonkeyPatch, owner: type, method: str, old: str, new: str) -> None:
+    """Replace a piece of a method's source, which must occur once."""
+    function = vars(owner)[method]
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(old) == 1, f"{owner.__name__}.{method} has changed"
+    made: dict[str, object] = {}
+    exec(source.replace(old, new), function.__globals__, made)
+    patch.setattr(owner, method, made[method])
 
 
 def _is_random(story: Story) -> bool:

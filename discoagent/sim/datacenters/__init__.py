@@ -1,0 +1,1 @@
+"""Several datacenters in one simulated world: meshes, real federations, and a WAN between them."""

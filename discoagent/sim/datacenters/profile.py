@@ -1,0 +1,103 @@
+"""The profile of a world with several datacenters."""
+
+import random
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from discoagent.datacenters import limits
+from discoagent.sim.profile import BRISK, PATIENT, Profile, changed
+
+
+class Failing(StrEnum):
+    """Which gateways of a datacenter may be faulty together."""
+
+    ONE = "one"
+    ALL = "all"
+
+
+@dataclass(frozen=True, slots=True)
+class WanProfile:
+    """Times are in seconds, rates per second in each datacenter.
+
+    - `mesh`: the latency, skew, timing and rate of writes within each datacenter.
+    - `reads`: pairs of a datacenter and another one that it reads.
+    - `gateways`, `agents`: the names in each datacenter. An agent named `old` runs an earlier
+      release; each other node has watches, gateways in some worlds.
+    - `latency`: on the WAN, in one direction.
+    - `gateway_faults`, `agent_faults`, `reloads` (of the exports), `watchers` (come and go): rates.
+    - `outage`: the maximum duration of a fault.
+    - `small`: pages, logs and the lives of unused views are so short that small worlds reach them.
+    - `thorough`: all checks of a single mesh run as well, which doubles the time.
+    """
+
+    mesh: Profile = field(default_factory=Profile)
+    reads: tuple[tuple[str, str], ...] = (("east", "west"),)
+    gateways: tuple[str, ...] = ("g1", "g2")
+    agents: tuple[str, ...] = ("a", "b")
+    latency: tuple[float, float] = (0.02, 0.03)
+    stale_after: float = 4.0
+    hide_after: float = 60.0
+    failing: Failing = Failing.ALL
+    seconds: float = 0.0
+    gateway_faults: float = 0.0
+    agent_faults: float = 0.0
+    reloads: float = 0.0
+    watchers: float = 0.0
+    outage: float = 8.0
+    small: bool = False
+    thorough: bool = True
+
+    @property
+    def datacenters(self) -> list[str]:
+        """The names of all datacenters."""
+        return sorted({name for pair in self.reads for name in pair})
+
+    def applied(self) -> AbstractContextManager[None]:
+        """Return a context in which the protocol has the limits of this profile."""
+        small = {"PAGE_BYTES": 300, "LOG_MIN": 2, "LOG_MAX": 24, "TRANSFERS_MAX": 1}
+        small |= {"VIEW_LINGER": 2, "GATEWAY_LINGER": 2}
+        return changed(tuple((limits, *it) for it in small.items() if self.small))
+
+    @classmethod
+    def drawn(cls, seed: int, failing: Failing) -> "WanProfile":
+        """Draw a random profile."""
+        rng = random.Random(f"datacenters {seed}")
+
+        def rarely(value: float) -> float:
+            return value if rng.random() < 0.3 else 0.0
+
+        one_way = (("east", "west"),)
+        mutual = (*one_way, ("west", "east"))
+        two_of_three = (*one_way, ("east", "north"))
+        in_a_row = (*one_way, ("west", "north"))
+        reads = rng.choice((*[one_way] * 7, mutual, two_of_three, in_a_row))
+        nearby, far = rng.choice((0.003, 0.003, 0.02)), rng.choice((0.005, 0.04, 0.04, 0.15))
+        small = rng.random() < 0.3 and far < 0.1  # each page takes a round trip
+        return cls(
+            mesh=Profile(
+                latency=(nearby / 10, nearby),
+                late=rng.random() < 0.3,
+                pacing=rarely(0.05),
+                skew=rarely(0.01),
+                writes=rng.choice((0.2, 0.5, 1.5)),
+                timing=rng.choice((PATIENT, BRISK)),
+            ),
+            reads=reads,
+            gateways=("g1", "g2", "g3")
+            if reads == one_way and rng.random() < 0.1
+            else ("g1", "g2"),
+            agents=rng.choice((("a",), ("a",), ("a", "old"), ("a", "old"), ("a", "b", "old"))),
+            latency=(far * 0.7, far),
+            stale_after=rng.choice((3.0, 4.0, 4.0)),
+            hide_after=rng.choice((6.0, 10.0, 60.0)),
+            failing=failing,
+            seconds=rng.choice((10.0, 20.0)),
+            gateway_faults=rng.choice((0.3, 0.6)),
+            agent_faults=rng.choice((0.0, 0.1, 0.3)),
+            reloads=rarely(0.05),
+            watchers=rarely(0.3),
+            outage=rng.choice((2.0, 6.0, 12.0)),
+            small=small,
+            thorough=rng.random() < 0.05,
+        )

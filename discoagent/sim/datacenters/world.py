@@ -1,0 +1,106 @@
+"""A world of several datacenters. Tests and random worlds drive it, and its sites, by methods."""
+
+from collections import Counter
+from collections.abc import Callable
+
+from discoagent.sim.checks import BACK_OFF_MAX, agreement
+from discoagent.sim.datacenters import checks
+from discoagent.sim.datacenters.agent import Agent
+from discoagent.sim.datacenters.profile import WanProfile
+from discoagent.sim.datacenters.site import Site
+from discoagent.sim.datacenters.wan import End, Link
+from discoagent.sim.model import CheckFailed
+from discoagent.sim.timeline import Progress, Timeline
+from discoagent.sim.world import Restore
+
+HEALS_WITHIN = 8.0  # once the faults have ended and each mesh agrees
+SILENT_AFTER = 5.0  # the last states have arrived by then
+SILENCE = 3.0
+ASKS_AT_REST = 1.5  # a second, of each source
+
+
+class Datacenters(Timeline):
+    """The same seed and the same calls give the same world. No agent runs at first."""
+
+    def __init__(
+        self,
+        seed: int = 0,
+        wan: WanProfile | None = None,
+        echo: Callable[[str], None] | None = None,
+        progress: Progress | None = None,
+    ) -> None:
+        self.wan = wan = wan or WanProfile()
+        super().__init__(seed, wan.mesh, echo, progress)
+        self.sites: dict[str, Site] = {}
+        monitor = checks.Checks(self.sites, wan)
+        self.sites.update({name: Site(name, self, wan, monitor) for name in wan.datacenters})
+        self.links = [
+            self._link(reader, source)
+            for here, there in wan.reads
+            for reader in self.sites[here].gateways
+            for source in self.sites[there].gateways
+        ]
+        self.agents = [agent for site in self.sites.values() for agent in site.agents.values()]
+
+    def _link(self, reader: Agent, source: Agent) -> Link:
+        ends = End(reader.datacenter, reader), End(source.datacenter, source)
+        link = Link(self, self.wan.latency, ends, reader.link_up)
+        reader.wan.append(link)
+        source.wan.append(link)
+        return link
+
+    def start(self) -> None:
+        """Start all agents for the first time."""
+        for site in self.sites.values():
+            for name in site.hosts:
+                site.start(name, restore=Restore.REBOOT)
+
+    def links_of(self, *gateways: str) -> list[Link]:
+        """Return the links that have all these ends, such as `east/g1`; without any, all links."""
+        return [it for it in self.links if {str(it.reader), str(it.source)} >= set(gateways)]
+
+    def settle(self) -> float:
+        """Wait for the end of all faults; require agreement, then silence, then free memory.
+
+        Return the seconds until agreement. This is the end of the world.
+        """
+        ends = [it.troubled_until for it in self.links]
+        ends += [max(it.troubled_until, it.paused_until) for it in self.agents]
+        self.run(max(0.0, max(ends) - self.now))
+        self.say("", "all faults have ended")
+        taken = self._agree()
+        self._demand_silence()
+        for agent in self.agents:
+            if agent.federation is not None:
+                checks.ended_views_free_their_memory(agent)
+        return taken
+
+    def _agree(self) -> float:
+        timing, began = self.profile.timing, self.now
+        within = timing.restart_grace + timing.down_after + BACK_OFF_MAX + 10
+        meshes_agree = all_agree = began
+        while self.now - all_agree < SILENT_AFTER:
+            if wrong := next(filter(None, map(agreement, self.sites.values())), None):
+                meshes_agree = all_agree = self.now
+                if self.now - began > within:
+                    raise CheckFailed("agreement", "world", wrong)
+            elif wrong := next(checks.differences(self.sites), None):
+                all_agree = self.now
+                if self.now - meshes_agree > HEALS_WITHIN:
+                    raise CheckFailed("views equal the exports", "world", wrong)
+            self.run(0.5)
+        return all_agree - began
+
+    def _demand_silence(self) -> None:
+        """No event, no change in any answer, and no more polls than it takes to keep the dates."""
+
+        def counts(agent: Agent) -> Counter[str]:
+            return agent.sent + Counter(events=sum(len(it.events) for it in agent.watches))
+
+        before = list(map(counts, self.agents))
+        self.run(SILENCE)
+        for agent, former in zip(self.agents, before, strict=True):
+            new = counts(agent) - former
+            sources = len(self.wan.gateways) + sum(it.reader.host is agent for it in agent.wan)
+            if new["events"] or new["changes"] or new["asks"] > ASKS_AT_REST * SILENCE * sources:
+                raise CheckFailed("silence", str(agent), f"{dict(new)} in {SILENCE} s")

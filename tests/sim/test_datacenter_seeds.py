@@ -1,0 +1,81 @@
+"""Random worlds of several datacenters."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from discoagent.datacenters.merge import MergedTable
+from discoagent.sim.__main__ import main
+from discoagent.sim.datacenters import checks
+from discoagent.sim.datacenters.chaos import cause_chaos, run_seed
+from discoagent.sim.datacenters.profile import Failing, WanProfile
+from discoagent.sim.datacenters.world import Datacenters
+
+REPLAYED = """
+from discoagent.sim.datacenters.chaos import Failing, run_seed
+print(run_seed(1, Failing.ALL).digest)
+"""
+
+
+def failures(reports) -> list[tuple[int, str]]:
+    return [(report.seed, str(report.failure)) for report in reports if report.failure]
+
+
+@pytest.mark.parametrize(("failing", "worlds"), [(Failing.ONE, 16), (Failing.ALL, 8)])
+def test_no_check_fails(failing: Failing, worlds: int) -> None:
+    reports = [run_seed(seed, failing) for seed in range(worlds)]
+
+    assert failures(reports) == []
+    assert sum(report.events for report in reports) > 10 * worlds
+    assert any(report.sent.get("pages") for report in reports)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize(
+    ("failing", "first"),
+    [(Failing.ONE, first) for first in range(0, 1_000, 100)]
+    + [(Failing.ALL, first) for first in range(0, 500, 100)],
+)
+def test_fifteen_hundred_worlds(failing: Failing, first: int) -> None:
+    assert failures(run_seed(seed, failing) for seed in range(first, first + 100)) == []
+
+
+def test_one_at_a_time_always_leaves_a_healthy_path() -> None:
+    """So the promises that depend on one are checked throughout."""
+    world = Datacenters(
+        1, WanProfile(failing=Failing.ONE, seconds=40, gateway_faults=1, thorough=False)
+    )
+    east, west = world.sites.values()
+    paths, faulty = [], set()
+
+    def look() -> None:
+        paths.append(checks.has_healthy_path(east.agents["a"], west))
+        faulty.update(str(it) for it in world.agents if not checks.is_healthy(it))
+        world.at(0.1, look)
+
+    world.at(checks.RECOVERY, look)
+    cause_chaos(world)
+
+    assert all(paths)
+    assert len(faulty) > 2
+
+
+def test_a_trace_depends_on_its_seed_alone() -> None:
+    """Not on how a process hashes strings."""
+    environment = {**os.environ, "PYTHONHASHSEED": "1"}
+    other = subprocess.check_output([sys.executable, "-c", REPLAYED], env=environment, text=True)
+
+    assert other.strip() == run_seed(1, Failing.ALL).digest
+
+
+def test_a_failure_shows_how_to_repeat_it(capsys, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MergedTable, "merge", lambda *_: None)
+
+    assert main(["--seed", "3", "--datacenters", "one"]) == 1
+    log = capsys.readouterr().out
+    assert " -> east/g2: Tell snapshot " in log
+    assert "seed 3 failed: changes arrive in time at east/" in log
+    assert "\nreplay: discoctl sim --seed 3 --datacenters one\n" in log
