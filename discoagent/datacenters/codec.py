@@ -1,6 +1,6 @@
 """The encoding of `Ask` and `Tell`, read field by field as in `wire/`. Times are milliseconds.
 
-    Ask      [1, 0, number, prompt, directory, [want...]]
+    Ask      [1, 0, number, prompt, directory, [want...], amends]
     want     [view, cursor, target, page]
     Tell     [1, 1, number, held, datacenter, exports, [update...], [[view, refusal]...],
               has directory, [remote...]]
@@ -74,7 +74,7 @@ def encode_ask(ask: Ask) -> bytes:
         (*view, *(cursor or _NO_CURSOR), *(target or _NO_CURSOR), page)
         for view, cursor, target, page in ask.wants
     ]
-    return _pack((VERSION, _ASK, ask.number, ask.prompt, ask.directory, wants))
+    return _pack((VERSION, _ASK, ask.number, ask.prompt, ask.directory, wants, ask.amends))
 
 
 def encode_tell(tell: Tell) -> bytes:
@@ -103,7 +103,7 @@ def encode_tell(tell: Tell) -> bytes:
 
 def decode_ask(frame: bytes) -> Ask:
     """Decode an Ask. Raises WireError, and nothing else."""
-    return _decoded(frame, _ASK, 6, _read_ask)
+    return _decoded(frame, _ASK, 7, _read_ask)
 
 
 def decode_tell(frame: bytes) -> Tell:
@@ -160,7 +160,7 @@ def _read_ask(reader: Reader) -> Ask:
     wants = _rows(reader, "ask.wants", WANTS_MAX, 8, _read_want)
     if len({it.view for it in wants}) < len(wants):
         raise WireError("duplicate", "ask.wants has a view twice")
-    return Ask(number, wants, prompt, directory)
+    return Ask(number, wants, prompt, directory, reader.integer("ask.amends"))
 
 
 def _read_want(reader: Reader) -> Want:

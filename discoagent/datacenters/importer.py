@@ -15,6 +15,7 @@ from discoagent.datacenters.view import Terms, View
 
 ASKS_KEPT = 64  # that may still be answered
 ROUND_TRIPS_KEPT = 8
+UNLIKE = -1  # as the number of wants in the last Ask: it had other views than there are
 
 
 class Changed(NamedTuple):
@@ -26,13 +27,20 @@ class Changed(NamedTuple):
 
 @dataclass(slots=True)
 class Poll:
-    """The long poll of one source. `heard` is the date of its last answer."""
+    """The long poll of one source. `heard` is the date of its last answer.
+
+    The next Ask may amend the one that was `answered`, which had so many `wants`: then it has only
+    the views that have `moved` since.
+    """
 
     began: float
     due: bool = True
     prompt: bool = True
     asked: dict[int, float] = field(default_factory=dict)  # the times, by number
     asked_at: float = NEVER
+    answered: int = 0
+    wants: int = 0
+    moved: dict[ViewKey, View] = field(default_factory=dict)
     heard: float = NEVER
     datacenter: str = ""
     exports: int = 0
@@ -94,7 +102,10 @@ class Importer:
             views = self.shelf.of_datacenter.get(source[0], {}) if source[0] else self.shelf.tables
             if not (views or directory or self._of_gateway):
                 continue
-            wants = tuple(view.want(source) for view in views.values() if not view.failed(now))
+            amends = 0 if poll.prompt or poll.asked or poll.wants != len(views) else poll.answered
+            asked = (poll.moved if amends else views).values()
+            wants = tuple(view.want(source) for view in asked if not view.failed(now))
+            poll.moved, poll.wants = {}, poll.wants if amends else len(wants)
             number = next(self._numbers)
             if now - poll.asked_at > limits.ASKER_LIFE:  # after a rest, its silence means nothing
                 poll.began = now
@@ -102,7 +113,7 @@ class Importer:
             poll.asked[number] = poll.asked_at = now
             if len(poll.asked) > ASKS_KEPT:
                 del poll.asked[next(iter(poll.asked))]
-            asks.append((source, Ask(number, wants, poll.prompt, directory)))
+            asks.append((source, Ask(number, wants, poll.prompt, directory, amends)))
         return asks
 
     def told(self, source: Source, tell: Tell, now: float) -> list[Changed] | None:
@@ -112,7 +123,7 @@ class Importer:
             return None
         poll.asked = {number: at for number, at in poll.asked.items() if number > tell.number}
         if not poll.asked:
-            poll.due, poll.prompt = True, False
+            poll.due, poll.prompt, poll.answered = True, False, tell.number
         sent = poll.heard = min(asked + tell.held, now)
         poll.round_trips.append(now - sent)
         poll.datacenter, poll.exports = tell.datacenter, tell.exports
@@ -124,8 +135,12 @@ class Importer:
                 views.append(view)
         for update in tell.updates:
             if view := self._asked_view(source, update.view, now):
+                if update.base != update.cursor or not view.has(source, update.cursor):
+                    poll.moved[view.key] = view
                 view.told(source, update, sent)
                 views.append(view)
+            else:  # so that the next Ask has all views, and thereby withdraws this one
+                poll.wants = UNLIKE
         return _refreshed(views, now)
 
     def tick(self, now: float) -> list[Changed]:
@@ -134,7 +149,7 @@ class Importer:
             if now - poll.asked_at >= limits.ASK_AGAIN:
                 self.hurry(source)
         self._note_answering(now)
-        return _refreshed(self.shelf, now)
+        return _refreshed((it for it in self.shelf if not it.rests(now)), now)
 
     def _note_answering(self, now: float) -> None:
         horizon = now - self.terms.stale_after
@@ -155,7 +170,8 @@ class Importer:
         sources = self._sources_of(key.datacenter)
         view.use(sources)
         for source in sources:
-            self.polls[source].due = True
+            poll = self.polls[source]
+            poll.due, poll.wants = True, UNLIKE
         return view
 
     def _ended(self, view: View) -> None:

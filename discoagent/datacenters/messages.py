@@ -70,13 +70,15 @@ class Want(NamedTuple):
 class Ask(NamedTuple):
     """All views that an asker wants from a source. It replaces the Ask that waits there.
 
-    `prompt` asks for an answer without news, too; `directory` for the gateway's datacenters.
+    `prompt` asks for an answer without news, too; `directory` for the gateway's datacenters. If it
+    `amends` the last Ask, it has that one's number, and only the wants that have changed since.
     """
 
     number: int
     wants: tuple[Want, ...]
     prompt: bool = False
     directory: bool = False
+    amends: int = 0
 
 
 class Refusal(IntEnum):

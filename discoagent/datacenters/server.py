@@ -25,12 +25,16 @@ class Answer(NamedTuple):
 
 @dataclass(slots=True)
 class Asker:
-    """One asker. `ask` is None once it is answered; `dated` is when it last got all dates."""
+    """One asker. `ask` is None once it is answered; `dated` is when it last got all dates.
+
+    `number` and `wants` are those of its last Ask, which the next one may amend.
+    """
 
     ask: Ask | None = None
     arrived: float = NEVER
     dated: float = NEVER
-    wants: int = 0
+    number: int = 0
+    wants: dict[ViewKey, Want] = field(default_factory=dict)
     pinned: dict[ViewKey, None] = field(default_factory=dict)
     refused: set[ViewKey] = field(default_factory=set)
 
@@ -59,18 +63,27 @@ class Server(Generic[A]):
         return bool(self._due or self._news)
 
     def asked(self, name: A, ask: Ask, now: float) -> bool:
-        """Hold an Ask in place of the asker's last one; return False if there is no room for it."""
+        """Hold an Ask in place of the asker's last one.
+
+        Return False if there is no room for it, or if it amends one that is not here.
+        """
         asker = self._askers.get(name) or Asker()
-        ask = _limited(ask, asker)
-        wants = self._wants - asker.wants + len(ask.wants)
-        full = name not in self._askers and len(self._askers) >= limits.ASKERS_MAX
-        if full or wants > limits.WANTS_HELD_MAX:
-            return False
-        self._askers[name], self._wants = asker, wants
-        asker.ask, asker.arrived, asker.wants = ask, now, len(ask.wants)
-        wanted = {want.view: None for want in ask.wants}
-        if wanted != asker.pinned:
-            self._pin(name, asker, wanted, now)
+        given = {want.view: want for want in ask.wants}
+        if ask.amends:
+            if ask.amends != asker.number or not given.keys() <= asker.wants.keys():
+                return False
+            asker.wants.update(given)
+        else:
+            wants = self._wants - len(asker.wants) + len(given)
+            full = name not in self._askers and len(self._askers) >= limits.ASKERS_MAX
+            if full or wants > limits.WANTS_HELD_MAX:
+                return False
+            self._askers[name], self._wants, asker.wants = asker, wants, given
+        ask = ask._replace(wants=tuple(asker.wants.values()))
+        if not ask.amends or len(asker.pinned) < len(asker.wants):
+            ask = _limited(ask, asker)
+            self._pin(name, asker, {want.view: None for want in ask.wants}, now)
+        asker.ask, asker.number, asker.arrived = ask, ask.number, now
         if ask.prompt or now - asker.dated >= limits.HOLD or self._has_news(asker, ask, now):
             self._due[name] = None
         return True
@@ -80,7 +93,7 @@ class Server(Generic[A]):
         for name, asker in list(self._askers.items()):
             if now - asker.arrived > limits.ASKER_LIFE:
                 self._pin(name, asker, {}, now)
-                self._wants -= self._askers.pop(name).wants
+                self._wants -= len(self._askers.pop(name).wants)
             elif asker.ask is not None and now - asker.dated >= limits.HOLD:
                 self._due[name] = None
 
@@ -158,7 +171,7 @@ class Server(Generic[A]):
 
 
 def _limited(ask: Ask, asker: Asker) -> Ask:
-    """Leave out new views beyond a number, so that no Ask takes long. The asker repeats them."""
+    """Leave out new views beyond a number, so that no Ask takes long. Later ones have them."""
     new = [it for it in ask.wants if it.view not in asker.pinned and it.view not in asker.refused]
     if len(new) <= limits.NEW_WANTS_MAX:
         return ask

@@ -77,6 +77,7 @@ class View(MergedTable):
         self._failed_at = NEVER
         self._readings: dict[Source, Reading] = {}
         self._counted: dict[Source, bool] = {}  # at the last merge, and if it had a steady date
+        self._oldest = NEVER  # of their dates
         self._stands_still = True
         self._gathers_until = inf
         self._touched: dict[SliceKey, None] | None = None  # since the last merge; None: all
@@ -113,6 +114,11 @@ class View(MergedTable):
     def in_transfer(self) -> bool:
         """True while pages arrive."""
         return any(reading.pages for reading in self._readings.values())
+
+    def has(self, source: Source, cursor: Cursor) -> bool:
+        """Return whether a source's copy is at this cursor, without pages of a further update."""
+        reading = self._readings[source]
+        return reading.cursor == cursor and reading.target is None
 
     def want(self, source: Source) -> Want:
         """Return what to ask of a source."""
@@ -184,6 +190,12 @@ class View(MergedTable):
 
     # ---- merging
 
+    def rests(self, now: float) -> bool:
+        """Return whether `refresh` has nothing to do: all is merged, and no source has aged out."""
+        if self._stands_still or self.waiting or self._touched != {}:
+            return False
+        return now - self._oldest < self._terms.stale_after
+
     def refresh(self, now: float) -> None:
         """Merge what has changed, and only then advance the dates. Changes go to `events`."""
         fresh = self._counting(now)
@@ -202,7 +214,8 @@ class View(MergedTable):
                 self.merge(key, fresh, now, cause)
         self._touched, self._counted = {}, counted
         self._stands_still, self.hidden_at = False, None
-        self.date = max(self.date, *(self._readings[source].date for source in fresh))
+        dates = [self._readings[source].date for source in fresh]
+        self.date, self._oldest = max(self.date, *dates), min(dates)
         self.steady_date = min((at for at in fresh.values() if at > NEVER), default=NEVER)
         if other_sources:
             self.wake()

@@ -27,7 +27,7 @@ from discoagent.wire.fields import WireError
 
 WEB, TOPICS = ViewKey("west", Kind.SERVICE, "web"), ViewKey("west", Kind.PRESENCE)
 CAUSE = Cause("registered", b"actor", 5)
-ASK = Ask(7, (Want(WEB), Want(TOPICS, Cursor(1, 2), Cursor(1, 9), 3)), prompt=True)
+ASK = Ask(7, (Want(WEB), Want(TOPICS, Cursor(1, 2), Cursor(1, 9), 3)), prompt=True, amends=6)
 STEPS = {"1.2": (Entry(Kind.PRESENCE, "room é", "1.2", b"o", b"b"), CAUSE), "1.3": (None, CAUSE)}
 CHANGE = Change("room é", "a", (3, 4), State.STEADY, codec.pack_host("[::1]:7800", {}), STEPS)
 TELL = Tell(
@@ -56,7 +56,7 @@ def test_the_format_is_fixed():
     remotes = [["north", 125_001, 0, 1, 2, "no answer"]]
 
     assert [msgpack.unpackb(frame) for frame, _ in FRAMES] == [
-        [1, 0, 7, True, False, wants],
+        [1, 0, 7, True, False, wants, 6],
         [1, 1, 7, 250, "west", 99, [update], [["west", 1, "web", 2]], True, remotes],
     ]
 

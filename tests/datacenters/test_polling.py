@@ -24,6 +24,7 @@ class Hop:
 
     def __init__(self):
         self.now, self.sizes, self.events, news = 0.0, [], [], set()
+        self.asks = []
         self.shelf = Shelf(
             lambda key, _: Table(key, 1, news), lambda _: None, most=2, most_each=2, linger=60
         )
@@ -46,6 +47,7 @@ class Hop:
         for table in self.tables.values():
             table.date = table.steady_date = self.now
         for _, ask in self.importer.asks(self.now):
+            self.asks.append(ask)
             self.server.asked("asker", codec.decode_ask(codec.encode_ask(ask)), self.now)
         for _, (ask, held, updates, refused, _) in self.server.answers(self.now):
             frame = codec.encode_tell(Tell(ask.number, held, "west", 0, updates, refused))
@@ -149,6 +151,59 @@ def test_one_answer_begins_few_views_and_refused_ones_hold_up_no_other(hop, monk
     hop.round()
 
     assert views[2].condition(0) is Condition.FRESH
+
+
+def wanted(ask):
+    return [it.view for it in ask.wants]
+
+
+def test_an_ask_repeats_only_the_views_that_have_moved(hop):
+    views = [hop.importer.shelf.pin(it, 0) for it in (WEB, API)]
+    hop.rest()
+
+    for view in views:
+        hop.put(view.key, "one", b"body")
+        hop.rest()
+        assert (wanted(hop.asks[-1]), view.size) == ([view.key], 1)
+    hop.now = 3
+    hop.server.tick(hop.now)
+    hop.rest()
+
+    assert wanted(hop.asks[-1]) == []
+    assert [it.date for it in views] == [3, 3]
+
+
+def test_a_view_that_takes_the_place_of_another_is_asked_for(monkeypatch):
+    monkeypatch.setattr(limits, "VIEWS_MAX", 1)
+    hop = Hop()
+    hop.importer.shelf.pin(WEB, 0)
+    hop.round()
+    hop.importer.shelf.unpin(WEB, 0)
+
+    view = hop.importer.shelf.pin(API, 0)
+    hop.round()
+
+    assert (wanted(hop.asks[-1]), view.condition(0)) == ([API], Condition.FRESH)
+
+
+def test_a_view_that_is_given_up_is_withdrawn(hop):
+    views = [hop.importer.shelf.pin(it, 0) for it in (WEB, API)]
+    hop.rest()
+
+    views[0].fail(0)
+    hop.put(WEB, "one", b"body")
+    hop.rest()
+
+    assert (hop.asks[-1].amends, wanted(hop.asks[-1])) == (0, [API])
+
+
+def test_an_amendment_of_an_unknown_ask_is_dropped(hop):
+    assert hop.server.asked("a", Ask(1, (Want(WEB),)), 0)
+
+    assert not hop.server.asked("b", Ask(2, (), amends=1), 0)
+    assert not hop.server.asked("a", Ask(3, (), amends=2), 0)
+    assert not hop.server.asked("a", Ask(2, (Want(API),), amends=1), 0)
+    assert hop.server.asked("a", Ask(2, (Want(WEB),), amends=1), 0)
 
 
 def test_a_refusal_is_told_once_and_not_in_a_loop(hop):
