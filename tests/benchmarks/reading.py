@@ -14,8 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import msgpack
-
 from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.local_api.operations import ListCall
 from discoagent.agent.local_api.queries import Queries
@@ -52,22 +50,11 @@ def main(*, rounds: int = ROUNDS, samples: Samples | None = None, entries: int =
     with Cluster("a") as cluster:
         agent = cluster["a"]
         with load.fill(agent, entries, SERVICE) as asker:
-            rows = _rows(asker)
+            rows = load.rows(asker, SERVICE)
             _in_the_agent(rows, rounds, often.lists)
             _through_the_client(agent, rows, rounds, often)
     with Cluster("a") as cluster, load.fill(cluster["a"], 10, SERVICE):
         _command_line(cluster, rounds, often.processes)
-
-
-def _rows(asker: load.Bare) -> list[Row]:
-    """Return all rows that the agent has."""
-    asker.send(load.request(1, "list", services=[SERVICE]))
-    rows: list[Row] = []
-    while True:
-        _, status, body = msgpack.unpackb(asker.receive())
-        if status == protocol.Status.DONE:
-            return rows
-        rows += map(tuple, body)
 
 
 def _in_the_agent(rows: Sequence[Row], rounds: int, samples: int) -> None:

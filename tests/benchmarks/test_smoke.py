@@ -9,10 +9,12 @@ from click.testing import CliRunner
 from tests.benchmarks import (
     adapters,
     browsers,
+    cells,
     checks,
     consul,
     containers,
     crowd,
+    datacenters,
     doors,
     encryption,
     flood,
@@ -115,6 +117,17 @@ def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture
     printed = capsys.readouterr().out.splitlines()
     assert all(any(figure in line for line in printed) for figure in figures)
     assert all(line.endswith(("met", "MISSED", " -")) for line in printed[3:])
+
+
+def test_the_benchmark_of_datacenters(capsys: pytest.CaptureFixture[str]) -> None:
+    """`cells` runs with it."""
+    datacenters.main(
+        rounds=1, samples=2, sizes=(3,), delays=(5,), cell=cells.Size(4, 20, (2,), 0.3)
+    )
+
+    printed = capsys.readouterr().out
+    for figure in ("remote event", "held view", "first query", "a change", "idle poll", "cached"):
+        assert figure in printed
 
 
 @pytest.mark.doors

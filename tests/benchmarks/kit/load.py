@@ -11,6 +11,8 @@ from typing import Any, Self
 import msgpack
 import zmq
 
+from discoagent.agent.local_api.rows import Row
+from discoagent.api import protocol
 from tests.agent.harness import AgentProcess
 
 SERVICES = 100
@@ -106,9 +108,9 @@ def done(answer: bytes) -> Any:
 class Watcher(Bare):
     """A raw watcher: batches of events as they arrive, the present passed by."""
 
-    def __init__(self, agent: AgentProcess, *services: str) -> None:
+    def __init__(self, agent: AgentProcess, *services: str, **more: Any) -> None:
         super().__init__(f"ipc://{agent.socket}")
-        self.send(request(1, "watch", services=services, wait_ms=PATIENCE_MS))
+        self.send(request(1, "watch", services=services, wait_ms=PATIENCE_MS, **more))
         while not any(event[0] == "synced" for event in self.batch()):
             pass
 
@@ -126,6 +128,17 @@ def fill(agent: AgentProcess, count: int, service: str | None = None, first: int
     for answer in asker.pipeline(registrations(count, first, service)):
         done(answer)
     return asker
+
+
+def rows(asker: Bare, *services: str) -> list[Row]:
+    """Return all rows that the agent has of these services, or of all."""
+    asker.send(request(1, "list", services=services))
+    found: list[Row] = []
+    while True:
+        _, status, body = msgpack.unpackb(asker.receive())
+        if status == protocol.Status.DONE:
+            return found
+        found += map(tuple, body)
 
 
 def until_held(agents: Sequence[AgentProcess], count: int) -> float:

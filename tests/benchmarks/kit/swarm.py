@@ -12,7 +12,6 @@ import json
 import resource
 import signal
 import socket
-import subprocess
 import sys
 import time
 from collections import deque
@@ -41,7 +40,7 @@ from discoagent.core.messages import (
 from discoagent.wire.codec import decode, encode
 from discoagent.wire.messages import _pack_members
 from tests.benchmarks.kit.peer import Peer, Shared
-from tests.benchmarks.kit.processes import ROOT
+from tests.benchmarks.kit.programs import Program, program
 from tests.benchmarks.kit.restart import Outcome
 from tests.benchmarks.kit.zmtp import Connection, Server, metadata
 
@@ -69,12 +68,14 @@ def address(number: int) -> str:
 class Swarm:
     """All peers, their listeners and answers, and the loop that serves them."""
 
+    PEER = Peer
+
     def __init__(self, cluster: str, number: int) -> None:
         peers_possible()
         self._shared = shared = Shared(cluster)
         router, publisher = self._pair()
         port: int = router.getsockname()[1]
-        self.peers = [Peer(shared, each, address(each), port) for each in range(1, number + 1)]
+        self.peers = [self.PEER(shared, each, address(each), port) for each in range(1, number + 1)]
         self._at = {peer.address: peer for peer in self.peers}
         self._named = {peer.replica.node: peer for peer in self.peers}
         self._reports = {it: msgpack.packb(*_pack_members((it.report,))) for it in self.peers}
@@ -119,7 +120,7 @@ class Swarm:
             peer.greeted(message, sender)
         elif isinstance(message, Farewell):
             peer.parted()
-        elif (answer := self._answer(message)) is not None:
+        elif (answer := self._reply(message)) is not None:
             connection.send(encode(answer, peer.replica))
 
     def _welcome(self, peer: Peer, hello: Hello) -> bytes:
@@ -132,7 +133,7 @@ class Swarm:
         members = msgpack.Packer().pack_array_header(len(reports)) + b"".join(reports)
         return frame.removesuffix(NO_MEMBERS + NO_EXTENSIONS) + members + NO_EXTENSIONS
 
-    def _answer(self, message: Message) -> Message | None:
+    def _reply(self, message: Message) -> Message | None:
         match message:
             case SyncRequest():
                 wanted = [self._named[want.replica.node] for want in message.wants]
@@ -147,10 +148,13 @@ class Swarm:
             case _:
                 return None
 
+    def answer(self, _line: str) -> str:
+        """Return what to print for a line of stdin."""
+        return json.dumps(Outcome.of([peer.view for peer in self.peers], time.monotonic()))
+
     def _command(self) -> None:
-        if sys.stdin.readline():
-            outcome = Outcome.of([peer.view for peer in self.peers], time.monotonic())
-            print(json.dumps(outcome), flush=True)
+        if line := sys.stdin.readline():
+            print(self.answer(line), flush=True)
         else:
             self._running = False
 
@@ -172,36 +176,29 @@ class Swarm:
 class SwarmProcess:
     """A swarm in a process of its own. `seed` is the endpoint of its first peer."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self._stdin, self._stdout = process.stdin, process.stdout
-        self.pid = process.pid
-        self.seed = self._stdout.readline().strip()
+    def __init__(self, running: Program) -> None:
+        self._running = running
+        self.pid, self.seed = running.pid, running.greeting
 
     def outcome(self) -> Outcome:
         """Return what the peers have seen of the agent's restart so far."""
-        print(file=self._stdin, flush=True)
-        return Outcome(*json.loads(self._stdout.readline()))
+        return Outcome(*json.loads(self._running.ask()))
 
 
 @contextmanager
 def swarm(cluster: str, peers: int) -> Iterator[SwarmProcess]:
     """Run a swarm in a process of its own."""
-    command = [sys.executable, "-m", __name__, cluster, str(peers)]
-    with subprocess.Popen(
-        command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as process:
-        yield SwarmProcess(process)
+    with program("swarm", cluster, peers) as running:
+        yield SwarmProcess(running)
 
 
-def main() -> None:
-    """Run the swarm that the command line describes."""
+def main(kind: type[Swarm], cluster: str, peers: str) -> None:
+    """Run a swarm in this process."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    all_peers = Swarm(sys.argv[1], int(sys.argv[2]))
+    all_peers = kind(cluster, int(peers))
     print(all_peers.peers[0].endpoint, flush=True)
     all_peers.run()
 
 
 if __name__ == "__main__":
-    main()
+    main(Swarm, *sys.argv[1:])
