@@ -216,7 +216,8 @@ async def resolve(endpoint: Endpoint) -> list[Endpoint]:
     except RuntimeError as error:  # the limit of tasks is reached
         raise OSError(f"cannot look up {endpoint.host!r}: {error}") from None
     try:
-        found = await asyncio.wait_for(answer, LOOKUP_TIMEOUT)
+        async with asyncio.timeout(LOOKUP_TIMEOUT):  # `wait_for` of 3.11 may swallow a cancellation
+            found = await answer
     except TimeoutError:
         found = OSError(f"cannot look up {endpoint.host!r}: no answer in {LOOKUP_TIMEOUT:g} s")
     if isinstance(found, OSError):

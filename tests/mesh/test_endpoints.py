@@ -122,3 +122,17 @@ def test_an_unanswered_look_up_ends(monkeypatch: pytest.MonkeyPatch) -> None:
 
     with pytest.raises(OSError, match="cannot look up 'localhost': no answer in 0 s"):
         asyncio.run(resolve(Endpoint("localhost", 7800)))
+
+
+def test_a_look_up_is_cancelled_even_as_its_answer_arrives(monkeypatch):
+    async def story():
+        def settle(answer, found):
+            answer.set_result(found)
+            task.cancel()
+
+        monkeypatch.setattr("discoagent.endpoints._settle", settle)
+        task = asyncio.create_task(resolve(Endpoint("localhost", 1)))
+        await asyncio.wait([task])
+        return task.cancelled()
+
+    assert asyncio.run(story())

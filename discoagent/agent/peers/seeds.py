@@ -238,7 +238,8 @@ class Joins:
         try:
             if not self._greet(endpoint):
                 return Result("", ok=True)
-            return await asyncio.wait_for(answer, wait)
+            async with asyncio.timeout(wait):
+                return await answer
         except TimeoutError:
             why = WHY_SILENT.get(looking.result(), "") if looking.done() else ""
             error = f"no answer from {endpoint} in {wait:g} s{why}"
