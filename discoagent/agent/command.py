@@ -282,16 +282,22 @@ def _handled(
 ) -> Iterator[None]:
     """Make the event loop call these handlers at these signals until the block ends.
 
-    `afterwards` handles them while the event loop ends, which may wait for a thread.
+    `afterwards` handles them while the event loop ends, which may wait for a thread. The loop's own
+    handlers would end by restoring the default action, which any thread could then receive.
     """
     loop = asyncio.get_running_loop()
-    for number, handler in handlers.items():
-        loop.add_signal_handler(number, handler)
+    woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    loop.add_reader(woken, os.read, woken, 4096)
+    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    for number in handlers:
+        signal.signal(number, lambda it, _: loop.call_soon_threadsafe(handlers[signal.Signals(it)]))
+        signal.siginterrupt(number, False)  # noqa: FBT003 - it takes no keywords
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_BLOCK, handlers)
         for number in handlers:
-            loop.remove_signal_handler(number)
             signal.signal(number, afterwards)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, handlers)
+        signal.set_wakeup_fd(-1)
+        loop.remove_reader(woken)
+        os.close(woken)
+        os.close(wake)
