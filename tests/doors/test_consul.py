@@ -184,6 +184,7 @@ def test_the_ends_of_instances_with_a_ttl(host: Host) -> None:
 
     wait_until(ended)
     assert list(dict.fromkeys(silent)) == ["passing", "critical", None]
+    wait_until(lambda: status(host, "warned") is None)  # or it would end during a later test
 
 
 UP = {"TTL": "1h", "Status": "passing"}

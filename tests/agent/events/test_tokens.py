@@ -19,6 +19,7 @@ from tests.agent.events.changing import (
     check_told,
 )
 from tests.agent.harness import DEADLINE, AgentProcess, Cluster, wait_until
+from tests.agent.restarting import NO_CLIENT_AWAITED
 
 NODES = ("a", "b", "c")
 
@@ -195,9 +196,12 @@ def test_the_agent_waits_for_the_clocks_of_the_token(cluster: Cluster) -> None:
         assert map_changes(missed(cluster, "b", first)) == [Change("added", "x", 1)]
 
 
-def test_beyond_its_log_an_agent_that_was_restarted_resets(cluster: Cluster) -> None:
-    """Of its own it knows nothing any more where its state was deleted."""
-    with Changers(cluster, 3) as changers:
+def test_beyond_its_log_an_agent_that_was_restarted_resets() -> None:
+    """Of its own it knows nothing any more where its state was deleted.
+
+    The others settle at once: that is a step, after which the token would be behind them too.
+    """
+    with Cluster(*NODES, settings=NO_CLIENT_AWAITED) as cluster, Changers(cluster, 3) as changers:
         changers.changes(20, NODES)
         with Noting(cluster["a"].socket) as noting:
             noting.until(lambda: noting.view == last_of(changers.made))
@@ -205,7 +209,7 @@ def test_beyond_its_log_an_agent_that_was_restarted_resets(cluster: Cluster) -> 
         assert token is not None
         cluster["a"].stop()
         (cluster["a"].state / "agent.db").unlink()
-        cluster.start("a")
+        cluster.start("a", settings={})
         wait_until(lambda: ids(cluster, "a") == last_of(changers.made))
         events = missed(cluster, "a", token)
         assert {event.node for event in events if event.kind == "reset"} == {"a"}

@@ -82,7 +82,11 @@ def test_a_wrong_key(sites, port):
 
 
 def test_garbage_on_many_connections(sites, port):
-    """Each announces a handshake of the largest size, and sends all but its end."""
+    """Each announces a handshake of the largest size, and sends all but its end.
+
+    libzmq accepts by itself, and the agent ends the surplus in its next turn. So the sender lets it
+    have turns, however busy the machine is.
+    """
     greeting = (b"\xff" + bytes(8) + b"\x7f\3\1CURVE").ljust(64, b"\0")
     garbage = greeting + b"\6" + len(MIB).to_bytes(8, "big") + MIB[1:]
     gateway = sites["west"]["g1"]
@@ -90,7 +94,9 @@ def test_garbage_on_many_connections(sites, port):
 
     def abuse():
         with contextlib.ExitStack() as stack:
-            for _ in range(600):
+            for number in range(600):
+                if number % 20 == 0:
+                    wait_until(lambda: gateway.files < files + 100)
                 end = socket.create_connection(endpoints.parse(port), DEADLINE, (ELSEWHERE, 0))
                 with contextlib.suppress(ConnectionError):
                     stack.enter_context(end).sendall(garbage)

@@ -137,7 +137,8 @@ def test_a_flood_of_new_names_leaves_the_views_in_use_and_room_for_others(fresh)
 def test_no_room_for_a_view_is_503(fresh):
     names = [f"held{it}" for it in range(VIEWS_MAX)]
     with ExitStack() as stack:
-        for part in (names[::2], names[1::2]):
+        for at in range(0, len(names), 32):  # few enough to arrive within the first wait
+            part = names[at : at + 32]
             watch = stack.enter_context(fresh.here.watch(*part, dc="west", timeout=DEADLINE))
             assert next(iter(watch)).kind == "synced"
         own, consul = (
