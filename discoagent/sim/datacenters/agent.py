@@ -169,12 +169,12 @@ class Agent(Host):
                 continue
             if watch.synced:
                 patience = min(RESUME_WAIT, self._profile.hide_after)
-                watch.live = view.date > NEVER or self.world.now - watch.opened >= patience
+                begins = view.date > NEVER or self.world.now - watch.opened >= patience
             else:
-                watch.live = view.condition(self.clock()) in (Condition.FRESH, Condition.STALE)
-            if watch.live:
-                watch.synced = True
+                begins = view.condition(self.clock()) in (Condition.FRESH, Condition.STALE)
+            if begins:
                 self._show(watch, watch.differences(rows_of(view)))
+                watch.live = watch.synced = True
 
     def _show(self, watch: Watch, events: list[EntryEvent]) -> None:
         for event in events:

@@ -40,8 +40,10 @@ class SiteChaos:
                 continue
             for service in (*SERVICES, "Web"):
                 site.register(agent.name, service, "s0")
-            for _ in range(rng.randint(1, 2) if self._remotes and not agent.old else 0):
-                self._watch(agent)
+            if self._remotes and not agent.old:
+                site.watch(agent.name, rng.choice(self._remotes), rng.choice(("", "web")))
+                if rng.random() < 0.5:
+                    self._watch(agent)
         if any(there == site.name for _, there in self._wan.reads):
             self._every(site.profile.writes, Chaos(site).write)
             self._every(self._wan.reloads, self._reload)
@@ -64,8 +66,8 @@ class SiteChaos:
 
     def _watch(self, agent: Agent) -> None:
         rng = self._rng
-        kind = Kind.PRESENCE if rng.random() < 0.2 else Kind.SERVICE
-        name = rng.choice(("", "", "", "web", *SERVICES))
+        kind = Kind.PRESENCE if rng.random() < 0.4 else Kind.SERVICE
+        name = rng.choice(("", "", *SERVICES))
         self._site.watch(agent.name, rng.choice(self._remotes), name, kind)
 
     def _come_or_go(self) -> None:

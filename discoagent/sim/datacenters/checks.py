@@ -120,6 +120,8 @@ def slices_are_their_owners_history(agent: Agent, watch: Watch, site: Site) -> N
     A node in a handover has no such state: each of its entries is one that was registered.
     """
     assert watch.view is not None
+    for forgotten in watch.checked.keys() - watch.view.slices.keys():
+        del watch.checked[forgotten]
     for (name, node), it in watch.view.slices.items():
         last = watch.checked.get((name, node))
         if last == (it.position, it.entries):
@@ -178,7 +180,7 @@ def ended_instances_do_not_return(
     assert watch.view is not None
     it = watch.view.slices.get((about.name, event.node), Slice())
     if serial in watch.buried:
-        remembered = watch.buried[serial] >= watch.opened
+        remembered = watch.buried[serial] is watch.view
         if remembered or (it.state is State.STEADY and has_healthy_path(agent, site)):
             raise failure(ended_instances_do_not_return, agent, f"{watch}: {event_in_words(event)}")
         del watch.buried[serial]
@@ -186,7 +188,7 @@ def ended_instances_do_not_return(
     if before is not None and serial_of(before) != serial and site.model.of(before).ended:
         life = site.model.lives.get(ReplicaId(event.node, it.position[0]))
         if it.state is State.GONE or life is None or life.settled(it.position[1]):
-            watch.buried[serial_of(before)] = site.now
+            watch.buried[serial_of(before)] = watch.view if watch.live else None
 
 
 # ---- 3
@@ -288,14 +290,14 @@ def differences(sites: Mapping[str, Site]) -> Iterator[str]:
 
 
 def ended_views_free_their_memory(agent: Agent) -> None:
-    """The meter has what the views weigh. They free it all; so this ends the federation."""
+    """The meter returns to zero, whether views are given up or end. This ends the federation."""
     federation = agent.federation
     assert federation is not None
     views = [*federation.views, *(federation.gateway.importer.shelf if federation.gateway else ())]
     meter, now = federation.importer.terms.meter, agent.clock()
-    for view in views:
+    for view in views[::2]:
         view.fail(now)
-    left = [view.weight for view in views]
+    left = [view.weight for view in views[::2]]
     for watch in list(agent.watches):
         agent.unwatch(watch)
     for days in (1, 2, 3):  # askers are forgotten, then their views end

@@ -73,6 +73,7 @@ class WanProfile:
         in_a_row = (*one_way, ("west", "north"))
         reads = rng.choice((*[one_way] * 7, mutual, two_of_three, in_a_row))
         nearby, far = rng.choice((0.003, 0.003, 0.02)), rng.choice((0.005, 0.04, 0.04, 0.15))
+        agents = (*[("a",)] * 3, *[("a", "old")] * 2, ("a", "b", "old"))  # five can be isolated
         small = rng.random() < 0.3 and far < 0.1  # each page takes a round trip
         return cls(
             mesh=Profile(
@@ -87,12 +88,12 @@ class WanProfile:
             gateways=("g1", "g2", "g3")
             if reads == one_way and rng.random() < 0.1
             else ("g1", "g2"),
-            agents=rng.choice((("a",), ("a",), ("a", "old"), ("a", "old"), ("a", "b", "old"))),
+            agents=rng.choice(agents if reads == one_way else agents[:-1]),
             latency=(far * 0.7, far),
             stale_after=rng.choice((3.0, 4.0, 4.0)),
             hide_after=rng.choice((6.0, 10.0, 60.0)),
             failing=failing,
-            seconds=rng.choice((10.0, 20.0)),
+            seconds=rng.choice((8.0, 12.0, 20.0)),
             gateway_faults=rng.choice((0.3, 0.6)),
             agent_faults=rng.choice((0.0, 0.1, 0.3)),
             reloads=rarely(0.05),

@@ -34,7 +34,8 @@ class Watch:
     synced: bool = False  # it has had a snapshot, so the next one continues it
     rows: Rows = field(default_factory=dict)
     events: list[EntryEvent] = field(default_factory=list)
-    buried: dict[int, float] = field(default_factory=dict)  # when it saw each registration end
+    # The registrations that it saw end, with the view that removed each; None: a snapshot lacked it.
+    buried: dict[int, View | None] = field(default_factory=dict)
     checked: dict[SliceKey, Checked] = field(default_factory=dict)
     checked_at: int = -1  # the number of the view's last step
     behind: dict[tuple[Place, Entry | None], float] = field(default_factory=dict)  # since when
