@@ -56,7 +56,7 @@ def test_one_at_a_time_always_leaves_a_healthy_path() -> None:
         faulty.update(str(it) for it in world.agents if not checks.is_healthy(it))
         world.at(0.1, look)
 
-    world.at(checks.RECOVERY, look)
+    world.at(checks.RECOVERY + 0.5, look)
     cause_chaos(world)
 
     assert all(paths)

@@ -76,6 +76,7 @@ class Agent(Host):
         self.sent: Counter[str] = Counter()  # its asks, and the changes in its answers
         self.troubled_until = NEVER  # by a lag, by its mesh, or by isolation
         self.dropped: dict[int, float] = {}  # when its replica last removed each registration
+        self.missed: dict[str, float] = {}  # when each gateway was last not present for it
         self._profile = profile
         self._monitor = monitor
         self._flushes = False
@@ -253,6 +254,9 @@ class Agent(Host):
         if not self.ready:
             alone = self.replica.reached().keys().isdisjoint(self.seeds)
             self.ready = self.replica.ready or (alone and now - self.life.began >= ALONE_AFTER)
+        for gateway in self._profile.gateways:
+            if self.replica.gateway_at(gateway) is None:
+                self.missed[gateway] = now
         if self.replica.isolated:
             self.troubled_until = max(self.troubled_until, now)
         elif self.ready:

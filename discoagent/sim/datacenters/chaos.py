@@ -30,6 +30,7 @@ class SiteChaos:
         self._rng = site.random
         self._remotes = [there for here, there in wan.reads if here == site.name]
         self._away_until = dict.fromkeys(site.names, NEVER)  # then its agent runs again
+        self._last_faulty: Agent | None = None
         self.faulty_until = dict.fromkeys(site.names, NEVER)
 
     def populate(self) -> None:
@@ -83,14 +84,16 @@ class SiteChaos:
     # ---- faults
 
     def _fail_gateway(self) -> None:
-        """With `Failing.ONE`, a gateway fails only if all others have recovered."""
+        """With `Failing.ONE`, another gateway fails only when the last one has recovered."""
         site, rng = self._site, self._rng
         gateway = rng.choice(site.gateways)
-        if self._wan.failing is Failing.ONE:
-            ill = (it for it in site.gateways if site.now < self.faulty_until[it.name] + RECOVERY)
-            gateway = next(ill, gateway)
-            if 1 < site.now - self.faulty_until[gateway.name] < RECOVERY:
+        if self._wan.failing is Failing.ONE and (last := self._last_faulty) is not None:
+            missed = (it.missed.get(last.name, NEVER) for it in site.agents.values())
+            calm = site.now - max(self.faulty_until[last.name], *missed)
+            if 1 < calm < RECOVERY:
                 return  # else the others would rarely get their turn
+            gateway = last if calm < RECOVERY else gateway
+        self._last_faulty = gateway
         faults = (self._restart, self._die, self._pause, self._starve, self._lag)
         self._cause(gateway, rng.choice((*faults, *[self._lose_mesh, self._lose_wan] * 3)))
 

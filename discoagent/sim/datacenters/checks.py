@@ -98,11 +98,15 @@ def is_served(agent: Agent, remote: Site) -> bool:
 
 
 def has_healthy_path(agent: Agent, remote: Site) -> bool:
-    """Return whether a gateway on each side is healthy, and the link between the two."""
+    """Return whether a gateway on each side is healthy, and the link between the two.
+
+    After a fault a mesh may need long to find a gateway again. Its recovery begins then.
+    """
     return any(
         link.reader.datacenter == agent.datacenter
         and link.source.host is gateway
         and remote.now - link.troubled_until >= RECOVERY
+        and remote.now - agent.missed.get(link.reader.host.name, -inf) >= RECOVERY
         and isinstance(link.reader.host, Agent)
         and is_healthy(link.reader.host)
         for gateway in remote.gateways
@@ -219,7 +223,10 @@ def running_instances_stay(agent: Agent, watch: Watch, site: Site, event: EntryE
 
 
 def changes_arrive_in_time(agent: Agent, watch: Watch, site: Site) -> None:
-    """While one gateway on each side is healthy, a watcher soon sees each change and each death."""
+    """While one gateway on each side is healthy, a watcher soon sees each change and each death.
+
+    A gateway that pauses times each silence anew, and a dead host is shown until it agrees.
+    """
     true, behind = exports(site, watch.key), {}
     if true != watch.rows and site.now - site.reloaded_at > DEATH_WITHIN:
         for place in true.keys() | watch.rows.keys():
@@ -227,6 +234,8 @@ def changes_arrive_in_time(agent: Agent, watch: Watch, site: Site) -> None:
             if entry == watch.rows.get(place) or not (owner.dark or is_healthy(owner)):
                 continue
             since = behind[place, entry] = watch.behind.get((place, entry), site.now)
+            if owner.dark:
+                since = max(since, *(gateway.unreachable for gateway in site.gateways))
             if site.now - since > (DEATH_WITHIN if owner.dark else CHANGE_WITHIN):
                 detail = f"{watch}: {place} has been {entry} for {site.now - since:.1f} s"
                 raise failure(changes_arrive_in_time, agent, detail)

@@ -74,14 +74,16 @@ class WanProfile:
         reads = rng.choice((*[one_way] * 7, mutual, two_of_three, in_a_row))
         nearby, far = rng.choice((0.003, 0.003, 0.02)), rng.choice((0.005, 0.04, 0.04, 0.15))
         agents = (*[("a",)] * 3, *[("a", "old")] * 2, ("a", "b", "old"))  # five can be isolated
-        small = rng.random() < 0.3 and far < 0.1  # each page takes a round trip
+        writes = rng.choice((0.2, 0.5, 1.5))
+        # Each page takes a round trip, so small ones cannot carry many writes far.
+        small = rng.random() < 0.4 and far * writes < 0.025
         return cls(
             mesh=Profile(
                 latency=(nearby / 10, nearby),
                 late=rng.random() < 0.3,
                 pacing=rarely(0.05),
                 skew=rarely(0.01),
-                writes=rng.choice((0.2, 0.5, 1.5)),
+                writes=writes,
                 timing=rng.choice((PATIENT, BRISK)),
             ),
             reads=reads,

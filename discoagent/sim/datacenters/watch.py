@@ -34,7 +34,7 @@ class Watch:
     synced: bool = False  # it has had a snapshot, so the next one continues it
     rows: Rows = field(default_factory=dict)
     events: list[EntryEvent] = field(default_factory=list)
-    # The registrations that it saw end, with the view that removed each; None: a snapshot lacked it.
+    # The registrations that it saw end, with the view that removed each; None: a snapshot did.
     buried: dict[int, View | None] = field(default_factory=dict)
     checked: dict[SliceKey, Checked] = field(default_factory=dict)
     checked_at: int = -1  # the number of the view's last step
