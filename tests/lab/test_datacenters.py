@@ -391,9 +391,8 @@ def test_a_long_cut_is_stale_then_unreachable_and_heals(sites, doors):
         assert sorted(sites.seen(pair, healed)) == [
             ("added", it, "dc-returned") for it in sorted(shown[pair[1]])
         ]
-        took = sites.watchers[pair].changes(healed)[-1].seen - (
-            ready if "north" in pair else healed
-        )
+        since = ready if "north" in pair else healed  # its first gateway may have been enough
+        took = max(0, sites.watchers[pair].changes(healed)[-1].seen - since)
         assert measured("{1} returns in {0}".format(*pair), took) < PROMISED + SLACK
     until(lambda: doors.dns() == ("NOERROR", 2), "DNS to answer again")
     sites["west", "a"].disco.deregister("job/meanwhile")
