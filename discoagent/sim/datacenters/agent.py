@@ -32,7 +32,7 @@ from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import serial_of
 from discoagent.sim.timeline import event_in_words
 
-ALONE_AFTER = 2.0  # an agent that reaches no peer is ready then
+READY_ALONE_AFTER = 2.0  # an agent that reaches no peer is ready then
 RESUME_WAIT = 15.0  # for the view of a watch that continues
 
 Dates = dict[ViewKey, float]
@@ -253,7 +253,9 @@ class Agent(Host):
         now = self.world.now
         if not self.ready:
             alone = self.replica.reached().keys().isdisjoint(self.seeds)
-            self.ready = self.replica.ready or (alone and now - self.life.began >= ALONE_AFTER)
+            self.ready = self.replica.ready or (
+                alone and now - self.life.began >= READY_ALONE_AFTER
+            )
         for gateway in self._profile.gateways:
             if self.replica.gateway_at(gateway) is None:
                 self.missed[gateway] = now

@@ -17,7 +17,7 @@ from discoagent.sim.model import CheckFailed
 from discoagent.sim.timeline import Progress
 from discoagent.sim.world import Restore
 
-WATCHES_MAX = 3  # of one agent
+WATCHES_EACH_MAX = 3  # of one agent
 
 
 class SiteChaos:
@@ -73,7 +73,7 @@ class SiteChaos:
 
     def _come_or_go(self) -> None:
         agent = self._rng.choice([it for it in self._site.agents.values() if not it.old])
-        if len(agent.watches) < self._rng.randint(1, WATCHES_MAX):
+        if len(agent.watches) < self._rng.randint(1, WATCHES_EACH_MAX):
             self._watch(agent)
         else:
             agent.unwatch(self._rng.choice(agent.watches))
