@@ -33,6 +33,7 @@ class Asker:
     ask: Ask | None = None
     arrived: float = NEVER
     dated: float = NEVER
+    owed: bool = False  # its last answer had no room for all
     number: int = 0
     wants: dict[ViewKey, Want] = field(default_factory=dict)
     pinned: dict[ViewKey, None] = field(default_factory=dict)
@@ -84,7 +85,8 @@ class Server(Generic[A]):
             ask = _limited(ask, asker)
             self._pin(name, asker, {want.view: None for want in ask.wants}, now)
         asker.ask, asker.number, asker.arrived = ask, ask.number, now
-        if ask.prompt or now - asker.dated >= limits.HOLD or self._has_news(asker, ask, now):
+        at_once = ask.prompt or asker.owed or now - asker.dated >= limits.HOLD
+        if at_once or self._has_news(asker, ask, now):
             self._due[name] = None
         return True
 
@@ -148,7 +150,9 @@ class Server(Generic[A]):
                 updates.append(self._shelf.tables[want.view].update(want, now))
             else:
                 behind.append(want)
-        updates += self._pages(behind, now)
+        pages = list(self._pages(behind, now))
+        updates += pages
+        asker.owed = sum(it.last for it in pages) < len(behind)
         asker.refused = {it.view for it in refused}
         if any(it.page and it.last for it in updates):  # its dates are those of its first page
             asker.dated = NEVER

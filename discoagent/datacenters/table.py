@@ -193,16 +193,15 @@ class Table(Generic[S]):
         return base, transfer
 
     def _make_room(self, base: Cursor) -> bool:
-        """End the transfer of a delta if they are too many; False if the snapshot is to serve."""
-        deltas = {key: it for key, it in self._transfers.items() if key not in (None, base)}
+        """Return whether a delta from this base has room. Else a newer snapshot is to serve."""
+        deltas = [key for key in self._transfers if key not in (None, base)]
         if len(deltas) < limits.TRANSFERS_MAX:
             return True
-        oldest = min(deltas, key=lambda key: (not deltas[key].sent, deltas[key].used))
-        snapshot = self._transfers.get(None)
-        if not deltas[oldest].sent and (snapshot is None or snapshot.cursor > base):
-            return False
-        del self._transfers[oldest]
-        return True
+        if sent := [key for key in deltas if self._transfers[key].sent]:
+            del self._transfers[sent[0]]
+        elif None in self._transfers and self._transfers[None].cursor <= base:
+            del self._transfers[None]
+        return bool(sent)
 
     def withdraw_pages(self) -> None:
         """End the transfers in progress: they may have entries that must not be sent any more."""

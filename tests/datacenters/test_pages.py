@@ -3,9 +3,9 @@
 import pytest
 
 from discoagent.datacenters import limits
-from discoagent.datacenters.messages import Want
+from discoagent.datacenters.messages import State, Want
 from discoagent.datacenters.view import Condition
-from tests.datacenters.test_polling import CAUSE, WEB, Hop
+from tests.datacenters.test_polling import API, CAUSE, WEB, Hop
 
 
 @pytest.fixture
@@ -89,3 +89,37 @@ def test_a_forgotten_slice_does_not_shift_the_pages_of_a_snapshot(hop):
     hop.rest()
 
     assert hop.agrees(view)
+
+
+def test_more_askers_than_transfers_do_not_displace_each_other(hop):
+    """All have the snapshot, and need deltas from different cursors."""
+    table = hop.tables[WEB]
+    cursor = table.update(Want(WEB), 0).cursor
+    for version in range(limits.TRANSFERS_MAX + 2):
+        rewrite(hop, version)
+    numbers = range(cursor.number, cursor.number + limits.TRANSFERS_MAX + 1)
+    wants = [Want(WEB, cursor._replace(number=it)) for it in numbers]
+    for _ in range(3):
+        updates = [table.update(want, 0) for want in wants]
+        wants = [
+            Want(WEB, w.cursor, it.cursor, it.page + 1)
+            for w, it in zip(wants, updates, strict=True)
+        ]
+
+    assert all(it.last for it in updates)
+
+
+def test_new_states_of_several_pages_and_views_take_one_poll(hop):
+    """They are not urgent, but no view gets its date before it has them all."""
+    for node in "abc":
+        hop.put(API, "w", b"body", node)
+    views = [hop.importer.shelf.pin(key, 0) for key in (WEB, API)]
+    hop.rest()
+    for table in hop.tables.values():
+        for key in table.slices:
+            table.describe(key, (2, 1), State.DOUBTFUL, b"another host" * 20, 0)
+    hop.now = 1
+    hop.server.tick(1)
+    hop.rest()
+
+    assert [view.date for view in views] == [1, 1]

@@ -9,7 +9,7 @@ from discoagent.core.peer import NEVER
 from discoagent.sim.chaos import SERVICES, TAIL_LINES, Chaos, Report
 from discoagent.sim.datacenters.agent import Agent
 from discoagent.sim.datacenters.checks import RECOVERY
-from discoagent.sim.datacenters.profile import Failing, WanProfile
+from discoagent.sim.datacenters.profile import LAG_MAX, Failing, WanProfile
 from discoagent.sim.datacenters.site import EXPORTS, Site
 from discoagent.sim.datacenters.wan import BOTH, Link, Way
 from discoagent.sim.datacenters.world import Datacenters
@@ -160,7 +160,7 @@ class SiteChaos:
         return after
 
     def _lag(self, agent: Agent, seconds: float) -> float:
-        by = self._rng.uniform(0.2, 3.0)
+        by = self._rng.uniform(0.2, LAG_MAX)
         self._site.lag(agent.name, seconds, by)
         return seconds + by
 
@@ -175,7 +175,7 @@ class SiteChaos:
     def _lose_wan(self, agent: Agent, seconds: float) -> float:
         """On all its links, or on one."""
         rng = self._rng
-        ways, by = rng.choice((BOTH, BOTH, (Way.ASKS,), (Way.TELLS,))), rng.uniform(0.2, 3.0)
+        ways, by = rng.choice((BOTH, BOTH, (Way.ASKS,), (Way.TELLS,))), rng.uniform(0.2, LAG_MAX)
         faults: tuple[Callable[[Link], None], ...] = (
             partial(Link.cut, seconds=seconds, ways=ways),
             partial(Link.clog, seconds=seconds, ways=ways),

@@ -8,6 +8,8 @@ from enum import StrEnum
 from discoagent.datacenters import limits
 from discoagent.sim.profile import BRISK, PATIENT, Profile, changed
 
+LAG_MAX = 3.0  # of a gateway or a link, in seconds
+
 
 class Failing(StrEnum):
     """Which gateways of a datacenter may be faulty together."""
@@ -77,8 +79,11 @@ class WanProfile:
         writes = rng.choice((0.2, 0.5, 1.5))
         # Each page takes a round trip, so small ones cannot carry many writes far.
         small = rng.random() < 0.4 and far * writes < 0.025
+        faults, outage = rng.choice((0.3, 0.6)), rng.choice((2.0, 6.0, 12.0))
         return cls(
             mesh=Profile(
+                clogs=faults,  # for the checks of a mesh: so late may its messages be
+                clog_lasts=outage + LAG_MAX,
                 latency=(nearby / 10, nearby),
                 late=rng.random() < 0.3,
                 pacing=rarely(0.05),
@@ -96,11 +101,11 @@ class WanProfile:
             hide_after=rng.choice((6.0, 10.0, 60.0)),
             failing=failing,
             seconds=rng.choice((8.0, 12.0, 20.0)),
-            gateway_faults=rng.choice((0.3, 0.6)),
+            gateway_faults=faults,
             agent_faults=rng.choice((0.0, 0.1, 0.3)),
             reloads=rarely(0.05),
             watchers=rarely(0.3),
-            outage=rng.choice((2.0, 6.0, 12.0)),
+            outage=outage,
             small=small,
             thorough=rng.random() < 0.05,
         )
