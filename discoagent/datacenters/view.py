@@ -233,9 +233,11 @@ class View(MergedTable):
             return {}
         if self._stands_still and self._gathers(fresh, now):
             return {}
-        if not self._stands_still:
+        near = max(readings[source].date for source in fresh) - terms.stale_after / 2
+        if self.date == NEVER:  # a new view remembers no end, so a source far behind must not count
+            fresh = [source for source in fresh if readings[source].date > near]
+        elif not self._stands_still:
             # Sources that fall silent together end together: the last may be the worst.
-            near = max(readings[source].date for source in fresh) - terms.stale_after / 2
             fresh += [it for it in self._counted if it in readings and readings[it].date > near]
         return {source: readings[source].steady_date for source in fresh}
 

@@ -371,6 +371,21 @@ def test_the_watcher_s_agent_restarts_during_a_cut() -> None:
     world.until(lambda: not watch.rows, within=3.5)
 
 
+def test_a_restarted_agent_does_not_believe_a_source_far_behind() -> None:
+    """Rule 9. It has forgotten that `b` has left, and that gateway has not heard of it."""
+    world, east, west, watch = two(stale_after=8)
+    cut(world, 20, "east/g1")
+    world.run(1)
+    west.leave("b")
+    world.run(4.5)
+    east.crash("a")
+
+    east.start("a")
+    world.run(1)
+
+    assert watch.shown == ["web/w1@a"]
+
+
 # ---- what crosses
 
 

@@ -168,7 +168,13 @@ def the_first_answer_ends_a_cut(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(stories.test_sources_that_fall_silent_together_end_together)
 def the_last_source_decides(patch: pytest.MonkeyPatch) -> None:
     """Each source stops counting at its own time."""
-    rewrite(patch, View, "_counting", "if not self._stands_still:", "if False:")
+    rewrite(patch, View, "_counting", "elif not self._stands_still:", "elif False:")
+
+
+@mutants.caught_by(stories.test_a_restarted_agent_does_not_believe_a_source_far_behind)
+def a_new_view_counts_each_fresh_source(patch: pytest.MonkeyPatch) -> None:
+    """Also one that is far behind the others."""
+    rewrite(patch, View, "_counting", "if readings[source].date > near]", "]")
 
 
 @mutants.caught_by(stories.test_the_watcher_s_agent_restarts_during_a_cut)
