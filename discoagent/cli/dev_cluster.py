@@ -272,7 +272,7 @@ class DevCluster:
 
     def _reads(self, agent: DevAgent, other: DevAgent) -> bool:
         """Return whether an agent lists the demo services of the other's datacenter."""
-        reached = (it.name for it in agent.disco.datacenters() if it.state == "reachable")
+        reached = (it.name for it in agent.disco.datacenters() if it.gateways and not it.error)
         if other.datacenter not in reached:
             return False
         return len(agent.disco.list(dc=other.datacenter)) >= len(self._services_of(other))
