@@ -132,8 +132,7 @@ def site():
 
 def command(site, server):
     if server == "uvicorn":
-        patient = "--timeout-worker-healthcheck", "60"  # after 5 s it would give up a restart
-        return site.uvicorn(*patient, "--workers", "4", "--limit-max-requests", str(REQUESTS_MAX))
+        return site.uvicorn("--workers", "4", "--limit-max-requests", str(REQUESTS_MAX))
     return site.gunicorn("--max-requests", str(REQUESTS_MAX), *server.split()[1:])
 
 
