@@ -11,6 +11,7 @@ from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from discoagent.client.session import FOREVER_MS, Call, Quality
+from discoagent.core.limits import FIRST_WAIT
 from discoagent.errors import InvalidRequest, Refused, shorten
 from discoagent.model import duration
 from discoagent.model.instance import (
@@ -41,7 +42,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 EXAMINATION_SECONDS = 30.0  # the agent dials many peers
 RELOAD_SECONDS = 30.0  # the service files may have thousands of services
 CONVERGE_SECONDS = 1.0
-FIRST_VIEW_SECONDS = 1.5  # the agent's longest wait for its first answer from another datacenter
+FIRST_VIEW_SECONDS = FIRST_WAIT  # for the CLI, too, which does not import the core
 WITH_PORT = "port > 0"
 MOMENT_RULE = "a time such as 2026-01-31T12:00:00Z, or -10m for ten minutes ago"
 

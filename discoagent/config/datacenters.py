@@ -17,18 +17,16 @@
 Durations are in seconds.
 """
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from discoagent import endpoints
 from discoagent.core.limits import REMOTES_MAX
+from discoagent.core.names import is_label
 from discoagent.errors import shorten
 
 STALE_AFTER_MIN = 3.0  # an answer may take 1 s, and a lost question is repeated after 2 s
 ADDRESSES_MAX = 8  # of one remote datacenter
-
-is_label = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)").fullmatch
 
 
 @dataclass(frozen=True, slots=True)

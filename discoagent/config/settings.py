@@ -35,7 +35,7 @@ from discoagent.api.rules import LOG_LEVELS
 from discoagent.config import datacenters, policy
 from discoagent.core import limits
 from discoagent.core.limits import NUMBER_MAX
-from discoagent.core.names import has_control, is_name
+from discoagent.core.names import has_control, is_label, is_name
 from discoagent.core.timing import Timing
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
@@ -213,7 +213,7 @@ def _endpoints(
 def datacenter(value: object) -> str:
     """Return the name of a datacenter, in lower case. Raises SettingError."""
     text = _text(value)
-    if not datacenters.is_label(text):
+    if not is_label(text):
         raise SettingError(
             "must be a DNS label, 1 to 63 characters of a-z 0-9 _ - with no - at an end, "
             f"not {shorten(text)}"

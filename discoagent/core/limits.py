@@ -64,6 +64,8 @@ FINGERPRINT_CHARACTERS = 16
 KEYS_INSTALLED_MAX = 8  # cluster keys at a time
 KEYS_REMOVED_MAX = 256
 KEYS_HELD_MAX = 16  # the installed ones, those of the key file, and none
+FIRST_WAIT = 1.5  # seconds for which a query waits for a new view of another datacenter
+NEAREST = 3  # datacenters for failover, unless they are configured
 WITNESSES = 3  # peers that are probed at a time about silent nodes
 
 assert CHUNK_BYTES_MAX + BODY_BYTES_MAX + OWNER_BYTES_MAX + ACTOR_BYTES_MAX < MESSAGE_BYTES_MAX

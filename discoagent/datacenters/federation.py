@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import ReplicaId
+from discoagent.core.limits import NEAREST
 from discoagent.core.peer import NEVER
 from discoagent.core.replica import Replica
 from discoagent.datacenters import limits
@@ -20,8 +21,6 @@ from discoagent.datacenters.importer import Changed, Importer, taken
 from discoagent.datacenters.merge import Meter, Source
 from discoagent.datacenters.messages import Ask, Tell, ViewKey
 from discoagent.datacenters.view import Terms
-
-NEAREST = 3  # datacenters for failover, unless they are configured
 
 
 class AskGateway(NamedTuple):

@@ -10,7 +10,6 @@ from discoagent.core.limits import (
 HOLD = 0.8  # for which an Ask waits for news; with the next tick that makes a second
 ASK_AGAIN = 2.0  # without an answer
 ASKER_LIFE = 10.0  # after its last Ask
-FIRST_WAIT = 1.5  # of a query for a new view
 GATHER_FIRST = 0.25  # for the other sources of a new view, once one is fresh
 GATHER_AGAIN = 1.0  # the same for a stale view: connections return at different times
 OUTDATED = 30.0  # after which a position is given up that no steady source reaches

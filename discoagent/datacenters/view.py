@@ -6,7 +6,7 @@ from enum import Enum
 from math import inf
 
 from discoagent.core.entry import Cause, CauseWord
-from discoagent.core.limits import QUARANTINE
+from discoagent.core.limits import FIRST_WAIT, QUARANTINE
 from discoagent.core.peer import NEVER
 from discoagent.datacenters import limits
 from discoagent.datacenters.merge import ENTRY_BYTES, MergedTable, Meter, Source
@@ -91,7 +91,7 @@ class View(MergedTable):
             return Condition.FRESH if age < self._terms.stale_after else Condition.STALE
         if (refusal := self.refusal(now)) is not None:
             return Condition.UNKNOWN if refusal is Refusal.UNKNOWN else Condition.LIMIT
-        loading = self.date == NEVER and now - self._began < limits.FIRST_WAIT
+        loading = self.date == NEVER and now - self._began < FIRST_WAIT
         return Condition.LOADING if loading else Condition.UNREACHABLE
 
     def refusal(self, now: float) -> Refusal | None:

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from discoagent.aio import AsyncDisco, AsyncWatch
 from discoagent.client import calls
 from discoagent.client.session import Call
+from discoagent.core.limits import NEAREST
 from discoagent.doors.standby import Standby
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model.datacenter import Datacenter
@@ -22,7 +23,6 @@ from discoagent.model.instance import Instance, Member
 
 NEW_VIEWS_MAX = 128  # that the calls for new names hold at a time
 QUEUED_SECONDS = 3.0  # for which such a call waits for its turn
-FAILOVER_VIEWS = 3  # of one name, unless the agent has a list of datacenters
 IN_USE_MAX = 10_000  # names of one kind that are remembered to have had instances
 # An answer is shared for a moment. A long one takes more work, so it is shared for longer.
 SHARED_SECONDS, SHARED_SECONDS_PER_ROW, SHARED_SECONDS_MAX = 0.02, 0.0002, 1.0
@@ -190,7 +190,7 @@ class Remotes:
         new = sum(not self.in_use(dc, it) for it in names or [""])
         async with AsyncExitStack() as held:
             if new:
-                await self._take(held, new if dc else FAILOVER_VIEWS)
+                await self._take(held, new if dc else NEAREST)
             found = await call()
         for service in {it.service if names else "" for it in found}:
             self._note(dc, service)

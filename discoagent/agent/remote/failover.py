@@ -10,7 +10,7 @@ from discoagent.agent.local_api.replies import Later, Quality, Reading
 from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.views import READABLE, Views
 from discoagent.core.entry import Kind
-from discoagent.datacenters.federation import NEAREST
+from discoagent.core.limits import NEAREST
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import InvalidRequest

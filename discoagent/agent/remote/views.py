@@ -9,8 +9,9 @@ from discoagent.agent.remote import reports
 from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.core.entry import Entry
+from discoagent.core.limits import FIRST_WAIT
 from discoagent.core.peer import NEVER
-from discoagent.datacenters.limits import FIRST_WAIT, VIEWS_MAX
+from discoagent.datacenters.limits import VIEWS_MAX
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import InvalidRequest
