@@ -4,7 +4,7 @@ import asyncio
 import os
 import resource
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +19,7 @@ from discoagent.agent.operator.findings import (
     RefusalFacts,
     StateFacts,
 )
-from discoagent.agent.operator.inbound import missed_inbound
+from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.registry.service_files import ServiceFiles
 from discoagent.config.config import DoorPlace
@@ -38,7 +38,6 @@ ANSWER_SECONDS = 1.5
 REFUSALS_KEPT = 32
 PEERS_MAX = 64  # maximum number of examined peers
 DIALS_AT_ONCE = 32
-INBOUND_SECONDS, INBOUND_PAUSE = 3.0, 0.15  # the wait for an incoming connection, and its steps
 
 
 class _Answer(NamedTuple):
@@ -112,10 +111,12 @@ class Doctor:
         members = self._driver.members()
         views = [view for view in members if view.replica.node != own]
         limit = asyncio.Semaphore(DIALS_AT_ONCE)
-        peers, (advertised, publisher), missed, doors, gateways = await asyncio.gather(
+        # First, or these connections would look like those of a peer at an unknown address.
+        advertised, publisher = await _both_ports(self._replica.endpoint, limit)
+        alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
+        peers, missed, doors, gateways = await asyncio.gather(
             asyncio.gather(*(self._peer(view, limit) for view in views[:PEERS_MAX])),
-            _both_ports(self._replica.endpoint, limit),
-            _missed(views, parse(str(status["bind"]))),
+            never_connected(alive, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
             self._datacenters(),
         )
@@ -202,27 +203,6 @@ async def _both_ports(text: str, limit: asyncio.Semaphore) -> tuple[DialOutcome,
     return await asyncio.gather(
         dialled(endpoint), dialled(Endpoint(endpoint.host, endpoint.port + 1))
     )
-
-
-async def _missed(views: Iterable[MemberView], bind: Endpoint) -> dict[int, set[str]]:
-    """Return for both our ports the alive peers that have no connection to it.
-
-    New peers get a moment to connect.
-    """
-    alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
-    found = {each: set(alive) for each in (bind.port, bind.port + 1)}
-    loop = asyncio.get_running_loop()
-    until = loop.time() + INBOUND_SECONDS
-    while True:
-        last = loop.time() >= until
-        for port, missed in found.items():
-            if missed:
-                missed.intersection_update(
-                    await asyncio.to_thread(missed_inbound, alive, bind.host, port)
-                )
-        if last or not any(found.values()):
-            return found
-        await asyncio.sleep(INBOUND_PAUSE)
 
 
 def _look_at(store: Store) -> StateFacts | None:

@@ -6,17 +6,43 @@ no peer counts as missing while there is a connection from an unknown address. A
 all connect from 127.0.0.1, so these are only counted.
 """
 
+import asyncio
 import ipaddress
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from itertools import count
 
-from discoagent.endpoints import IpAddress, is_literal, parse, parse_ip
+from discoagent.endpoints import Endpoint, IpAddress, is_literal, parse, parse_ip
 
 ESTABLISHED = "01"  # include/net/tcp_states.h
 TABLES = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
 UNSPECIFIED = ipaddress.ip_address("0.0.0.0")  # noqa: S104 - it is compared only
+WAIT_SECONDS, PAUSE_SECONDS = 3.0, 0.15  # for a connection, and between two looks
+
+
+async def never_connected(peers: Collection[str], bind: Endpoint) -> dict[int, set[str]]:
+    """Return for both our ports the peers that have no connection to it.
+
+    New peers get a moment to connect. Two looks in a row must agree, because a stranger's brief
+    connection, such as a port check, would stand for any peer.
+    """
+    found = {port: set(peers) for port in (bind.port, bind.port + 1)}
+    before = {port: set(peers) for port in found}
+    loop = asyncio.get_running_loop()
+    until = loop.time() + WAIT_SECONDS
+    for look in count():
+        last = look > 0 and loop.time() >= until
+        for port, missed in found.items():
+            if missed:
+                now = await asyncio.to_thread(missed_inbound, peers, bind.host, port)
+                missed.intersection_update(now | before[port])
+                before[port] = now
+        if last or not any(found.values()):
+            break
+        await asyncio.sleep(PAUSE_SECONDS)
+    return found
 
 
 def missed_inbound(peers: Collection[str], host: str, port: int) -> set[str]:

@@ -1,15 +1,19 @@
 """Inbound connections of peers: real sockets, and the kernel's own tables."""
 
 import ipaddress
+import itertools
 import socket
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from discoagent.agent.operator import inbound
-from discoagent.agent.operator.inbound import connected_at, missed_inbound
+from discoagent.agent.operator.inbound import connected_at, missed_inbound, never_connected
+from discoagent.endpoints import Endpoint
 from tests.agent.harness import Cluster
+from tests.mesh.peers import run
 
 
 @contextmanager
@@ -90,3 +94,19 @@ def test_the_agent_goes_on_while_the_tables_are_read():
             agent.logged("reading the table")
 
             assert asker.states() == {"a": "alive", "b": "alive"}
+
+
+@pytest.mark.parametrize("look", [0, 3])
+@run
+async def test_a_brief_connection_of_a_stranger_hides_no_missing_peer(look, monkeypatch):
+    """A port check, for instance, or the dial of another doctor."""
+    looks, peer = itertools.count(), "10.0.0.2:7800"
+
+    def connections(_host, port):
+        return Counter([ipaddress.ip_address("10.0.0.9")] * (port == 7800 and next(looks) == look))
+
+    monkeypatch.setattr(inbound, "connected_at", connections)
+    monkeypatch.setattr(inbound, "WAIT_SECONDS", 0.2)
+    monkeypatch.setattr(inbound, "PAUSE_SECONDS", 0)
+
+    assert await never_connected([peer], Endpoint("10.0.0.1", 7800)) == {7800: {peer}, 7801: {peer}}
