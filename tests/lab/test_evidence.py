@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from discoagent.core.timing import TICK
 from tests.lab.cluster import now, running
 from tests.lab.hosts import Host
 from tests.lab.test_healing import DOWN_AFTER
@@ -15,6 +16,12 @@ def evidence(host: Host, node: str) -> Any:
     return host.why(node)["evidence"]
 
 
+def newer_report(host: Host, node: str) -> Any:
+    """Return the evidence if a peer has reported a later heartbeat than the last that arrived."""
+    found = evidence(host, node)
+    return found if found["told_by"] and found["told_ms"] < found["spoke_ms"] else None
+
+
 @pytest.mark.lab
 def test_a_cut_and_a_death() -> None:
     """A node that only peers reach is alive by their reports; a dead one was silent to all that
@@ -23,13 +30,12 @@ def test_a_cut_and_a_death() -> None:
     with running(3) as cluster:
         first, second, _ = cluster.hosts
         cluster.lab.cut(1, 2)
-        told = until(
-            lambda: [it for it in [evidence(first, "h2")] if it["told_by"]], "h3 to tell of h2"
-        )[0]
+        told = until(lambda: newer_report(first, "h2"), "h3 to tell of h2")
         assert told["told_by"] == "h3"
-        assert told["told_ms"] < told["spoke_ms"]
         assert first.states()["h2"] == "alive"
         cluster.lab.heal()
+        until(lambda: not newer_report(first, "h2"), "h1 to hear h2")
+        until(lambda: not newer_report(second, "h1"), "h2 to hear h1")
 
         begin = now()
         cluster.lose_power(3)
@@ -41,7 +47,9 @@ def test_a_cut_and_a_death() -> None:
             last = found["changes"][-1]
             assert last["reason"].startswith("silent for 4.")
             assert last["evidence"]["port"] == "silent"
-            assert last["evidence"]["spoke_ms"] > 1_000 * DOWN_AFTER
+            assert last["evidence"]["silence_ms"] >= 1_000 * DOWN_AFTER
+            # The silence counts from up to a tick earlier if the witness read the heartbeat sooner.
+            assert last["evidence"]["spoke_ms"] >= 1_000 * (DOWN_AFTER - TICK)
             (witness,) = last["evidence"]["witnesses"]
             assert witness["node"] == ("h2" if host is first else "h1")
             assert witness["heard_ms"] > 1_000 * (DOWN_AFTER - 1)
