@@ -53,12 +53,14 @@ def test_a_cut_makes_answers_stale_then_unreachable_and_a_restart_is_no_event():
 def test_a_single_local_failover_fetches_what_may_be_needed_during_a_cut():
     with Sites("east", "west") as sites, sites["east"]["a"].raw() as east:
         with sites["west"]["a"].raw() as west:
-            west.register("web", port=1, meta={f"k{n}": "x" * 1000 for n in range(15)}, **STATIC)
+            west.register("web", port=1, **STATIC)
             west.ask("seen", wait_ms=20_000)
         east.register("web", port=2, **STATIC)
 
         assert [it.port for it in east.list("web", failover=True)] == [2]
-        wait_until(lambda: sites.relays["west", "g1"].passed > 15_000)
+        # By the first answer the agent knows where to fail over. The second follows that view.
+        for other in ("first", "second"):
+            assert east.list(other, dc="west") == []
         sites.cut()
         east.ask("deregister", id="web")
 
