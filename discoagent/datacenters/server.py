@@ -8,7 +8,7 @@ from discoagent.core.peer import NEVER
 from discoagent.datacenters import limits
 from discoagent.datacenters.messages import Ask, Refusal, Refused, Update, ViewKey, Want
 from discoagent.datacenters.shelf import Shelf
-from discoagent.datacenters.table import bytes_of
+from discoagent.datacenters.table import Table, bytes_of
 
 A = TypeVar("A", bound=Hashable)
 
@@ -36,7 +36,7 @@ class Asker:
     owed: bool = False  # its last answer had no room for all
     number: int = 0
     wants: dict[ViewKey, Want] = field(default_factory=dict)
-    pinned: dict[ViewKey, None] = field(default_factory=dict)
+    pinned: dict[ViewKey, Table[Any]] = field(default_factory=dict)
     refused: set[ViewKey] = field(default_factory=set)
 
 
@@ -121,18 +121,15 @@ class Server(Generic[A]):
         for key in wanted:
             if key in asker.pinned or self._refusal(key, now) is Refusal.UNKNOWN:
                 continue
-            if self._shelf.pin(key, now) is not None:
-                asker.pinned[key] = None
+            if (table := self._shelf.pin(key, now)) is not None:
+                asker.pinned[key] = table
                 self._wanted_by.setdefault(key, {})[name] = None
-
-    def _why_not(self, asker: Asker, key: ViewKey, now: float) -> Refusal | None:
-        return self._refusal(key, now) or (None if key in asker.pinned else Refusal.LIMIT)
 
     def _has_news(self, asker: Asker, ask: Ask, now: float) -> bool:
         for key, cursor, _, _ in ask.wants:
-            if key in asker.pinned and not self._shelf.tables[key].has_news(cursor):
+            if (table := asker.pinned.get(key)) is not None and not table.has_news(cursor):
                 continue
-            if key not in asker.refused or self._why_not(asker, key, now) is None:
+            if key not in asker.refused or (table is not None and not self._refusal(key, now)):
                 return True
         return False
 
@@ -140,17 +137,17 @@ class Server(Generic[A]):
         dated = ask.prompt or now - asker.dated >= limits.HOLD
         updates, refused, behind = [], [], []
         for want in ask.wants:
-            table = self._shelf.tables.get(want.view)
+            table = asker.pinned.get(want.view)
             quiet = table is not None and table.is_at(want.cursor)
             if quiet and not dated and want.view not in asker.refused:
                 continue
-            if (reason := self._why_not(asker, want.view, now)) is not None:
-                refused.append(Refused(want.view, reason))
+            if (reason := self._refusal(want.view, now)) is not None or table is None:
+                refused.append(Refused(want.view, reason or Refusal.LIMIT))
             elif quiet:
-                updates.append(self._shelf.tables[want.view].update(want, now))
+                updates.append(table.update(want, now))
             else:
                 behind.append(want)
-        pages = list(self._pages(behind, now))
+        pages = list(self._pages(behind, now)) if behind else []
         updates += pages
         asker.owed = sum(it.last for it in pages) < len(behind)
         asker.refused = {it.view for it in refused}

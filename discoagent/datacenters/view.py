@@ -147,7 +147,8 @@ class View(MergedTable):
         reading.refusal = None
         if update.base not in (None, reading.cursor):
             return
-        changes = self._completed(reading, update)
+        whole = update.last and not update.page and reading.target is None
+        changes = update.changes if whole else self._completed(reading, update)
         if changes is None:
             return
         date = NEVER if update.age is None else sent - update.age
@@ -198,6 +199,9 @@ class View(MergedTable):
 
     def refresh(self, now: float) -> None:
         """Merge what has changed, and only then advance the dates. Changes go to `events`."""
+        if self.rests(now) and self._all_count_as_before():  # as after nearly all answers
+            self._advance(self._readings.values())
+            return
         fresh = self._counting(now)
         if not fresh:
             self._stands_still = True
@@ -214,11 +218,27 @@ class View(MergedTable):
                 self.merge(key, fresh, now, cause)
         self._touched, self._counted = {}, counted
         self._stands_still, self.hidden_at = False, None
-        dates = [self._readings[source].date for source in fresh]
-        self.date, self._oldest = max(self.date, *dates), min(dates)
-        self.steady_date = min((at for at in fresh.values() if at > NEVER), default=NEVER)
+        self._advance(self._readings[source] for source in fresh)
         if other_sources:
             self.wake()
+
+    def _all_count_as_before(self) -> bool:
+        for source, reading in self._readings.items():
+            if self._counted.get(source) != (reading.steady_date > NEVER):
+                return False
+        return True
+
+    def _advance(self, counting: Iterable[Reading]) -> None:
+        """Take the dates of the sources that count."""
+        oldest = steady = inf
+        for it in counting:
+            if it.date > self.date:
+                self.date = it.date
+            if it.date < oldest:
+                oldest = it.date
+            if NEVER < it.steady_date < steady:
+                steady = it.steady_date
+        self._oldest, self.steady_date = oldest, NEVER if steady == inf else steady
 
     def _counting(self, now: float) -> dict[Source, float]:
         """Return the sources that count, with their steady dates; none if the view stands still."""

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from discoagent.datacenters.merge import MergedTable
+from discoagent.datacenters.view import View
 from discoagent.sim.__main__ import main
 from discoagent.sim.datacenters import checks
 from discoagent.sim.datacenters.chaos import cause_chaos, run_seed
@@ -69,6 +70,13 @@ def test_a_trace_depends_on_its_seed_alone() -> None:
     other = subprocess.check_output([sys.executable, "-c", REPLAYED], env=environment, text=True)
 
     assert other.strip() == run_seed(1, Failing.ALL).digest
+
+
+def test_the_short_way_of_a_refresh_has_the_result_of_the_long_one(monkeypatch) -> None:
+    short = run_seed(1, Failing.ALL).digest
+    monkeypatch.setattr(View, "_all_count_as_before", lambda _: False)
+
+    assert run_seed(1, Failing.ALL).digest == short
 
 
 def test_a_failure_shows_how_to_repeat_it(capsys, monkeypatch: pytest.MonkeyPatch) -> None:

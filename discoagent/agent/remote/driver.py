@@ -209,11 +209,11 @@ class FederationDriver:
 
     def _flush(self) -> None:
         self._flusher = None
-        began = time.thread_time()
+        began, until = time.thread_time(), self._loop.time() + FLUSH_SECONDS_MAX
         for effect in self.federation.flush(self.now()):
             self._run((effect,))
             told = type(effect) in (TellAgent, TellRemote)
-            if told and time.thread_time() - began > FLUSH_SECONDS_MAX:
+            if told and self._loop.time() > until:
                 break
         if self._waiting:
             self._continue()
