@@ -232,10 +232,7 @@ class View(MergedTable):
         """Take the dates of the sources that count."""
         oldest = steady = inf
         for it in counting:
-            if it.date > self.date:
-                self.date = it.date
-            if it.date < oldest:
-                oldest = it.date
+            self.date, oldest = max(self.date, it.date), min(oldest, it.date)
             if NEVER < it.steady_date < steady:
                 steady = it.steady_date
         self._oldest, self.steady_date = oldest, NEVER if steady == inf else steady
