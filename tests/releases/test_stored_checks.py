@@ -1,0 +1,55 @@
+"""The checks and the maintenance that a release has stored go on after an upgrade."""
+
+import signal
+import socket
+
+import pytest
+
+from discoagent.model.check import Check
+from tests.agent.harness import DEADLINE
+from tests.releases.known import RELEASES, UP_TO_0_2
+from tests.releases.running import TODAY, Site
+
+pytestmark = pytest.mark.releases
+
+
+def stored(host):
+    (node,) = host.ask("members")["members"]
+    checks = host.ask("get", id="shop")["checks"]
+    return node["maint"], [(it["id"], it["state"]) for it in node["checks"]], len(checks)
+
+
+@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=lambda it: it.name)
+@pytest.mark.parametrize("release", [it for it in RELEASES if it not in UP_TO_0_2], ids=str)
+def test_node_checks_headers_and_grpc(code_of, release, end):
+    with Site() as site, socket.socket() as web, socket.socket() as grpc:
+        for server in (web, grpc):  # they listen only after the upgrade
+            server.bind(("127.0.0.1", 0))
+            server.settimeout(DEADLINE)
+        url = f"http://127.0.0.1:{web.getsockname()[1]}/"
+        target = f"127.0.0.1:{grpc.getsockname()[1]}"
+        with_header = Check.http(url, "100ms", header={"X-Key": "s3cret"})
+        checks = [with_header.packed(), Check.grpc(target, "100ms").packed()]
+        host = site.host("a").start(code_of(release))
+        host.ask("register", service="shop", lifetime=["static"], checks=checks)
+        host.ask("add-node-check", check=Check.ttl("1h", id="disk").packed())
+        for word in ("pass", "warn"):
+            host.ask("node-ttl", word=word)
+        host.ask("maint", on=True, reason="a new disk")
+        before = stored(host)
+
+        host.stop(end)
+        host.start(TODAY)
+
+        assert before[0]["reason"] == "a new disk"
+        assert before[1:] == ([("disk", "warning")], 2)
+        assert stored(host) == before
+        assert b"\r\nX-Key: s3cret\r\n" in first_request(web)
+        assert first_request(grpc).startswith(b"PRI * HTTP/2.0")
+
+
+def first_request(server):
+    server.listen()
+    with server.accept()[0] as connection:
+        connection.settimeout(DEADLINE)
+        return connection.recv(4096)
