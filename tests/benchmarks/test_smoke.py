@@ -28,6 +28,7 @@ from tests.benchmarks import (
     reading,
     scale,
     soak,
+    wan_port,
 )
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import report
@@ -99,6 +100,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "soak": (
         partial(soak.main, minutes=0.05, seed=1),
         ["registered", "slowest of 1 agreements", "wrong events and lists"],
+    ),
+    "wan_port": (
+        partial(wan_port.main, seconds=0.1, rotations=1),
+        ["a wrong key", "garbage", "oversized", "random views", "peak memory", "rotation"],
     ),
     "reading": (
         partial(reading.main, rounds=1, samples=reading.Samples(1, 2, 1), entries=50),
