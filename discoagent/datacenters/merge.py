@@ -131,6 +131,9 @@ class MergedTable(Table[MergedSlice]):
         steady = max(
             (at for source, at in fresh.items() if _is_steady(it.copies.get(source))), default=NEVER
         )
+        is_new = it.position == NOWHERE and it.hidden_at is None
+        if is_new and steady == NEVER and best is not None and _is_overtaken(best, copies):
+            it.hidden_at = now
         since = self.waiting.pop(key, now)
         # A position that no steady source reaches is from a mesh that no longer exists.
         outdated = steady > since + limits.OUTDATED
@@ -180,6 +183,11 @@ class MergedTable(Table[MergedSlice]):
 
 def _is_steady(copy: Copy | None) -> bool:
     return copy is not None and copy.state is State.STEADY and copy.size > 0
+
+
+def _is_overtaken(best: Copy, copies: list[Copy]) -> bool:
+    """Return whether a source has lost the node at a later position; not so in a handover."""
+    return best.position[0] > 0 and any(copy.position > best.position for copy in copies)
 
 
 def _is_abandoned(it: MergedSlice, copies: list[Copy], living: list[Copy]) -> bool:

@@ -386,6 +386,39 @@ def test_a_restarted_agent_does_not_believe_a_source_far_behind() -> None:
     assert watch.shown == ["web/w1@a"]
 
 
+def after_a_restart_of_the_gateways(world: Datacenters, east: Site) -> list[str]:
+    """Return what a new view shows, when the gateways of east have forgotten what they hid."""
+    for gateway in ("g1", "g2"):
+        east.crash(gateway)
+        east.start(gateway)
+    watch = east.watch("b", "west", "web")
+    world.until(lambda: watch.live, within=3)
+    return watch.shown
+
+
+def test_a_new_view_does_not_believe_a_source_that_missed_a_leave() -> None:
+    """Rule 5. Both are fresh, and the one that lacks the last steps of `b` has its entries."""
+    world, east, west, _ = two()
+    west.cut_off("g1", 8)
+    west.update("b", "web", "w2")
+    world.run(0.1)
+    west.leave("b")
+    world.run(1.7)
+
+    assert after_a_restart_of_the_gateways(world, east) == ["web/w1@a"]
+
+
+def test_a_new_view_shows_a_restarting_node_that_one_source_has_lost() -> None:
+    """Rule 5. Its position in the handover is lower than the lost one, but not older."""
+    world, east, west, _ = two()
+    west.cut_off("g1", 20)
+    world.run(6)
+    west.crash("a")
+    west.start("a", restore=Restore.NOTHING, back_within=2.8)
+
+    assert after_a_restart_of_the_gateways(world, east) == BOTH
+
+
 # ---- what crosses
 
 

@@ -147,6 +147,19 @@ def the_steady_date_follows_the_date(patch: pytest.MonkeyPatch) -> None:
     rewrite(patch, View, "told", "sent - update.steady_age", "date - 2")
 
 
+@mutants.caught_by(stories.test_a_new_view_does_not_believe_a_source_that_missed_a_leave)
+def a_new_slice_is_always_shown(patch: pytest.MonkeyPatch) -> None:
+    """Also if a source has seen its node go later."""
+    rewrite(patch, MergedTable, "merge", "_is_overtaken(best, copies)", "False")
+
+
+@mutants.caught_by(stories.test_a_new_view_shows_a_restarting_node_that_one_source_has_lost)
+def a_handover_is_overtaken(patch: pytest.MonkeyPatch) -> None:
+    """Its position counts as an old one."""
+    later = "any(it.position > best.position for it in copies)"
+    rewrite(patch, MergedTable, "merge", "_is_overtaken(best, copies)", later)
+
+
 @mutants.caught_by(stories.test_a_hidden_view_returns_as_a_whole)
 def a_hidden_view_returns_empty(patch: pytest.MonkeyPatch) -> None:
     """Any fresh source ends the hiding."""
