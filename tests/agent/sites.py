@@ -14,6 +14,7 @@ import json
 import selectors
 import socket
 import threading
+import time
 from contextlib import ExitStack, suppress
 
 from discoagent.errors import DiscoError
@@ -26,6 +27,7 @@ class Relay:
 
     def __init__(self, target):
         self.passed = 0  # bytes, in both directions
+        self.delay = 0.0  # seconds for which all that has arrived waits
         self._target = target
         self._listener = socket.create_server((own_loopback(), 0))
         self.address = "{}:{}".format(*self._listener.getsockname())
@@ -51,6 +53,8 @@ class Relay:
             selector.register(self._listener, selectors.EVENT_READ)
             while not self._closing:
                 ready = selector.select(0.05)
+                if ready and self.delay:
+                    time.sleep(self.delay)
                 self._open.wait()
                 for key, _ in ready:
                     if key.data is None:

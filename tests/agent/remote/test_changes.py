@@ -67,6 +67,27 @@ def test_a_single_local_failover_fetches_what_may_be_needed_during_a_cut():
         assert [it.port for it in east.list("web", failover=True)] == [1]
 
 
+def test_failover_prefers_the_datacenter_with_the_shorter_round_trip():
+    """By name and by the order of the settings it comes second."""
+    with Sites("east", "far", "near", agents=()) as sites:
+        for name in ("far", "near"):
+            with sites[name]["g1"].raw() as there:
+                there.register("web", **STATIC)
+        sites.relays["far", "g1"].delay = 0.1
+        sites["east"]["g1"].stop()  # it remembers the shortest of its last round trips
+        sites.start("east", "g1")
+        sites.wait_reachable("east")
+
+        with sites["east"]["g1"].raw() as east:
+
+            def order():
+                return [it["name"] for it in east.ask("datacenters")["datacenters"]]
+
+            wait_until(lambda: order() == ["east", "near", "far"])
+            assert all(east.list("web", dc=it) for it in ("far", "near"))
+            assert [it.datacenter for it in east.list("web", failover=True)] == ["near"]
+
+
 def test_a_reload_changes_exports_remotes_and_the_role():
     with Sites("east", "west", export=["web"]) as sites, sites["east"]["a"].raw() as east:
         with sites["west"]["a"].raw() as west:
