@@ -206,7 +206,8 @@ class WatchView(Generic[E]):
         before = self.rows.get(key)
         kept = self.rows.put(row[2])
         if before is None:
-            self._show(shown, ["added", row[1], kept, None, *row[4:]])
+            cause = "unknown" if self._synced and row[4] is None else row[4]  # of a later snapshot
+            self._show(shown, ["added", row[1], kept, None, cause, *row[5:]])
         elif not _alike(before, row[2]):
             # It ended and was registered again meanwhile, or the changes between are unknown.
             cause = "unknown" if kind == "added" and row[4] in (None, "registered") else row[4]

@@ -66,6 +66,17 @@ def test_changes_during_the_absence_are_shown(view: WatchView[Event]) -> None:
     assert events[2].before is not None
 
 
+def test_only_the_additions_of_the_first_snapshot_have_no_cause() -> None:
+    view = WatchView(ServiceEvent.from_row)
+    view.begin()
+    first, _ = view.receive([added(row(), None), SYNCED], 0.0)
+    view.begin()
+
+    (later,) = view.receive([added(row(), None), added(row("new", "n", "c"), None), SYNCED], 9.0)
+
+    assert (first.cause, later.cause) == (None, "unknown")
+
+
 def test_an_instance_registered_again_unseen_is_an_update(view: WatchView[Event]) -> None:
     view.begin()
 

@@ -275,7 +275,7 @@ class Changes:
             disco.list("job", dc=there)
             assert disco.stale is None, f"{pair}: stale by {disco.stale} s"
             seen = sites.seen(pair, since)
-            # The snapshot of a gateway that has just started may be first, and has no causes.
+            # After the start of a gateway or of the watcher's agent, a snapshot may be first.
             assert seen in ([event], [(*event[:2], "unknown")]), f"{pair}: {seen}, not {event}"
             self.delays.append(sites.watchers[pair].changes(since)[0].seen - made[there])
 
