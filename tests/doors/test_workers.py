@@ -26,6 +26,7 @@ pytestmark = [
 
 APP = "tests.doors.worker_app"
 REQUESTS_MAX = 3
+SERVERS = ["gunicorn", "gunicorn --preload", "gunicorn --reuse-port", "uvicorn"]
 
 # Like systemd, it keeps the socket that it passes on. Arguments: the port, and a command.
 MANAGER = """
@@ -136,16 +137,20 @@ def command(site, server):
     return site.gunicorn("--max-requests", str(REQUESTS_MAX), *server.split()[1:])
 
 
-@pytest.mark.parametrize(
-    "server", ["gunicorn", "gunicorn --preload", "gunicorn --reuse-port", "uvicorn"]
-)
+def for_reloads(site, server):
+    """Uvicorn gives up a reload if a new worker needs 5 s, as on a busy machine.
+
+    It waits as long for a worker that ends by itself, so only tests without those raise the limit.
+    """
+    if server == "uvicorn":
+        return site.uvicorn("--workers", "4", "--timeout-worker-healthcheck", "60")
+    return command(site, server)
+
+
+@pytest.mark.parametrize("server", SERVERS)
 def test_workers_come_and_go_without_an_event(site, server):
     master = site.start(command(site, server))
     assert site.events() == [("added", master)]
-
-    with site.replacing_workers():
-        site.server.signal(signal.SIGHUP)
-    assert site.events() == []
 
     before = site.workers()
     wait_until(lambda: get(site.port) and before - site.workers())
@@ -180,9 +185,9 @@ def test_a_single_uvicorn_is_its_own_server(site):
     site.ends_with(server)
 
 
-@pytest.mark.parametrize("server", ["gunicorn", "gunicorn --preload", "uvicorn"])
+@pytest.mark.parametrize("server", SERVERS)
 def test_the_instance_outlasts_the_agent_and_its_first_workers(site, server):
-    master = site.start(command(site, server))
+    master = site.start(for_reloads(site, server))
     (instance,) = site.disco.list("web")
     site.events()
 
@@ -192,6 +197,7 @@ def test_the_instance_outlasts_the_agent_and_its_first_workers(site, server):
 
     with site.replacing_workers():
         site.server.signal(signal.SIGHUP)
+    assert site.events() == []
     site.agent.kill()
     shutil.rmtree(site.agent.state)  # so that only the workers can bring it back
     site.start_agent()
