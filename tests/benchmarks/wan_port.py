@@ -1,6 +1,6 @@
 """What bad input on a gateway's port costs its own clients, and what a new WAN key costs a watcher.
 
-Another process sends each kind as fast as it can, while a client asks the gateway for 20 local
+Another process sends each kind again and again, while a client asks the gateway for 20 local
 instances; the floor is the same query before. Then both datacenters rotate the key, and a change
 follows each reload at once; its floor is a change without a reload.
 """

@@ -1,7 +1,7 @@
 """Bad input for a gateway: `python -m tests.benchmarks.kit.wan_abuse HOST:PORT KEY_FILE`.
 
-A line on its stdin names one of `KINDS`, which it sends from then on as fast as it can; an empty
-line ends that. The answer is the number of attempts since the line before.
+A line on its stdin names one of `KINDS`, which it sends up to a thousand times a second. The next
+line ends that, and its answer is the number of attempts.
 """
 
 import contextlib
