@@ -9,4 +9,5 @@ streams      standard streams that are closed, or cannot be written
 systemd      readiness, status and the watchdog of the service manager
 text_files   the files that people write: encodings, line ends and a limit of size
 toml_files   the TOML files of a directory, parsed within limits
+troubles     bounded warnings about what is refused, dropped or stuck, which `doctor` also shows
 """

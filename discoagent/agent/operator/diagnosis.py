@@ -10,6 +10,7 @@ from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State,
 from discoagent.agent.state_log import OVERLOAD_REMEDY
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
+from discoagent.system.troubles import Trouble
 
 DISK_FREE_MIN = 16 * 1024 * 1024
 FILES_BASE, FILES_PER_PEER = 256, 8  # five at rest, and three more while it is dialled
@@ -38,6 +39,7 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_services(facts),
         *_node_names(facts),
         *_refusals(facts),
+        *map(trouble_finding, facts.troubles),
         *_versions(facts),
         *_clocks(facts),
         *_peers(facts),
@@ -260,6 +262,12 @@ def _refusals(facts: Facts) -> Iterator[Finding]:
             subject, advice = _REFUSED[refusal.word]
             text = f"{refusal.text} ({refusal.ago:.0f} s ago)"
             yield Finding(subject, State.PROBLEM, text, advice)
+
+
+def trouble_finding(trouble: Trouble) -> Finding:
+    """Return the finding for a trouble that the log has reported, too."""
+    state = State.PROBLEM if trouble.is_problem else State.WARNING
+    return Finding(trouble.subject, state, trouble.text, trouble.remedy)
 
 
 def _versions(facts: Facts) -> Iterator[Finding]:

@@ -29,7 +29,7 @@ from discoagent.core.peer import PRESENT
 from discoagent.endpoints import Endpoint, parse
 from discoagent.mesh.dialling import dial, pause_aware_timeout
 from discoagent.store.store import Store
-from discoagent.system import safe_paths
+from discoagent.system import safe_paths, troubles
 from discoagent.system.safe_paths import ExposedError
 from discoagent.wire.codec import wall_clock
 from discoagent.wire.fields import WireError
@@ -153,6 +153,7 @@ class Doctor:
                 refusals=tuple(
                     RefusalFacts(word, text, self._now() - at) for at, word, text in self._refusals
                 ),
+                troubles=tuple(troubles.current()),
             )
         )
         return [*found, *gateways, *doors]

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
+from discoagent.system.troubles import Trouble
 
 
 class State(StrEnum):
@@ -86,6 +87,7 @@ class Facts(NamedTuple):
     - `file_warnings`: what is ignored or doubtful in them, and in the configuration.
     - `store`: None without a state directory.
     - `overload`: the present one. `lately_overloaded`: there is one, or was within the last minute.
+    - `troubles`: what the parts of the agent have refused or dropped lately, or wait for.
     """
 
     node: str
@@ -112,3 +114,4 @@ class Facts(NamedTuple):
     overload: Overload | None = None
     lately_overloaded: bool = False
     present: tuple[str, ...] = ()
+    troubles: tuple[Trouble, ...] = ()

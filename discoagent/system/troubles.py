@@ -1,0 +1,159 @@
+"""Bounded warnings about what is refused, dropped or stuck.
+
+A trouble is logged with its cause and its remedy when it first occurs, and then at most once a
+minute, with the number of repetitions. It stays *current* for a while, and `doctor` reports the
+current ones. Clients and peers can cause troubles at will, so lines and memory are bounded.
+
+Nothing here takes a lock, because applications fork while a client's thread may report. Threads
+that report at the same moment can at worst miscount.
+"""
+
+import logging
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+REPEAT_SECONDS = 60.0  # between two lines about one trouble
+LINES_AT_ONCE, SECONDS_A_LINE = 5, 30.0  # for all troubles of one kind together
+CURRENT_SECONDS = 120.0
+UNTIL_ENDED = inf
+KEPT_MAX = 256  # troubles of one kind
+SHOWN_MAX = 5  # of these, `current` returns the latest
+TEXT_MAX = 1_000  # characters
+
+_log = logging.getLogger("discoagent")
+# An application's log handler may not escape the text of a client, which could then forge a line.
+_ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
+_kinds: "WeakValueDictionary[int, Troubles]" = WeakValueDictionary()
+
+
+class Trouble(NamedTuple):
+    """A current trouble. It was reported `times` times, last `ago` seconds ago."""
+
+    subject: str
+    is_problem: bool
+    text: str
+    remedy: str
+    times: int
+    ago: float
+
+
+@dataclass(slots=True)
+class _Record:
+    text: str = ""
+    remedy: str = ""
+    times: int = 0
+    reported_at: float = -inf
+    logged_at: float = -inf
+    unlogged: int = 0  # reports since the last line
+    is_announced: bool = False  # it was logged, and its end was not
+    has_ended: bool = False
+
+
+class Troubles:
+    """The troubles of one kind, such as refused connections. A key tells them apart."""
+
+    def __init__(
+        self,
+        subject: str | None,
+        *,
+        is_problem: bool = False,
+        lasts: float = CURRENT_SECONDS,
+        lines_at_once: int = LINES_AT_ONCE,
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """`subject` is that of the findings; None if `doctor` has its own finding, or needs none.
+
+        `is_problem` makes `doctor` fail, so it is not for what a stranger or any user can cause.
+        A trouble is current for `lasts` seconds after its last report, or until `end`.
+        """
+        self._subject = subject
+        self._is_problem = is_problem
+        self._lasts = lasts
+        self._now = now
+        self._records: OrderedDict[Hashable, _Record] = OrderedDict()
+        self._lines_at_once = lines_at_once
+        self._lines_left = float(lines_at_once)
+        self._lines_counted_at = now()
+        self._suppressed = 0  # lines that were due while none was left
+        _kinds[id(self)] = self
+
+    def report(self, key: Hashable, text: str, remedy: str = "", **fields: str) -> None:
+        """Report that a trouble has occurred, or still lasts. `fields` go into the log record."""
+        now = self._now()
+        record = self._records.pop(key, None) or _Record()
+        if len(self._records) >= KEPT_MAX:
+            self._records.popitem(last=False)
+        self._records[key] = record
+        record.times = record.times + 1 if self._is_current(record, now) else 1
+        record.text, record.remedy = _printable(text), _printable(remedy)
+        record.reported_at, record.has_ended = now, False
+        record.unlogged += 1
+        line = f"{record.text}; {record.remedy}" if remedy else record.text
+        is_due = now - record.logged_at >= REPEAT_SECONDS
+        if not (is_due and self._take_line(now)):
+            self._suppressed += is_due
+            _log.debug("%s", line, extra={"fields": fields}, stacklevel=2)
+            return
+        if record.unlogged > 1 and self._lasts != UNTIL_ENDED:
+            line += f" ({record.unlogged} times)"
+        if self._suppressed:
+            line += f" ({self._suppressed} similar lines were suppressed)"
+        record.logged_at, record.unlogged, record.is_announced = now, 0, True
+        self._suppressed = 0
+        _log.warning("%s", line, extra={"fields": fields}, stacklevel=2)
+
+    def end(self, key: Hashable, text: str = "", **fields: str) -> None:
+        """Report that a trouble is over. `text` is logged if the trouble was."""
+        record = self._records.get(key)
+        if record is None or record.has_ended:
+            return
+        if text and record.is_announced:
+            _log.info("%s", _printable(text), extra={"fields": fields}, stacklevel=2)
+        # The record stays, so a trouble that comes and goes is also logged only once a minute.
+        record.has_ended, record.is_announced = True, False
+
+    def clear(self) -> None:
+        """Forget all troubles, when the part that reports them closes."""
+        self._records.clear()
+
+    def current(self) -> list[Trouble]:
+        """Return the latest current troubles, and one more that counts the others."""
+        now, subject = self._now(), self._subject or ""
+        found = [
+            Trouble(subject, self._is_problem, it.text, it.remedy, it.times, now - it.reported_at)
+            for it in list(self._records.values())
+            if self._is_current(it, now)
+        ]
+        if len(found) <= SHOWN_MAX:
+            return found
+        text = f"and {len(found) - SHOWN_MAX} more of this kind"
+        others = found[-SHOWN_MAX - 1]._replace(text=text, remedy="", times=1)
+        return [*found[-SHOWN_MAX:], others]
+
+    def _is_current(self, record: _Record, now: float) -> bool:
+        return not record.has_ended and now - record.reported_at < self._lasts
+
+    def _take_line(self, now: float) -> bool:
+        gained = (now - self._lines_counted_at) / SECONDS_A_LINE
+        self._lines_left = min(self._lines_left + gained, self._lines_at_once)
+        self._lines_counted_at = now
+        if self._lines_left < 1:
+            return False
+        self._lines_left -= 1
+        return True
+
+
+def current() -> list[Trouble]:
+    """Return the current troubles of this process that `doctor` should show."""
+    kinds = filter(None, (reference() for reference in _kinds.valuerefs()))
+    return [trouble for kind in kinds for trouble in kind.current() if trouble.subject]
+
+
+def _printable(text: str) -> str:
+    clipped = text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}..."
+    return clipped if clipped.isprintable() else clipped.translate(_ESCAPES)
