@@ -25,7 +25,13 @@ from functools import partial
 from pathlib import Path
 
 FILE = "surface.json"
-MODULES = ("discoagent", "discoagent.aio", "discoagent.client", "discoagent.errors")
+MODULES = (
+    *("discoagent", "discoagent.aio", "discoagent.client", "discoagent.errors"),
+    *(f"discoagent.adapters.{it}" for it in ("httpx", "requests", "phoenix")),
+    "discoagent.testing",
+)
+# What a class inherits from these libraries depends on their version, and is theirs to keep.
+LIBRARIES = ("httpx", "requests")
 # The only way to these names in the first release.
 IMPORTS = ("discoagent.checks.Check", "discoagent.client.calls.Spec")
 INTERNAL = re.compile(
@@ -82,6 +88,8 @@ def _python():
     facts, signatures = set(), {}
     for name, value in _exports():
         facts.add(name)
+        if inspect.isfunction(value):
+            signatures[name] = _parameters(value)
         if inspect.isclass(value):
             facts |= set(_class_facts(name, value))
             members = {f"{name}.{it}": getattr(value, it, None) for it in _members(value)}
@@ -94,9 +102,18 @@ def _python():
     return facts, signatures
 
 
+def _modules():
+    for name in MODULES:
+        try:
+            yield importlib.import_module(name)
+        except ModuleNotFoundError as error:
+            if not error.name.startswith("discoagent."):  # else it is not in this version
+                raise
+
+
 def _exports():
     names = list(IMPORTS)
-    for module in map(importlib.import_module, MODULES):
+    for module in _modules():
         own = [name for name, it in vars(module).items() if inspect.getmodule(it) is module]
         names += [f"{module.__name__}.{it}" for it in getattr(module, "__all__", own)]
     for name in names:
@@ -108,14 +125,19 @@ def _exports():
 
 def _members(kind):
     fields = [it.name for it in dataclasses.fields(kind)] if dataclasses.is_dataclass(kind) else []
-    builtin = {name for it in kind.__mro__ if it.__module__ == "builtins" for name in dir(it)}
+    foreign = {name for it in _bases(kind, "builtins", *LIBRARIES) for name in dir(it)}
     assigned = ("message", "kind", "field") if issubclass(kind, Exception) else ()
-    names = {*dir(kind), *fields} - builtin
+    names = {*dir(kind), *fields} - foreign
     names |= {it for it in assigned if it in kind.__init__.__code__.co_names}
     return sorted(it for it in names if not it.startswith("_") or it in PROTOCOLS)
 
 
+def _bases(kind, *packages):
+    return [it for it in kind.__mro__ if it.__module__.partition(".")[0] in packages]
+
+
 def _class_facts(name, kind):
+    yield from (f"{name} extends {it.__name__}" for it in _bases(kind, *LIBRARIES))
     if issubclass(kind, tuple):
         yield from (f"{name}[{place}] is {it}" for place, it in enumerate(kind._fields))
     if issubclass(kind, Exception):

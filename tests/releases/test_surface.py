@@ -1,6 +1,7 @@
 """Everything public that a release had is still offered. `surface.py` has recorded it."""
 
 import json
+import re
 
 import pytest
 
@@ -67,6 +68,13 @@ def test_every_call_still_fits(recorded, present):
 
 def test_the_recorder_finds_every_kind(present):
     assert [kind for kind, facts in present.items() if not facts] == []
+
+
+def test_the_recorder_knows_each_module_that_the_reference_lists():
+    reference = (ROOT / "discoagent/manual/reference.md").read_text(encoding="utf-8")
+    listed = re.findall(r"(?m)^\| `(discoagent[\w.]*)` \|", reference.partition("\n## Python\n")[2])
+
+    assert {*listed} == {*surface.MODULES, *(it.rpartition(".")[0] for it in surface.IMPORTS)}
 
 
 A, B = "positional_or_keyword a", "positional_or_keyword b=1"

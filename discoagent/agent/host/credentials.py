@@ -218,5 +218,6 @@ def check_may_change(asker: ClientCredentials, entry: Entry, agent_uid: int, wha
 
 def describe(owner: Owner) -> str:
     """Describe an owner in an error message: uid, pid and executable."""
+    # Released clients read the pid out of "uid N (pid N," in a `Conflict`. Keep this form.
     pid = f"pid {owner.pid}, " if owner.pid else ""
     return f"uid {owner.uid} ({pid}{owner.exe or 'executable unknown'})"

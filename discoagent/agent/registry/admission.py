@@ -135,6 +135,7 @@ class Admission:
         `kind` is that of the entry's lifetime.
         """
         owner = unpack_owner(before.owner)
+        # Released clients read the pid out of "is registered by uid N (pid N,". Keep these words.
         what = f"{before.name}/{before.id} is registered by {credentials.describe(owner)}"
         if not call.replace:
             raise Conflict(
