@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from discoagent.model.instance import Event, Instance, Lifetime, Member, Owner
     from discoagent.model.presence import PresenceEvent, Tracked
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "AgentUnavailable",
