@@ -32,7 +32,7 @@ _kinds: "WeakValueDictionary[int, Troubles]" = WeakValueDictionary()
 
 
 class Trouble(NamedTuple):
-    """A current trouble. It was reported `times` times, last `ago` seconds ago."""
+    """A current trouble. It occurred `times` times, last `ago` seconds ago (0 if UNTIL_ENDED)."""
 
     subject: str
     is_problem: bool
@@ -82,17 +82,29 @@ class Troubles:
         self._suppressed = 0  # lines that were due while none was left
         _kinds[id(self)] = self
 
-    def report(self, key: Hashable, text: str, remedy: str = "", **fields: str) -> None:
-        """Report that a trouble has occurred, or still lasts. `fields` go into the log record."""
+    def report(
+        self,
+        key: Hashable,
+        text: str,
+        remedy: str = "",
+        *,
+        times: int = 1,
+        bug: BaseException | None = None,
+        **fields: str,
+    ) -> None:
+        """Report that a trouble has occurred so many `times`, or still lasts.
+
+        With a `bug` the line is an error, and has its traceback. `fields` go into the log record.
+        """
         now = self._now()
         record = self._records.pop(key, None) or _Record()
         if len(self._records) >= KEPT_MAX:
             self._records.popitem(last=False)
         self._records[key] = record
-        record.times = record.times + 1 if self._is_current(record, now) else 1
+        record.times = times + (record.times if self._is_current(record, now) else 0)
         record.text, record.remedy = _printable(text), _printable(remedy)
         record.reported_at, record.has_ended = now, False
-        record.unlogged += 1
+        record.unlogged += times
         line = f"{record.text}; {record.remedy}" if remedy else record.text
         is_due = now - record.logged_at >= REPEAT_SECONDS
         if not (is_due and self._take_line(now)):
@@ -105,7 +117,8 @@ class Troubles:
             line += f" ({self._suppressed} similar lines were suppressed)"
         record.logged_at, record.unlogged, record.is_announced = now, 0, True
         self._suppressed = 0
-        _log.warning("%s", line, extra={"fields": fields}, stacklevel=2)
+        level = logging.WARNING if bug is None else logging.ERROR
+        _log.log(level, "%s", line, exc_info=bug, extra={"fields": fields}, stacklevel=2)
 
     def end(self, key: Hashable, text: str = "", **fields: str) -> None:
         """Report that a trouble is over. `text` is logged if the trouble was."""
@@ -125,7 +138,7 @@ class Troubles:
         """Return the latest current troubles, and one more that counts the others."""
         now, subject = self._now(), self._subject or ""
         found = [
-            Trouble(subject, self._is_problem, it.text, it.remedy, it.times, now - it.reported_at)
+            Trouble(subject, self._is_problem, it.text, it.remedy, it.times, self._ago(it, now))
             for it in list(self._records.values())
             if self._is_current(it, now)
         ]
@@ -134,6 +147,9 @@ class Troubles:
         text = f"and {len(found) - SHOWN_MAX} more of this kind"
         others = found[-SHOWN_MAX - 1]._replace(text=text, remedy="", times=1)
         return [*found[-SHOWN_MAX:], others]
+
+    def _ago(self, record: _Record, now: float) -> float:
+        return 0.0 if self._lasts == UNTIL_ENDED else now - record.reported_at
 
     def _is_current(self, record: _Record, now: float) -> bool:
         return not record.has_ended and now - record.reported_at < self._lasts

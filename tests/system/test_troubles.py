@@ -4,6 +4,7 @@ import logging
 
 import pytest
 
+from discoagent.agent.operator.diagnosis import trouble_finding
 from discoagent.system import troubles
 from discoagent.system.troubles import UNTIL_ENDED, Trouble, Troubles
 
@@ -108,3 +109,37 @@ def test_the_process_knows_the_troubles_that_have_a_subject():
     assert texts() == {"for the doctor"}
     shown.clear()
     assert texts() == set()
+
+
+def test_several_occurrences_are_reported_at_once(clock, lines):
+    dropped = Troubles("mesh", now=clock)
+
+    dropped.report("rate", "dropped messages", times=500)
+    dropped.report("rate", "dropped messages", times=20)
+
+    assert lines() == ["dropped messages (500 times)"]
+    assert [it.times for it in dropped.current()] == [520]
+
+
+def test_a_bug_is_an_error_whose_traceback_is_logged_once(clock, caplog):
+    caplog.set_level(logging.DEBUG, "discoagent")
+    bugs, bug = Troubles("agent", now=clock), KeyError("x")
+
+    for _ in range(2):
+        bugs.report("list", "internal error", bug=bug)
+
+    first, second = caplog.records
+    assert (first.levelname, first.exc_info[1]) == ("ERROR", bug)
+    assert (second.levelname, second.exc_info) == ("DEBUG", None)
+
+
+def test_a_finding_has_the_age_of_a_trouble_that_may_be_over(clock):
+    refused, stuck = Troubles("a", now=clock), Troubles("b", lasts=UNTIL_ENDED, now=clock)
+    refused.report(1, "refused")
+    stuck.report(1, "stuck")
+    assert trouble_finding(*refused.current()).text == "refused"
+
+    clock.at += 90
+
+    assert trouble_finding(*refused.current()).text == "refused (90 s ago)"
+    assert trouble_finding(*stuck.current()).text == "stuck"

@@ -15,6 +15,7 @@ from discoagent.system.troubles import Trouble
 DISK_FREE_MIN = 16 * 1024 * 1024
 FILES_BASE, FILES_PER_PEER = 256, 8  # five at rest, and three more while it is dialled
 RECENT = 600.0  # seconds for which a refusal is reported
+AGE_SHOWN = 30.0  # seconds after which the finding of a trouble says when it last occurred
 SKEW_MAX = 30.0  # seconds between the wall clocks of two hosts, which date their events
 OVERLOAD_FIRST = (
     "the overload of this agent can cause that: run `discoctl doctor` again a minute after its end"
@@ -267,7 +268,8 @@ def _refusals(facts: Facts) -> Iterator[Finding]:
 def trouble_finding(trouble: Trouble) -> Finding:
     """Return the finding for a trouble that the log has reported, too."""
     state = State.PROBLEM if trouble.is_problem else State.WARNING
-    return Finding(trouble.subject, state, trouble.text, trouble.remedy)
+    ago = f" ({trouble.ago:.0f} s ago)" if trouble.ago >= AGE_SHOWN else ""
+    return Finding(trouble.subject, state, trouble.text + ago, trouble.remedy)
 
 
 def _versions(facts: Facts) -> Iterator[Finding]:
