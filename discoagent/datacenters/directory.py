@@ -38,9 +38,13 @@ class Directory:
         self._reports = {name: it for name, it in self._reports.items() if it[0] > self.date - life}
         self._listed = None
 
-    def date_of(self, gateway: str) -> float:
-        """Return the time of a gateway's last report."""
-        return self._reports[gateway][0] if gateway in self._reports else NEVER
+    def is_complete(self, gateway: str, since: float) -> bool:
+        """Return whether a gateway has reported after this time, and was no longer connecting.
+
+        While it connects, it has neither an answer nor an error for an address.
+        """
+        at, remotes = self._reports.get(gateway, (NEVER, ()))
+        return at > since and all(it.error or it.answering >= it.addresses for it in remotes)
 
     def listed(self) -> list[Listed]:
         """Return the datacenters, the nearest first."""

@@ -107,14 +107,20 @@ class Federation:
     def want_directory(self, now: float) -> None:
         """Have the directory kept current for a while."""
         if now > self._directory_until:
+            self.find_gateways(now)
+            self.importer.resume(now)
             for source in self.importer.polls:
                 self.importer.hurry(source)
         self._directory_until = now + limits.DIRECTORY_LINGER
 
     def has_directory(self, now: float) -> bool:
-        """Return whether each gateway that answers has reported lately."""
-        horizon = now - self.importer.terms.stale_after
-        return all(self.directory.date_of(it) > horizon for _, it in self.importer.terms.answering)
+        """Return whether each gateway that answers has reported lately, and on all remotes.
+
+        Call `want_directory` first.
+        """
+        terms = self.importer.terms
+        horizon = now - terms.stale_after
+        return all(self.directory.is_complete(it, horizon) for _, it in terms.answering)
 
     def nearest(self, now: float) -> list[str]:
         """Return the nearest datacenters that are not unreachable."""
@@ -149,8 +155,11 @@ class Federation:
 
     def told_by_remote(self, datacenter: str, address: str, tell: Tell, now: float) -> list[Effect]:
         """Process an answer from the WAN."""
-        if self.gateway is not None:
-            self._told(self.gateway.importer, (datacenter, address), tell, now)
+        if (gateway := self.gateway) is not None:
+            source = datacenter, address
+            is_first = gateway.is_connecting(source, now)
+            if self._told(gateway.importer, source, tell, now) is not None and is_first:
+                gateway.report_again()
         return self._shed(now)
 
     def link_up(self, datacenter: str, address: str) -> None:

@@ -8,6 +8,7 @@ from math import inf
 from typing import NamedTuple
 
 from discoagent.core.entry import Kind, ReplicaId
+from discoagent.core.limits import FIRST_WAIT
 from discoagent.core.peer import NEVER
 from discoagent.core.replica import Replica
 from discoagent.datacenters import limits
@@ -72,6 +73,17 @@ class Gateway:
         digest = self.exporter.digest
         return Tell(ask.number, held, self._datacenter, digest, updates, refused, directory)
 
+    def is_connecting(self, source: Source, now: float) -> bool:
+        """Return whether a remote gateway is new, and has neither answered nor failed so far."""
+        poll = self.importer.polls.get(source)
+        is_new = poll is not None and poll.heard == NEVER and now - poll.began < FIRST_WAIT
+        return is_new and not self._role.link_error(*source)
+
+    def report_again(self) -> None:
+        """Send the directory to the agents that ask for it, without waiting for the next dates."""
+        self._listed_at = NEVER
+        self.mesh.hurry_directory()
+
     def _remotes(self, now: float) -> tuple[Remote, ...]:
         if now != self._listed_at:  # the answers of one turn share the list
             self._listed_at = now
@@ -86,6 +98,8 @@ class Gateway:
         error = next(filter(None, errors.values()), "")
         if not error and len({poll.exports for poll in answering}) > 1:
             error = "its gateways differ in their exports"
+        if any(self.is_connecting(source, now) for source in polls):
+            error = ""  # so the report is incomplete, and requests wait for the next one
         return Remote(
             name,
             min((min(poll.round_trips) for poll in answering or own), default=None),

@@ -92,6 +92,11 @@ class Importer:
         if (poll := self.polls.get(source)) is not None:
             poll.due = poll.prompt = True
 
+    def resume(self, now: float) -> None:
+        """Wait again for the sources that were not asked lately: their silence means nothing."""
+        for source in self.polls:
+            self._resume(source, now)
+
     def asks(self, now: float, *, directory: bool = False) -> list[tuple[Source, Ask]]:
         """Return the Asks that are due."""
         asks = []
@@ -107,9 +112,7 @@ class Importer:
             wants = tuple(view.want(source) for view in asked if not view.failed(now))
             poll.moved, poll.wants = {}, poll.wants if amends else len(wants)
             number = next(self._numbers)
-            if now - poll.asked_at > limits.ASKER_LIFE:  # after a rest, its silence means nothing
-                poll.began = now
-                self._note_answering(now)
+            self._resume(source, now)
             poll.asked[number] = poll.asked_at = now
             if len(poll.asked) > ASKS_KEPT:
                 del poll.asked[next(iter(poll.asked))]
@@ -150,6 +153,12 @@ class Importer:
                 self.hurry(source)
         self._note_answering(now)
         return _refreshed((it for it in self.shelf if not it.rests(now)), now)
+
+    def _resume(self, source: Source, now: float) -> None:
+        poll = self.polls[source]
+        if now - poll.asked_at >= self.terms.stale_after:
+            poll.began = now
+            self.terms.answering.add(source)
 
     def _note_answering(self, now: float) -> None:
         horizon = now - self.terms.stale_after

@@ -113,7 +113,10 @@ class Update(NamedTuple):
 
 
 class Remote(NamedTuple):
-    """Another datacenter as a gateway sees it; `heard` is the time since its last answer."""
+    """Another datacenter as a gateway sees it; `heard` is the time since its last answer.
+
+    If an address is not `answering` and there is no `error`, the gateway is still connecting.
+    """
 
     name: str
     round_trip: float | None

@@ -99,6 +99,13 @@ class Server(Generic[A]):
             elif asker.ask is not None and now - asker.dated >= limits.HOLD:
                 self._due[name] = None
 
+    def hurry_directory(self) -> None:
+        """Answer the askers of the directory at once. Only an answer with all dates has it."""
+        for name, asker in self._askers.items():
+            if asker.ask is None or asker.ask.directory:  # None: its next Ask is on the way
+                asker.dated = NEVER
+                self._due[name] = None
+
     def answers(self, now: float) -> Iterator[tuple[A, Answer]]:
         """Yield the answers that are due. Those that the caller does not take stay due."""
         for key in sorted(self._news):

@@ -113,7 +113,7 @@ class WanSockets:
             self.port.tell(asker, frame)
 
     def error(self, datacenter: str, address: str) -> str:
-        """Return why a remote gateway is not connected, with its address; empty if it is."""
+        """Return why the link to a remote gateway has failed, with its address; else nothing."""
         link = self.links.get((datacenter, address))
         return f"{address} is not configured" if link is None else link.error
 

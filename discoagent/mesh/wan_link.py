@@ -131,7 +131,7 @@ class _Session(Inflow):
 class WanLink:
     """The link to one address of a remote gateway.
 
-    `error` is the reason why it is not connected, else empty.
+    `error` is the reason why it does not work; empty while it does, and in the first attempt.
     """
 
     def __init__(
@@ -159,7 +159,7 @@ class WanLink:
         self._on_tell = on_tell
         self._on_link = on_link
         self._count = count
-        self.error = f"{endpoint} has not answered yet"
+        self.error = ""
         self._refusing: set[Endpoint] = set()  # the addresses that have refused all keys
         self._addresses = [endpoint] if is_literal(endpoint.host) else []
         self._tasks: dict[Endpoint | None, asyncio.Task[None]] = {}  # None: the lookup

@@ -26,7 +26,7 @@ async def test_a_question_and_its_answer_of_the_largest_size(host):
     with Gateway() as east, Gateway(host=host) as west:
         address = str(Endpoint(host, west.bound.port))
         east.read(address)
-        assert east.error("west", address) == f"{address} has not answered yet"
+        assert east.error("west", address) == ""
         await east.echo(address, bytes(WAN_FRAME_BYTES_MAX))
 
         assert (east.linked, east.error("west", address)) == ([("west", address)], "")

@@ -58,8 +58,7 @@ class Failover:
         if self._driver.settings.failover:
             then()
         else:
-            self._federation.want_directory(self._driver.now())
-            self._driver.wait(self._views.listed(), then)
+            self._views.after_directory(then)
 
     def _hold(self, call: ListCall) -> None:
         """Fetch the views beside local instances, too: the WAN may fail before these do."""

@@ -95,14 +95,12 @@ class RemoteRequests:
             answering = len(reports.answering(self._federation, now))
             then(answering, reports.datacenters(self._federation, now))
 
-        self._federation.want_directory(self._now())
-        self.driver.wait(self._views.listed(), partial(later, answer))
+        self._views.after_directory(partial(later, answer))
 
     async def examine(self) -> Collection[Finding]:
         """Return the doctor's findings."""
         listed = asyncio.Event()
-        self._federation.want_directory(self._now())
-        self.driver.wait(self._views.listed(), listed.set)
+        self._views.after_directory(listed.set)
         await listed.wait()
         gateways, failover = self.driver.replica.gateways(), self.driver.settings.failover
         return reports.findings(self._federation, gateways, failover, self._now())

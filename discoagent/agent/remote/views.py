@@ -85,10 +85,14 @@ class Views:
         until = self._now() + min(RESUME_WAIT, self._driver.settings.hide_after)
         return lambda now: now >= until or all(view.date > NEVER for view in views)
 
-    def listed(self) -> Callable[[float], bool]:
-        """The same for the directory."""
+    def after_directory(self, then: Callable[[], None]) -> None:
+        """Call `then` once the directory is current, or was waited for long enough.
+
+        Raises InvalidRequest if too many requests wait.
+        """
         until = self._now() + FIRST_WAIT
-        return lambda now: now >= until or self._federation.has_directory(now)
+        self._federation.want_directory(self._now())
+        self._driver.wait(lambda now: now >= until or self._federation.has_directory(now), then)
 
     def check(self, views: Iterable[View]) -> None:
         """Raise the error of the first view that cannot be read."""

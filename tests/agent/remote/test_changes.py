@@ -1,5 +1,7 @@
 """Real agents of two datacenters, while their settings change or their WAN fails."""
 
+import time
+
 import pytest
 
 from discoagent import Disco
@@ -179,3 +181,23 @@ def test_an_agent_without_the_settings_loads_none_of_it(monkeypatch):
     unwanted = ("discoagent.datacenters", "discoagent.agent.remote", "discoagent.mesh.wan")
     assert "discoagent.agent.incarnation" in modules
     assert [it for it in modules if it.startswith(unwanted)] == []
+
+
+def test_the_first_answers_of_a_gateway_are_those_of_the_second_question():
+    """Each question is the first after a start, before the WAN has answered or after a rest."""
+    with Sites("east", "west", agents=(), remote={"stale_after": "3s"}) as sites:
+        with sites["west"]["g1"].raw() as west:
+            west.register("db", port=5432, **STATIC)
+
+        def restarted():
+            sites["east"]["g1"].stop()
+            return sites.start("east", "g1")
+
+        sites.relays["west", "g1"].delay = 0.05
+        with restarted().raw() as east:
+            rows = east.ask("datacenters")["datacenters"]
+        assert [(it["state"], it["gateways"]) for it in rows] == [("local", 1), ("reachable", 1)]
+        assert "problem" not in findings(restarted()).values()
+        with restarted().raw() as east:
+            time.sleep(3.5)
+            assert [it.port for it in east.list("db", failover=True)] == [5432]
