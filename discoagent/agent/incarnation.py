@@ -182,6 +182,7 @@ class Incarnation:
             status=self.status,
             store=store,
             send_here=self._socket.send,
+            is_connected=self._socket.is_connected,
             spawn=self.spawn,
             settings=self._settings,
             services=self.registry.services,

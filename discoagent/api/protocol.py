@@ -25,6 +25,8 @@ WATCH_CREDIT = 16
 WATCH_CREDIT_MAX = 1_024
 WATCH_BATCH_EVENTS = 500
 WATCH_PENDING_MAX = 100_000  # one process may end with that many metas, all at once
+DOOR_TROUBLES_MAX = 32  # in one report
+DOOR_TROUBLE_BYTES_MAX = 1_024  # of a text, and of a remedy
 
 Frames = Generator[bytes | None, None, Sequence[bytes]]
 """The frames of a long answer, produced as the client reads them; the last ones are returned.

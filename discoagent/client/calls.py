@@ -560,6 +560,11 @@ class Diagnosis(NamedTuple):
     advice: str = ""
 
 
+def door_troubles(door: str, troubles: Sequence[tuple[str, str]]) -> Call[None]:
+    """Report the current troubles of a door, each with its remedy, for `examine`."""
+    return Call("door-troubles", {"door": door, "troubles": troubles}, lambda *_: None)
+
+
 def examine() -> Call[list[Diagnosis]]:
     """Ask the agent to check its setup."""
     return Call(

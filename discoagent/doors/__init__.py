@@ -5,6 +5,7 @@ follower     what the agent shows, held in the memory of a door by one watch
 instances    the follower's instances: packed, and unpacked for the services last asked for
 location     the names of the own datacenter
 remote       the instances of other datacenters, as the agent answers for them
+reporting    sends the troubles of a door to the agent, for `discoctl doctor`
 standby      keeps the agent's views for a failover that a door answers from its own memory
 program      the parts that all doors share: service manager, signals, exit codes
 containers/  `discoagent-containers`: the containers of Docker or podman as instances

@@ -418,6 +418,10 @@ class LocalSocket:
 
     # -- answers
 
+    def is_connected(self, name: bytes) -> bool:
+        """Return whether a connection is still open."""
+        return name in self._connections
+
     def send(self, name: bytes, frame: bytes) -> bool:
         """Send an answer at the end of this turn; return False if the connection is closed."""
         connection = self._connections.get(name)

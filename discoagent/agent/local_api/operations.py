@@ -9,9 +9,10 @@ from typing import Any, NamedTuple
 
 from discoagent import __version__
 from discoagent.api import check_rules, extras, rules
-from discoagent.api.protocol import WATCH_CREDIT_MAX
+from discoagent.api.protocol import DOOR_TROUBLE_BYTES_MAX, DOOR_TROUBLES_MAX, WATCH_CREDIT_MAX
 from discoagent.api.rules import LifetimeRequest, MetaName, Target
 from discoagent.api.token import Token, read
+from discoagent.config.settings import DOORS
 from discoagent.core.limits import NODES_MAX
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import filters
@@ -273,6 +274,13 @@ class ExamineCall(NamedTuple):
     """Diagnose problems in the setup."""
 
 
+class DoorTroublesCall(NamedTuple):
+    """Replace the troubles that this connection has reported: each is a text and a remedy."""
+
+    door: str
+    troubles: tuple[tuple[str, str], ...]
+
+
 class WhyCall(NamedTuple):
     """Get the evidence for the state of a node."""
 
@@ -388,6 +396,17 @@ def _batches(value: Any, field: str) -> int:
 
 def _token(value: Any, _: str) -> Token:
     return read(value)
+
+
+def _troubles(value: Any, field: str) -> tuple[tuple[str, str], ...]:
+    pairs = rules.several(value, field, "pairs")
+    if len(pairs) > DOOR_TROUBLES_MAX or any(type(it) is not list or len(it) != 2 for it in pairs):
+        rules.refuse(field, f"at most {DOOR_TROUBLES_MAX} pairs [text, remedy]", value)
+    most = DOOR_TROUBLE_BYTES_MAX
+    return tuple(
+        (rules.text(text, field, most), "" if remedy == "" else rules.text(remedy, field, most))
+        for text, remedy in pairs
+    )
 
 
 class Operation:
@@ -557,6 +576,9 @@ OPERATIONS: Mapping[str, Operation] = {
     "log-level": Operation(LogLevelCall, {"level": rules.or_none(rules.log_level)}),
     "monitor": Operation(MonitorCall, {"level": rules.log_level}),
     "examine": Operation(ExamineCall, {}),
+    "door-troubles": Operation(
+        DoorTroublesCall, {"door": rules.one_of(DOORS), "troubles": _troubles}
+    ),
     "settings": Operation(SettingsCall, {}),
     "why": Operation(WhyCall, {"node": rules.name}),
     "forget": Operation(ForgetCall, {"node": rules.name}),

@@ -10,6 +10,7 @@ from discoagent.agent.host.access import Privileges
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.operator.doctor import Doctor
+from discoagent.agent.operator.door_reports import DoorReports
 from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.nodes import Nodes
@@ -32,6 +33,7 @@ class Operator:
         status: AgentStatus,
         store: Store,
         send_here: Callable[[bytes, bytes], bool],
+        is_connected: Callable[[bytes], bool],
         spawn: Callable[[Coroutine[Any, Any, None]], None],
         settings: Callable[[], Mapping[str, Any]],
         services: ServiceFiles,
@@ -44,6 +46,7 @@ class Operator:
         self._spawn = spawn
         self._settings = settings
         self._nodes = Nodes(driver, privileges)
+        self._door_reports = DoorReports(is_connected, privileges.is_trusted)
         self._examined: list[Caller] = []  # they wait for the examination in progress
         self.monitors = LogStreams(loop=loop, send=send_here, listen=logs.listen)
         self.doctor = Doctor(
@@ -72,11 +75,16 @@ class Operator:
             self._privileges.check_operator(caller.asker, "settings")
             replies.answer(caller, {"settings": self._settings()})
 
+        def door_troubles(caller: Caller, call: operations.DoorTroublesCall) -> None:
+            self._door_reports.replace(caller, call)
+            replies.answer(caller, {})
+
         return {
             **self._nodes.handlers(replies),
             operations.LogLevelCall: log_level,
             operations.MonitorCall: monitor,
             operations.ExamineCall: lambda caller, _: self._examine(caller, replies),
+            operations.DoorTroublesCall: door_troubles,
             operations.SettingsCall: settings,
         }
 
@@ -89,7 +97,8 @@ class Operator:
     async def _examination(self, replies: Replies) -> None:
         reply: Callable[[Caller], None]
         try:
-            reply = partial(replies.answer, body={"diagnoses": await self.doctor.examine()})
+            found = [*await self.doctor.examine(), *self._door_reports.findings()]
+            reply = partial(replies.answer, body={"diagnoses": found})
         except Exception as error:  # noqa: BLE001 - the exception is the answer
             reply = partial(replies.fail, error=error)
         callers, self._examined = self._examined, []

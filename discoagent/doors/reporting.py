@@ -1,0 +1,44 @@
+"""Reports the troubles of a door to the agent, so that `discoctl doctor` shows them.
+
+The doctor cannot ask for them: the HTTP door may need a token, and DNS has no such question.
+"""
+
+import asyncio
+import time
+from contextlib import suppress
+
+from discoagent.aio import AsyncDisco
+from discoagent.api.protocol import DOOR_TROUBLE_BYTES_MAX, DOOR_TROUBLES_MAX
+from discoagent.client import calls
+from discoagent.consul.definitions import one_line
+from discoagent.errors import DiscoError, InvalidRequest
+from discoagent.system import troubles
+
+LOOK_SECONDS = 0.25  # between two looks at the troubles
+REPEAT_SECONDS = 2.0  # between two equal reports; the agent forgets one with its connection
+
+
+async def report_troubles(disco: AsyncDisco, door: str) -> None:
+    """Report until this is cancelled. Nothing is sent while there is no trouble."""
+    reported: list[tuple[str, str]] | None = []  # None: the agent may have any earlier report
+    reported_at = 0.0
+    while True:
+        await asyncio.sleep(LOOK_SECONDS)
+        current, now = _current(), time.monotonic()
+        if current != reported or (current and now - reported_at >= REPEAT_SECONDS):
+            reported = None
+            with suppress(DiscoError):  # the door logs that the agent is away
+                with suppress(InvalidRequest):  # agents up to 0.4.0 lack the operation
+                    await disco._pool.ask(calls.door_troubles(door, current))  # noqa: SLF001
+                reported, reported_at = current, now
+
+
+def _current() -> list[tuple[str, str]]:
+    """Return the text and the remedy of each current trouble, within the limits of a report."""
+    found = [
+        (one_line(it.text, DOOR_TROUBLE_BYTES_MAX), one_line(it.remedy, DOOR_TROUBLE_BYTES_MAX))
+        for it in troubles.current()
+    ]
+    if len(found) > DOOR_TROUBLES_MAX:
+        found[DOOR_TROUBLES_MAX - 1 :] = [("the door has further troubles", "see its log")]
+    return found
