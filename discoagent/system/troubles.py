@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 REPEAT_SECONDS = 60.0  # between two lines about one trouble
 LINES_AT_ONCE, SECONDS_A_LINE = 5, 30.0  # for all troubles of one kind together
 CURRENT_SECONDS = 120.0
-UNTIL_ENDED = inf
+UNTIL_ENDED = NEVER = inf
 KEPT_MAX = 256  # troubles of one kind
 SHOWN_MAX = 5  # of these, `current` returns the latest
 TEXT_MAX = 1_000  # characters
@@ -63,17 +63,22 @@ class Troubles:
         *,
         is_problem: bool = False,
         lasts: float = CURRENT_SECONDS,
+        repeats: float | None = None,
         lines_at_once: int = LINES_AT_ONCE,
+        log: logging.Logger = _log,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         """`subject` is that of the findings; None if `doctor` has its own finding, or needs none.
 
         `is_problem` makes `doctor` fail, so it is not for what a stranger or any user can cause.
         A trouble is current for `lasts` seconds after its last report, or until `end`.
+        Its line is repeated after `repeats` seconds at the earliest, or NEVER; None: a minute.
         """
         self._subject = subject
         self._is_problem = is_problem
         self._lasts = lasts
+        self._repeats = REPEAT_SECONDS if repeats is None else repeats
+        self._log = log
         self._now = now
         self._records: OrderedDict[Hashable, _Record] = OrderedDict()
         self._lines_at_once = lines_at_once
@@ -106,10 +111,10 @@ class Troubles:
         record.reported_at, record.has_ended = now, False
         record.unlogged += times
         line = f"{record.text}; {record.remedy}" if remedy else record.text
-        is_due = now - record.logged_at >= REPEAT_SECONDS
+        is_due = now - record.logged_at >= self._repeats
         if not (is_due and self._take_line(now)):
             self._suppressed += is_due
-            _log.debug("%s", line, extra={"fields": fields}, stacklevel=2)
+            self._log.debug("%s", line, extra={"fields": fields}, stacklevel=2)
             return
         if record.unlogged > 1 and self._lasts != UNTIL_ENDED:
             line += f" ({record.unlogged} times)"
@@ -118,7 +123,7 @@ class Troubles:
         record.logged_at, record.unlogged, record.is_announced = now, 0, True
         self._suppressed = 0
         level = logging.WARNING if bug is None else logging.ERROR
-        _log.log(level, "%s", line, exc_info=bug, extra={"fields": fields}, stacklevel=2)
+        self._log.log(level, "%s", line, exc_info=bug, extra={"fields": fields}, stacklevel=2)
 
     def end(self, key: Hashable, text: str = "", **fields: str) -> None:
         """Report that a trouble is over. `text` is logged if the trouble was."""
@@ -126,7 +131,7 @@ class Troubles:
         if record is None or record.has_ended:
             return
         if text and record.is_announced:
-            _log.info("%s", _printable(text), extra={"fields": fields}, stacklevel=2)
+            self._log.info("%s", _printable(text), extra={"fields": fields}, stacklevel=2)
         # The record stays, so a trouble that comes and goes is also logged only once a minute.
         record.has_ended, record.is_announced = True, False
 

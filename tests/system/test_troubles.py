@@ -143,3 +143,13 @@ def test_a_finding_has_the_age_of_a_trouble_that_may_be_over(clock):
 
     assert trouble_finding(*refused.current()).text == "refused (90 s ago)"
     assert trouble_finding(*stuck.current()).text == "stuck"
+
+
+def test_a_trouble_that_is_never_repeated_stays_current(clock, caplog):
+    ignored = Troubles("keys", repeats=troubles.NEVER, log=logging.getLogger("other"), now=clock)
+    for _ in range(3):
+        clock.at += 3_600
+        ignored.report("one", "a key is missing")
+
+    assert caplog.record_tuples == [("other", logging.WARNING, "a key is missing")]
+    assert [it.text for it in ignored.current()] == ["a key is missing"]
