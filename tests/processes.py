@@ -1,4 +1,4 @@
-"""Processes for tests: started, read line by line, and ended with the test."""
+"""Processes for tests: started, read line by line, ended with the test, and judged."""
 
 import contextlib
 import os
@@ -10,40 +10,26 @@ import sys
 import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from types import TracebackType
 from typing import Self, cast
 
 from tests.agent import preloaded
 from tests.house.project import ROOT
 
 DEADLINE = 20.0  # seconds that anything may take before the test fails
+INTERNAL_ERROR = 7  # the exit code of our programs
+TRACEBACK = "Traceback (most recent call last)"
 
-
-def _started(
-    argv: Sequence[str], environ: Mapping[str, str], stdin: int | None
-) -> "subprocess.Popen[str]":
-    """Start a program; an agent or a door by fork, unless it needs another interpreter or input."""
-    ours = [*argv[:2]] == [sys.executable, "-m"] and argv[2] in preloaded.LOADED
-    usual = all(name.startswith("DISCO") for name, _ in environ.items() - os.environ.items())
-    if preloaded.in_use and ours and usual and stdin is None:
-        return cast("subprocess.Popen[str]", preloaded.Forked(argv[3:], environ, argv[2]))
-    return subprocess.Popen(
-        argv,
-        cwd=ROOT,
-        env=environ,
-        stdin=subprocess.DEVNULL if stdin is None else stdin,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
+_open: set["Running"] = set()
 
 
 class Running:
     """A started process whose output (both streams) is read line by line.
 
-    The block fails at its end if the process died of a signal that `signal` did not send. Above all
-    this is an abort, which a test that restarts the process would not notice.
+    The test fails if the process logs a traceback, or ends with code 7 or by a signal that `signal`
+    did not send. A test that causes this on purpose calls `expect_traceback` or `expect_end`.
     """
+
+    deadline = DEADLINE
 
     def __init__(
         self,
@@ -52,12 +38,37 @@ class Running:
         stdin: int | None = None,
     ) -> None:
         self.lines: list[str] = []
-        self._sent: set[int] = set()
+        self._name = " ".join(map(str, argv))
+        self._expected_ends: set[int] = set()
+        self._expects_traceback = False
+        self._judged = 0  # lines
         self._arrived = threading.Condition()
         self._ended = False
-        self.process = _started(argv, {**clean_environment(), **(environ or {})}, stdin)
+        self.process = self._start(argv, {**clean_environment(), **(environ or {})}, stdin)
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()
+        _open.add(self)
+
+    def _start(
+        self, argv: Sequence[str], environ: Mapping[str, str], stdin: int | None
+    ) -> "subprocess.Popen[str]":
+        if preloaded.in_use and stdin is None and self._may_fork(argv, environ):
+            return cast("subprocess.Popen[str]", preloaded.Forked(argv[3:], environ, argv[2]))
+        return subprocess.Popen(
+            argv,
+            cwd=ROOT,
+            env=environ,
+            stdin=subprocess.DEVNULL if stdin is None else stdin,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+
+    def _may_fork(self, argv: Sequence[str], environ: Mapping[str, str]) -> bool:
+        """Is it an agent or a door that needs no other interpreter?"""
+        ours = [*argv[:2]] == [sys.executable, "-m"] and argv[2] in preloaded.LOADED
+        changed = environ.items() - os.environ.items()
+        return ours and all(name.startswith("DISCO") for name, _ in changed)
 
     def _read(self) -> None:
         assert self.process.stdout is not None
@@ -74,49 +85,97 @@ class Running:
         found: re.Match[str] | None = None
 
         def looked() -> bool:
-            nonlocal found
-            matches = (re.search(pattern, line) for line in self.lines[after:])
+            nonlocal found, after
+            lines = self.lines[after:]
+            after += len(lines)
+            matches = (re.search(pattern, line) for line in lines)
             found = next(filter(None, matches), None)
             return found is not None or self._ended
 
         with self._arrived:
-            self._arrived.wait_for(looked, DEADLINE)
-        assert found is not None, f"no {pattern!r} in {self.lines}"
+            self._arrived.wait_for(looked, self.deadline)
+        assert found is not None, "\n".join([f"no {pattern!r} from {self._name}:", *self.lines])
         return found
 
     def signal(self, number: int) -> None:
         """Send a signal to the process."""
-        self._sent.add(number)
-        self.process.send_signal(number)
+        if self.process.poll() is None:
+            self.expect_end(-number)
+            self.process.send_signal(number)
 
     def code(self) -> int:
         """Wait for the end and return the exit code; all lines are there then."""
-        code = self.process.wait(DEADLINE)
-        self._reader.join(DEADLINE)
+        code = self.process.wait(self.deadline)
+        self._reader.join(self.deadline)
         return code
 
-    def __enter__(self) -> Self:
-        return self
+    def expect_traceback(self) -> None:
+        """Say that the test makes the process log a traceback."""
+        self._expects_traceback = True
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        code = self.process.poll()
-        self.process.kill()
+    def expect_end(self, code: int) -> None:
+        """Say that the test makes the process end with this code; -N stands for signal N."""
+        self._expected_ends.add(code)
+
+    def judge(self) -> None:
+        """Fail for a traceback or a crash. Each one fails only once."""
+        lines = self.lines[self._judged :]
+        self._judged += len(lines)
+        faults = []
+        if not self._expects_traceback and (traceback := first_traceback(lines)):
+            faults.append(f"logged a traceback:\n{traceback}")
+        code = self.process.poll() or 0
+        if (code < 0 or code == INTERNAL_ERROR) and code not in self._expected_ends:
+            self.expect_end(code)
+            how = (
+                f"by {_signal_name(-code)}, which nobody sent" if code < 0 else f"with code {code}"
+            )
+            faults.append("\n".join([f"ended {how}:", *self.lines[-40:]]))
+        if faults:
+            raise AssertionError(f"{self._name}\n" + "\n".join(faults))
+
+    def kill(self) -> None:
+        """End the process at once if it still runs, close its pipes, and judge it."""
+        _open.discard(self)
+        self.signal(signal.SIGKILL)
         self.process.wait()
-        self._reader.join(DEADLINE)
+        self._reader.join(self.deadline)
         assert self.process.stdout is not None
         self.process.stdout.close()
         if self.process.stdin is not None:
             with contextlib.suppress(BrokenPipeError):  # of what it did not read
                 self.process.stdin.close()
-        if code is not None and code < 0 and -code not in self._sent:
-            raise AssertionError(
-                f"ended by {signal.Signals(-code).name}, which nobody sent: {self.lines[-40:]}"
-            )
+        self.judge()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+
+def judge_open() -> None:
+    """Judge all processes that have not been closed."""
+    with contextlib.ExitStack() as each:
+        for running in list(_open):
+            each.callback(running.judge)
+
+
+def first_traceback(lines: Sequence[str]) -> str:
+    """Return the first traceback of a log with the lines around it; nothing if it has none."""
+    at = next((at for at, line in enumerate(lines) if TRACEBACK in line), None)
+    return "" if at is None else "\n".join(lines[max(at - 3, 0) : at + 80])
+
+
+def judge_logs(directory: Path) -> None:
+    """Fail for a traceback in a file `*.log`, for programs that `Running` did not start."""
+    for log in directory.glob("*.log"):
+        if traceback := first_traceback(log.read_text(errors="replace").splitlines()):
+            raise AssertionError(f"{log.name} has a traceback:\n{traceback}")
+
+
+def _signal_name(number: int) -> str:
+    return next((it.name for it in signal.Signals if it == number), f"signal {number}")
 
 
 def clean_environment() -> dict[str, str]:

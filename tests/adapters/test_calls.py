@@ -28,6 +28,7 @@ from discoagent.client._sync import resolver
 from discoagent.testing import Agent
 from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_requests
 from tests.agent.harness import Raw, wait_until
+from tests.processes import judge_logs
 
 PEM = str(Path(__file__).with_name("api.pem"))  # a key, and a self-signed certificate for API
 SECURE = API.replace("http", "https")
@@ -90,6 +91,7 @@ class Server(ThreadingMixIn, HTTPServer):
 def agent():
     with Agent() as agent:
         yield agent
+        judge_logs(Path(agent.socket).parent)
 
 
 @pytest.fixture

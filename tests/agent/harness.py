@@ -10,15 +10,14 @@ No function sleeps: each waits for an event, and raises an error after `DEADLINE
 
 import itertools
 import os
+import re
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -30,8 +29,8 @@ import zmq
 from discoagent.client.session import error_of
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, Instance, ServiceEvent
-from tests.agent import preloaded
-from tests.agent.preloaded import Forked
+from tests.house.project import ROOT
+from tests.processes import Running
 
 DEADLINE = 30.0  # seconds: whatever takes longer than this does not happen
 LOOK_AGAIN = 0.02
@@ -173,47 +172,23 @@ class Events:
         return next(event for event in self if fits(event))
 
 
-class AgentProcess:
+class AgentProcess(Running):
     """One `python -m discoagent.agent` (or another `program`), with all that it has logged."""
+
+    deadline = DEADLINE
 
     def __init__(
         self, directory: Path, node: str, arguments: Sequence[str], program: str = DAEMON
     ) -> None:
         self.node = node
         self.socket = str(directory / f"{node}.sock")
-        self.lines: list[str] = []
-        self._changed = threading.Condition()
         self.state = directory / f"{node}.state"
         flags = ["--node", node, "--state-dir", str(self.state), "--socket", self.socket]
-        self.process: subprocess.Popen[str] | Forked
-        if preloaded.in_use and program != FRESH:
-            self.process = Forked([*flags, *arguments], _environment(), program)
-        else:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", program, *flags, *arguments],
-                stderr=subprocess.PIPE,
-                stdin=subprocess.DEVNULL,
-                text=True,
-                env=_environment(),
-            )
-        self._reader = threading.Thread(target=self._read, daemon=True)
-        self._reader.start()
+        argv = [sys.executable, "-m", program, *flags, *arguments]
+        super().__init__(argv, {"PYTHONPATH": str(ROOT)})
 
-    def _read(self) -> None:
-        assert self.process.stderr is not None
-        for line in self.process.stderr:
-            with self._changed:
-                self.lines.append(line.rstrip("\n"))
-                self._changed.notify_all()
-        with self._changed:
-            self.lines.append("")  # the end: waiting threads check the process
-            self._changed.notify_all()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.kill()
+    def _may_fork(self, argv: Sequence[str], environ: Mapping[str, str]) -> bool:
+        return argv[2] != FRESH
 
     @property
     def pid(self) -> int:
@@ -245,19 +220,7 @@ class AgentProcess:
 
     def logged(self, text: str) -> str:
         """Wait for a line of the log that holds this text."""
-
-        def found() -> str | None:
-            return next((line for line in self.lines if text in line), None)
-
-        def ended() -> bool:
-            return bool(self.lines) and not self.lines[-1]
-
-        with self._changed:
-            self._changed.wait_for(lambda: found() is not None or ended(), DEADLINE)
-        line = found()
-        if line is None:
-            raise AssertionError(f"{self.node} did not log {text!r}:\n" + "\n".join(self.lines))
-        return line
+        return self.line(re.escape(text)).string
 
     def raw(self, **options: Any) -> Raw:
         """Connect to its local socket."""
@@ -270,37 +233,14 @@ class AgentProcess:
 
     def stop(self, number: int = signal.SIGTERM) -> int:
         """Send a signal and return the exit code."""
-        self.process.send_signal(number)
+        self.signal(number)
         return self.wait()
 
     def wait(self) -> int:
-        """Wait for its end and return the exit code."""
-        try:
-            code = self.process.wait(DEADLINE)
-        finally:
-            self._finish()
+        """Wait for its end, judge it, and return the exit code."""
+        code = self.code()
+        self.kill()
         return code
-
-    def kill(self) -> None:
-        """End it at once, if it still runs."""
-        if self.process.poll() is None:
-            self.process.kill()
-            self.process.wait()
-        self._finish()
-
-    def _finish(self) -> None:
-        if self.process.poll() is not None:
-            self._reader.join(DEADLINE)
-            assert self.process.stderr is not None
-            self.process.stderr.close()
-
-
-def _environment() -> dict[str, str]:
-    root = str(Path(__file__).parents[2])
-    kept = {
-        key: value for key, value in os.environ.items() if not key.startswith(("DISCO", "COVERAGE"))
-    }
-    return kept | {"PYTHONPATH": root}
 
 
 def start_agent(
@@ -376,9 +316,10 @@ class Cluster:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        for agent in self.agents.values():
-            agent.kill()
-        self._scratch.__exit__(kind, error, trace)
+        with ExitStack() as ending:  # all of them, also if one has crashed
+            ending.push(self._scratch)
+            for agent in self.agents.values():
+                ending.callback(agent.kill)
         if error is not None:
             for agent in self.agents.values():
                 print(f"--- log of {agent.node}", *agent.lines, sep="\n")

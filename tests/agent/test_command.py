@@ -236,15 +236,3 @@ def test_hangup_reads_the_configuration_again(tmp_path: Path) -> None:
 
         running.signal(signal.SIGTERM)
         assert running.code() == 0
-
-
-def test_an_abort_fails_whichever_test_it_happens_in() -> None:
-    """Every test detects an abort; a signal sent by the test itself is no failure."""
-    with (
-        pytest.raises(AssertionError, match="SIGABRT, which nobody sent"),
-        Running(["sh", "-c", "kill -ABRT $$"]) as aborted,
-    ):
-        aborted.code()
-    with Running(["sleep", "60"]) as ended:
-        ended.signal(signal.SIGABRT)
-        ended.code()

@@ -130,6 +130,7 @@ def test_workers_share_an_instance_and_a_stranger_is_told_of_the_option(agent):
         (first,) = disco.list("pool")
         subprocess.run(argv, pass_fds=[bound.fileno()], check=True, timeout=DEADLINE)
         with Running(argv) as stranger:
+            stranger.expect_traceback()
             stranger.line("Conflict: .*`shared`")
 
         assert first.owner.pid == os.getpid()

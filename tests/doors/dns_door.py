@@ -46,4 +46,3 @@ class DnsDoor(Running):
         """Stop it as the service manager does."""
         self.signal(signal.SIGTERM)
         assert self.code() == 0
-        assert "Traceback" not in "\n".join(self.lines)

@@ -113,11 +113,7 @@ class Host:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        try:
+        with self.door, self.agent:
             self.disco.close()
             self.door.signal(signal.SIGTERM)
             assert self.door.code() == 0
-            assert "Traceback" not in "\n".join(self.door.lines)
-        finally:
-            self.agent.kill()
-            self.door.__exit__(kind, error, trace)

@@ -37,7 +37,7 @@ from discoagent.errors import AgentUnavailable, TimeoutExpired
 from tests.agent.harness import wait_until
 from tests.lab import netlab
 from tests.lab.netlab import NetLab
-from tests.processes import DEADLINE, clean_environment
+from tests.processes import DEADLINE, clean_environment, judge_logs
 
 CLONE_NEWNET = 0x4000_0000
 RESTARTING = 'until setpriv --pdeathsig KILL "$0" "$@"; do :; done'  # one child of the test
@@ -129,6 +129,7 @@ class ProgramHost:
         if error is not None:
             for log in sorted(self.directory.glob("*.log")):
                 print(f"--- {log.name}", log.read_text(errors="replace")[-4_000:], sep="\n")
+        judge_logs(self.directory)
 
     def _enter(self) -> None:
         """Move the thread into the network of the host; its sockets stay there."""

@@ -27,7 +27,7 @@ def uvicorn(host, app, token=""):
         yield f"ws://{server.line(r'running on http://(127.0.0.1:[0-9]+)')[1]}/socket"
         server.signal(signal.SIGTERM)
         server.code()
-        assert not [it for it in server.lines if "Traceback" in it or "ERROR" in it], server.lines
+        assert not [it for it in server.lines if "ERROR" in it], server.lines
 
 
 def meet(host, variables, *arguments):

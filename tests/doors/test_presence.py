@@ -139,7 +139,6 @@ async def test_limits_of_a_socket(host):
                 while "deaf" in host.disco.presence("limits"):
                     noise.update({"after": noise.ref, "text": "x" * 4_000})
             await reader.beat()
-        assert "Traceback" not in "\n".join(door.lines)
 
 
 @in_loop
@@ -193,7 +192,6 @@ async def test_metas_end_with_the_door(host, ending):
         await until(lambda: not host.disco.presence("ending"))
 
         assert door.code() == (0 if ending == signal.SIGTERM else -ending)
-        assert "Traceback" not in "\n".join(door.lines)
 
 
 @in_loop

@@ -75,6 +75,7 @@ def test_a_container_ends_with_the_code_of_its_command(environ: dict[str, str], 
             box.line("^trapped$")
         wait_until(lambda: len(disco.list("web")) == len(boxes))
         for box in boxes:
+            box.expect_end(7)
             box.signal(signal.SIGTERM)
         assert [box.code() for box in boxes] == [7] * len(boxes)
         assert disco.list("web") == []
@@ -107,6 +108,7 @@ def test_a_container_whose_processes_all_get_the_signal(environ: dict[str, str])
     ):
         running.line("^trapped$")
         wait_until(lambda: disco.list("web"))
+        running.expect_end(7)
         os.killpg(running.process.pid, signal.SIGTERM)
         assert running.code() == 7
         assert disco.list("web") == []

@@ -23,6 +23,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.lab.waiting import DEADLINE, until
+from tests.processes import INTERNAL_ERROR, first_traceback
 
 INIT = "/lib/systemd/systemd"
 CONTROL_GROUP = "discoagent-lab"
@@ -82,6 +83,7 @@ class Booted:
         self._enter = [*within, "unshare", *(() if within else ("--net",))]
         self._undo = contextlib.ExitStack()
         self.pid = 0
+        self.expects_internal_error = False  # a traceback or code 7, which the test causes
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as undo:
@@ -113,7 +115,7 @@ class Booted:
                 self._look_back(failed=error is not None)
 
     def _look_back(self, *, failed: bool) -> None:
-        """Print the journal of a test that failed; demand of any other that nothing has aborted.
+        """Print the journal of a test that failed; demand of any other that nothing has crashed.
 
         systemd starts at once what has ended, and the protocol hides it.
         """
@@ -129,6 +131,11 @@ class Booted:
             if "result 'watchdog'" not in then
         ]
         assert not any(map(ABORTED.search, own)), "\n".join(told[-200:])
+        if not self.expects_internal_error:
+            assert not first_traceback(told), first_traceback(told)
+            assert not any(f"code=exited, status={INTERNAL_ERROR}/" in it for it in told), told[
+                -200:
+            ]
 
     def _boot(self, group: Path, root: Path, tree: Path) -> "subprocess.Popen[bytes]":
         join = 'echo $$ > "$0/cgroup.procs" && exec "$@"'

@@ -82,9 +82,6 @@ class App(Running):
         return until(found, f"{name} {kind}", within)[0]
 
 
-CRASHES = {signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV}
-
-
 class Host:
     """One host: its agent, its application, and the questions that a test asks of it."""
 
@@ -197,9 +194,7 @@ class Host:
 
     def _bury(self, process: Running) -> None:
         self._ended.append(process)
-        crashed = -(process.process.poll() or 0) in CRASHES
-        process.__exit__(None, None, None)
-        assert not crashed, f"{self.node} crashed: {process.lines[-5:]}"
+        process.kill()
 
     def close(self) -> None:
         """End everything on this host."""

@@ -15,6 +15,7 @@ import grp
 import os
 import re
 import select
+import signal
 import struct
 import subprocess
 import sys
@@ -28,7 +29,7 @@ from types import TracebackType
 from typing import NamedTuple, Self
 
 from tests.house.project import ROOT
-from tests.processes import DEADLINE, Running, clean_environment
+from tests.processes import DEADLINE, Running, clean_environment, judge_logs
 
 MANUAL = ROOT / "discoagent" / "manual"
 README = ROOT / "README.md"
@@ -205,7 +206,8 @@ def shell(*flags: str) -> Iterator[Shell]:
                 places["-p 8600"] = cluster.line("^dig .*(-p [0-9]+)")[1]
             with Shell(directory / "work", environ, places) as running:
                 yield running
-            cluster.process.terminate()
+            judge_logs(Path(environ["DISCO_SOCKET"]).parent)
+            cluster.signal(signal.SIGTERM)
             cluster.code()
 
 

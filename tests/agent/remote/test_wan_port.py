@@ -61,7 +61,6 @@ def withstands(sites, name, abuse):
             assert (added.kind, next(events).cause) == ("added", "deregistered")
         abusing.result()
     assert gateway.peak_kb < PEAK_KB_MAX
-    assert not any("Traceback" in line for line in gateway.lines)
 
 
 def until_cut_off(dealer, *parts):

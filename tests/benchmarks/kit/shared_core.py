@@ -55,7 +55,7 @@ class SharedCore:
     def restart(self, nodes: Sequence[str], number: int = signal.SIGTERM) -> None:
         """Send these agents a signal, and start each again on the core once it has ended."""
         for node in nodes:
-            self.agents[node].process.send_signal(number)
+            self.agents[node].signal(number)
         for node in nodes:
             self.agents[node].wait()
             os.sched_setaffinity(self.start(node).pid, {self.core})  # before it has threads

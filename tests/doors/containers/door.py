@@ -45,4 +45,3 @@ class ContainersDoor(Running):
     def stop(self):
         self.signal(signal.SIGTERM)
         assert self.code() == 0
-        assert "Traceback" not in "\n".join(self.lines)

@@ -49,4 +49,3 @@ def east_and_west(**remote):
         dns.stop()
         http.signal(signal.SIGTERM)
         assert http.code() == 0
-        assert "Traceback" not in "\n".join(http.lines)
