@@ -35,6 +35,7 @@ from discoagent.agent.peers.known_peers import KnownPeers, last_present
 from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
+from discoagent.agent.peers.stalls import Stalls
 from discoagent.agent.registry.local_registry import LocalRegistry, restore
 from discoagent.agent.registry.service_files import Reloads
 from discoagent.agent.settling import Settling
@@ -60,7 +61,7 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.entry import GATEWAY, Cause, CauseWord, MemberRecord, ReplicaId
-from discoagent.core.messages import DeltaMessage, Envelope, Parting
+from discoagent.core.messages import DeltaMessage, Envelope, Parting, SyncRequest
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
@@ -101,9 +102,8 @@ class Incarnation:
         this agent begin another one now. `moved_for`: see `Reachability`. Raises DiscoError if
         something is not available.
         """
-        self._config, self._store = config, store
+        self._config, self._store, self._former = config, store, former
         self._keyring, self._may_rise = keyring, may_rise
-        self._former = former
         self._clock, self.now = clock, clock.now
         self._loop = asyncio.get_running_loop()
         self._workers = Workers(self._loop)
@@ -173,6 +173,7 @@ class Incarnation:
             spawn=self.spawn,
             changed=self._begin_another,
         )
+        self._stalls = Stalls(self._replica, now=self.now, measure=self._transport.traffic)
         self._datacenters = self._new_datacenters()
         self.status = self._new_status()
         self._operator = Operator(
@@ -189,6 +190,7 @@ class Incarnation:
             doors=config.doors,
             warnings=lambda: self._config.warnings,
             datacenters=self._datacenters.examine,
+            bad_paths=self._stalls.behind_bad_path,
         )
         self._replication = ReplicationWait(loop=self._loop, driver=self._driver)
         self._cluster_keys = ClusterKeys(
@@ -393,6 +395,7 @@ class Incarnation:
         for task in self._tasks:
             task.cancel()
         self._settling.close()
+        self._stalls.close()
         self._datacenters.close()
         self._events.close()
         self._driver.close()
@@ -450,6 +453,7 @@ class Incarnation:
             self._transport.lag.mark()
         if self._transport.heartbeats_left:  # a flood takes memory until it is noticed
             next_tick = min(next_tick, TICK)
+        self._stalls.check()
         self._events.record_positions()
         self._known_peers.store()
         self._later("tick", max(next_tick, TICK_MIN), self._tick)
@@ -512,10 +516,13 @@ class Incarnation:
         else:
             observed = self._events.observed or self._config.gateway is not None
             self._driver.receive(envelope, observed=observed)
+            if type(envelope.message) is SyncRequest and envelope.sender is not None:
+                self._stalls.asked(envelope.sender.node, envelope.message)
 
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)
         self._operator.doctor.nonsense(peer, error)
+        self._stalls.rejected(peer)
 
     def _on_key_refused(self, refusal: KeyRefusal) -> None:
         self._driver.log.key_refused(refusal.peer, refusal.text)

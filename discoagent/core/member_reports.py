@@ -51,6 +51,18 @@ class Progress(NamedTuple):
     record: MemberRecord | None
 
 
+class Contact(NamedTuple):
+    """How a present peer is heard.
+
+    `silence`: the seconds since a heartbeat of it arrived here. `agrees`: that heartbeat had our
+    digests, so the peer lacks nothing that this node has.
+    """
+
+    endpoint: str
+    silence: float
+    agrees: bool
+
+
 class ReportBudget:
     """Paces lists of all members: one for each peer would cost the square of the cluster's size."""
 

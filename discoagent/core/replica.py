@@ -26,7 +26,7 @@ from discoagent.core.index import Place, Shown, steps_after
 from discoagent.core.isolation import Isolation
 from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, Budgets
 from discoagent.core.local_health import DELAY_MIN, LocalHealth, Overload, WitnessedClock
-from discoagent.core.member_reports import MemberView, Progress, views
+from discoagent.core.member_reports import Contact, MemberView, Progress, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
 from discoagent.core.peer import PRESENT
@@ -472,6 +472,18 @@ class Replica:
     def overload(self, now: float) -> Overload | None:
         """Return the extent of the overload if this agent does not keep up, else None."""
         return self._health.overload(now)
+
+    def missing(self) -> dict[str, tuple[int, int, int]]:
+        """Return the peers whose changes are being fetched, with values that progress changes."""
+        return self._sync.positions()
+
+    def contact(self, node: str) -> Contact | None:
+        """Return how a peer is heard; None unless it is present, and has announced no stop."""
+        peer, digests = self._members.peers.get(node), self._members.digests
+        if peer is None or peer.state not in PRESENT or peer.farewell:
+            return None
+        agrees = peer.last_digests == (digests.set, digests.vector)
+        return Contact(peer.endpoint, self._clock.now - peer.arrival, agrees)
 
     def overlay(self, node: str) -> NodeState | None:
         """Return SUSPECT or RESTARTING if the node is in that state; its entries then show it."""

@@ -120,6 +120,16 @@ class Sync:
         missing = self._missing.get(node)
         return missing is not None and self._is_missing(node, missing)
 
+    def positions(self) -> dict[str, tuple[int, int, int]]:
+        """Return how far each chain that is being fetched has come: incarnation, clock, scan."""
+        found = {}
+        for name, missing in self._missing.items():
+            if self._is_missing(name, missing) and not self._members.peers[name].quarantined:
+                clock = self._members.peers[name].node.chain.clock
+                scanned = missing.assembly.after if missing.assembly else 0
+                found[name] = missing.replica.incarnation, clock, scanned
+        return found
+
     def due(self) -> float:
         """Return the time of the next request or timeout, on the witnessed clock."""
         asks = (missing.due for missing in self._idle.values())

@@ -146,6 +146,11 @@ class Link:
         return latest or round_trip(self._descriptor, (host, port - 1), shortest=True)
 
     @property
+    def address(self) -> tuple[str, int] | None:
+        """The address that is dialled or connected, as the kernel writes it."""
+        return None if self._current is None else (_plain(self._current)[0], self._current.port)
+
+    @property
     def shaking_hands(self) -> bool:
         """True if a peer has accepted one of the connections, and the handshake is not complete."""
         return self._subscribing or (self._descriptor >= 0 and not self.up)

@@ -62,6 +62,7 @@ from discoagent.mesh.sockets import (
     routing_id,
     send_routed,
 )
+from discoagent.mesh.traffic import Traffic, TrafficGauge
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.codec import SUFFIXES, decode, encode, heartbeat_reader, of_wall_clock, topic
 from discoagent.wire.fields import WireError
@@ -149,6 +150,7 @@ class Transport:
             partial(self._count, reason="refused"),
             self._asking,
         )
+        self._gauge = TrafficGauge(self.bound.port)
         self._context = new_context()
         self._authenticator = Authenticator(self._context)
         self._router = new_router(self._context)
@@ -287,6 +289,13 @@ class Transport:
         links = {endpoint: self._links.get(endpoint) for endpoint in endpoints}
         found = {at: link and link.round_trip(subscribers) for at, link in links.items()}
         return {endpoint: seconds for endpoint, seconds in found.items() if seconds}
+
+    def traffic(self, endpoints: Iterable[str]) -> dict[str, Traffic]:
+        """Return the traffic with these endpoints since the last call, if they have a link."""
+        links = {endpoint: self._links.get(endpoint) for endpoint in endpoints}
+        addresses = {at: link.address for at, link in links.items() if link and link.address}
+        measured = self._gauge.measure(addresses.values())
+        return {endpoint: measured[address] for endpoint, address in addresses.items()}
 
     # ---- sending
 

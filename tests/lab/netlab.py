@@ -10,6 +10,7 @@ them.
         process = lab.popen(1, ["python3", "app.py"])
         lab.cut(1, 2); lab.cut(1, 3, one_way=True)     # now 1 receives from 3, but cannot send
         lab.split({1}, {2, 3}); lab.loss(20); lab.delay(2, 50); lab.link(2, up=False); lab.heal()
+        lab.drop_large(3, 1400); lab.throttle(3, 20_000)
 
 Faults drop frames in the switch: no RST, no FIN, no ICMP, no change of carrier.
 """
@@ -83,6 +84,7 @@ class NetLab:
         self._relays: dict[int, subprocess.Popen[str]] = {}
         self._cuts: set[tuple[int, int]] = set()
         self._losses: dict[tuple[int | None, int | None], float] = {}
+        self._largest: dict[int, int] = {}
 
     def __enter__(self) -> Self:
         try:
@@ -243,6 +245,16 @@ class NetLab:
         self._losses[a, b] = percent
         self._apply()
 
+    def drop_large(self, host: int, largest: int = 1400) -> None:
+        """Drop the frames of more than so many bytes to and from the host, as a bad tunnel does."""
+        self._largest[host] = largest
+        self._apply()
+
+    def throttle(self, host: int, bytes_a_second: int) -> None:
+        """Let the host send only so fast; what it sends faster waits. `heal` does not end it."""
+        bucket = ["tbf", "rate", f"{bytes_a_second}bps", "burst", "4k", "limit", "1m"]
+        self.run(host, ["tc", "qdisc", "replace", "dev", "eth0", "root", *bucket])
+
     def link(self, host: int, *, up: bool) -> None:
         """Plug the host's cable into the switch or pull it: the host sees it, its peers do not."""
         self._ip(SWITCH, f"link set p{host} {'up' if up else 'down'}")
@@ -277,7 +289,7 @@ class NetLab:
 
     def heal(self) -> None:
         """End every cut and loss and plug in every cable; delays stay."""
-        self._cuts, self._losses = set(), {}
+        self._cuts, self._losses, self._largest = set(), {}, {}
         self._apply()
         self._ip(SWITCH, *(f"link set p{host} up" for host in self.hosts))
 
@@ -292,6 +304,8 @@ class NetLab:
             where += [f'oifname "p{b}"'] if b else []
             luck = f"numgen random mod 1000 < {round(percent * 10)}" if percent < 100 else ""
             rules.append(" ".join([*where, luck, "drop"]))
+        for host, largest in self._largest.items():
+            rules += [f'{way}ifname "p{host}" meta length > {largest} drop' for way in "io"]
         hook = "type filter hook forward priority 0;"
         chain = "\n".join([hook, *rules])
         self.run(

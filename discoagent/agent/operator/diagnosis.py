@@ -73,7 +73,9 @@ def _readiness(facts: Facts) -> Finding:
             "ready",
             State.WARNING,
             "the agent is still contacting its peers",
-            "try again in a few seconds",
+            "see the finding `path`"
+            if any(peer.has_bad_path for peer in facts.peers)
+            else "try again in a few seconds",
         )
     return Finding("ready", State.OK, f"{facts.node} answers and is ready")
 
@@ -329,7 +331,8 @@ def _reaches_us(facts: Facts, peer: PeerFacts) -> bool:
 def _peers(facts: Facts) -> Iterator[Finding]:
     """Report for each peer whether the connections in both directions work."""
     for peer in facts.peers:
-        if peer.state is NodeState.LEFT:
+        # On a bad path an answer may wait behind a large packet; the finding `path` has the cause.
+        if peer.state is NodeState.LEFT or peer.has_bad_path:
             continue
         found = list(_faults(facts, peer))
         yield from found

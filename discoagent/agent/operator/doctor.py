@@ -59,11 +59,12 @@ class Doctor:
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
+        bad_paths: Callable[[], Collection[str]],
     ) -> None:
         """`store` has the state directory; `services` have the errors of service files.
 
         `doors`: those that this host may run. `warnings` returns those of the configuration.
-        `datacenters` examines the gateways.
+        `datacenters` examines the gateways. `bad_paths` returns the peers behind a wrong MTU.
         """
         self._driver = driver
         self._replica = driver.replica
@@ -74,6 +75,7 @@ class Doctor:
         self._doors = doors
         self._warnings = warnings
         self._datacenters = datacenters
+        self._bad_paths = bad_paths
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
         self._refusals: deque[tuple[float, str, str]] = deque(maxlen=REFUSALS_KEPT)
 
@@ -177,6 +179,7 @@ class Doctor:
             boot=view.record.boot if view.record else "",
             version=view.record.version if view.record else "",
             quarantined=view.quarantined,
+            has_bad_path=view.replica.node in self._bad_paths(),
         )
 
     async def _ask(self, endpoint: str) -> _Answer | None:

@@ -33,6 +33,7 @@ class PeerFacts(NamedTuple):
     - `missed_at`: our ports to which it has no connection, as far as the kernel can show it.
     - `boot`: the boot of its host; `version`: that of its agent. Both are empty if unknown.
     - `quarantined`: why its changes are ignored, if they are.
+    - `has_bad_path`: a trouble reports that the path to it drops large packets.
     """
 
     node: str
@@ -48,6 +49,7 @@ class PeerFacts(NamedTuple):
     boot: str = ""
     version: str = ""
     quarantined: str = ""
+    has_bad_path: bool = False
 
 
 class RefusalFacts(NamedTuple):

@@ -40,6 +40,7 @@ class Operator:
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
+        bad_paths: Callable[[], Collection[str]],
     ) -> None:
         """`privileges` decide which users may use them; `send_here` answers on the local socket."""
         self._privileges = privileges
@@ -57,6 +58,7 @@ class Operator:
             doors=doors,
             warnings=warnings,
             datacenters=datacenters,
+            bad_paths=bad_paths,
         )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
