@@ -308,6 +308,7 @@ class Incarnation:
                 "replica": self._replica.counters,
                 "remote": self._datacenters.counters,
             },
+            hide_after=lambda: self._config.remote.hide_after,
             datacenter=self._config.datacenter,
         )
 

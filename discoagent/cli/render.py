@@ -113,8 +113,9 @@ def render(
     `-` is stdout; a device or a pipe is written to. For a container, mount the directory of OUT: a
     file that is mounted alone keeps its old text.
 
-    OUT is not written before each datacenter in the template has answered. Later its instances stay
-    while it is stale, and are left out once it is unreachable.
+    The instances of another datacenter stay while it is stale, and are left out while it is
+    unreachable. If it is unreachable from the start, OUT stays as it is for the agent's
+    remote.hide_after (60 s), and is then written without them; with --once it is not written.
     """
     if problem := missing("jinja2"):
         usage(problem)
@@ -129,7 +130,7 @@ def render(
     instances = WatchedInstances()
     patience = usual_timeout() if options.timeout is None else options.timeout
     with options.disco(waits=True) as disco:
-        remote, node = RemoteServices(disco), disco.ping()["node"]
+        remote, node = RemoteServices(disco, report, leaves_out=not once), disco.ping()["node"]
         rendering = Rendering(
             disco,
             Template(template, instances, remote, node=node, members=disco.members, report=report),

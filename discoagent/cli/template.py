@@ -133,7 +133,11 @@ class Template:
         """Return the text. Raises jinja2.TemplateError, and what an expression in it raises."""
         self.used, self.used_members, self.used_names = {}, False, False
         self._used_as.clear()
-        text = self._environment.get_template(self._path.name).render()
+        self._remote.start_over()
+        try:
+            text = self._environment.get_template(self._path.name).render()
+        finally:  # an outage comes before an error, which the missing instances may have caused
+            self._remote.check_outages()
         self._remote.end_unused()
         return text
 

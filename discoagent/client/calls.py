@@ -178,7 +178,8 @@ def status(*, ready_seconds: float = 0.0) -> "Call[results.StatusResult]":
 
     def read(_: list[Any], body: Any) -> Any:
         later = {"datacenter": body.get("datacenter"), "gateways": body.get("gateways", [])}
-        return {**body, **later}  # agents up to 0.3.0 have neither
+        # Agents up to 0.3.0 have neither, and those up to 0.4.0 have no `hide_after_ms`.
+        return {**body, **later, "hide_after_ms": body.get("hide_after_ms")}
 
     return Call("status", {"ready_ms": ready_ms}, read, extra_seconds=ready_seconds)
 

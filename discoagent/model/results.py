@@ -30,6 +30,7 @@ class StatusResult(TypedDict):
     cluster: str
     datacenter: str | None
     gateways: list[str]
+    hide_after_ms: int | None
     version: str
     wire: int
     ready: bool

@@ -3,6 +3,7 @@
 import json
 import shlex
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from jsonschema import Draft202012Validator
@@ -226,7 +227,9 @@ def test_stale(own_sites, say):
 
 def test_unreachable(own_sites, say, tmp_path):
     sites = own_sites(hide_after="4s")
-    out, source = tmp_path / "out", template(tmp_path, "db")
+    out, source = tmp_path / "out", str(tmp_path / "both.j2")
+    both = "{% for it in service('web') + service('db', dc='west') %}\n{{ it.port }}\n{% endfor %}"
+    Path(source).write_text(both, encoding="utf-8")
     with ExitStack() as stack:
         watching = stack.enter_context(started("watch", "db", "--dc", "west"))
 
@@ -252,6 +255,14 @@ def test_unreachable(own_sites, say, tmp_path):
         assert "stays as it is" in remark(rendering)
         assert "still waiting" in remark(waiting)
         assert not out.exists()
+        assert "west is still unreachable: its instances are left out" in remark(rendering)
+        wait_until(lambda: out.exists() and out.read_text() == "80\n")
+        with client(sites, "east") as east:
+            east.register("web", port=82, static=True)
+        wait_until(lambda: out.read_text() == "80\n82\n")
+        once = tmp_path / "once"
+        assert say(f"render {source} {once} --once --timeout 500ms").code == 5
+        assert not once.exists()
         sites["east"]["a"].stop()
         sites.start("east", "a")
         assert "went away" in remark(watching)
@@ -260,5 +271,4 @@ def test_unreachable(own_sites, say, tmp_path):
 
         assert event()[0] == "added"
         assert waiting.wait(ANSWER_SECONDS) == 0
-        wait_until(out.exists)
-        assert out.read_text() == DB
+        wait_until(lambda: out.read_text() == "80\n82\n5432\n")

@@ -32,12 +32,13 @@ class AgentStatus:
         keys: Callable[[], Sequence[ClusterKey | None]],
         state_error: Callable[[], str | None],
         counters: Mapping[str, Counters],
+        hide_after: Callable[[], float],
         datacenter: str | None = None,
     ) -> None:
         """`reported_down_by` returns the peers that consider this node down.
 
         `keys`: see `mesh.curve.Keys`. `state_error` returns the error because of which the state
-        directory cannot be written.
+        directory cannot be written. `hide_after` returns that setting of `[remote]`.
 
         `bound` and `socket` are the addresses on which it listens; `counters` has the counters of
         each part.
@@ -53,6 +54,7 @@ class AgentStatus:
         self._state_error = state_error
         self._counters = counters
         self._datacenter = datacenter
+        self._hide_after = hide_after
         self._began = driver.now()
 
     def hello(self) -> dict[str, Any]:
@@ -91,6 +93,7 @@ class AgentStatus:
             "state_error": self._state_error(),
             "datacenter": self._datacenter,
             "gateways": sorted(self._replica.gateways()),
+            "hide_after_ms": round(self._hide_after() * 1000),
             "members": members,
             "instances": instances,
             "counters": self._counted(),
