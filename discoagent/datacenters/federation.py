@@ -134,15 +134,22 @@ class Federation:
         if self.gateway is not None:
             self.gateway.exporter.follow(events, now)
 
-    def asked_by_agent(self, agent: ReplicaId, ask: Ask, now: float) -> None:
-        """Process an Ask from this mesh."""
+    def asked_by_agent(self, agent: ReplicaId, ask: Ask, now: float) -> bool:
+        """Process an Ask from this mesh; return False if this gateway has no room for it."""
         if self.gateway is None or not self.gateway.mesh.asked(agent, ask, now):
-            self._counters["ask", "dropped"] += 1
+            return self._dropped(ask)
+        return True
 
-    def asked_by_remote(self, asker: bytes, ask: Ask, now: float) -> None:
-        """Process an Ask from the WAN."""
+    def asked_by_remote(self, asker: bytes, ask: Ask, now: float) -> bool:
+        """Process an Ask from the WAN; return False if this gateway has no room for it."""
         if self.gateway is None or not self.gateway.wan.asked(asker, ask, now):
-            self._counters["ask", "dropped"] += 1
+            return self._dropped(ask)
+        return True
+
+    def _dropped(self, ask: Ask) -> bool:
+        """Count an Ask; return whether it is harmless: it is late, or a whole one will follow."""
+        self._counters["ask", "dropped"] += 1
+        return self.gateway is None or bool(ask.amends)
 
     def told_by_gateway(self, node: str, tell: Tell, now: float) -> list[Effect]:
         """Process the answer of a gateway of this mesh."""

@@ -69,7 +69,7 @@ class Gateway:
     def tell(self, answer: Answer, now: float, *, in_mesh: bool) -> Tell:
         """Return the message of an answer. Only the own mesh learns of the other datacenters."""
         ask, held, updates, refused, dated = answer
-        directory = self._remotes(now) if in_mesh and dated and ask.directory else None
+        directory = self.remotes(now) if in_mesh and dated and ask.directory else None
         digest = self.exporter.digest
         return Tell(ask.number, held, self._datacenter, digest, updates, refused, directory)
 
@@ -79,16 +79,17 @@ class Gateway:
         is_new = poll is not None and poll.heard == NEVER and now - poll.began < FIRST_WAIT
         return is_new and not self._role.link_error(*source)
 
-    def report_again(self) -> None:
-        """Send the directory to the agents that ask for it, without waiting for the next dates."""
-        self._listed_at = NEVER
-        self.mesh.hurry_directory()
-
-    def _remotes(self, now: float) -> tuple[Remote, ...]:
+    def remotes(self, now: float) -> tuple[Remote, ...]:
+        """Return the other datacenters as this gateway sees them."""
         if now != self._listed_at:  # the answers of one turn share the list
             self._listed_at = now
             self._directory = tuple(self._remote(name, now) for name in self._role.remotes)
         return self._directory
+
+    def report_again(self) -> None:
+        """Send the directory to the agents that ask for it, without waiting for the next dates."""
+        self._listed_at = NEVER
+        self.mesh.hurry_directory()
 
     def _remote(self, name: str, now: float) -> Remote:
         polls = {(name, it): self.importer.polls[name, it] for it in self._role.remotes[name]}

@@ -192,6 +192,7 @@ def tcp(socket: "zmq.Socket[bytes]", host: str, port: int | str) -> str:
 
 _BYTES_ACKED, _BYTES_RECEIVED = 120, 128  # their places in `struct tcp_info`, <linux/tcp.h>
 _LAST_ACK = 56  # `tcpi_last_ack_recv`, in milliseconds
+_REPEATED = 100  # `tcpi_total_retrans`
 _NO_ADDRESS = bytes(16)  # a sockaddr of the family AF_UNSPEC
 
 
@@ -237,6 +238,10 @@ class TcpConnection(NamedTuple):
         """Return whether the peer's kernel has sent an acknowledgement in the last seconds."""
         info = self.info(_LAST_ACK + 4)
         return bool(info) and struct.unpack_from("=I", info, _LAST_ACK)[0] <= seconds * 1000
+
+    def has_repeated(self) -> bool:
+        """Return whether the kernel has had to send a packet again."""
+        return any(self.info(_REPEATED + 4)[_REPEATED:])
 
     def _count_at(self, place: int) -> int | None:
         info = self.info(place + 8)

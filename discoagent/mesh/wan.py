@@ -23,6 +23,7 @@ from discoagent.mesh.sockets import new_context
 from discoagent.mesh.wan_link import WanLink
 from discoagent.mesh.wan_port import WanPort
 from discoagent.model.cluster_key import ClusterKey
+from discoagent.system.troubles import Troubles
 
 LOOK_INTERVAL = 0.1  # seconds between two looks at the kernel's counts of all connections
 LOOK_INTERVAL_EACH = 0.0005  # at least, for each connection; a look at one takes a hundredth
@@ -55,6 +56,7 @@ class WanSockets:
         self.counters: Counter[tuple[str, str]] = Counter()
         self.links: dict[Remote, WanLink] = {}
         self.port: WanPort | None = None
+        self._oversized = Troubles("gateway")
         self._on_tell = on_tell
         self._on_link = on_link
         self._node = NodeKey.new()  # no gateway is known by its key
@@ -97,7 +99,7 @@ class WanSockets:
         """Queue a frame for a remote gateway; it is dropped unless that is connected."""
         link = self.links.get((datacenter, address))
         if len(frame) > WAN_FRAME_BYTES_MAX:  # the peer would close the connection
-            self._count("wan-dealer", "oversize")
+            self._drop_oversized("wan-dealer", f"a question to {datacenter}", frame)
         elif link is None:
             self._count("wan-dealer", "no-link")
         else:
@@ -106,7 +108,7 @@ class WanSockets:
     def tell(self, asker: bytes, frame: bytes) -> None:
         """Queue a frame for an asker; it is dropped if that has gone, or does not read."""
         if len(frame) > WAN_FRAME_BYTES_MAX:
-            self._count("wan-router", "oversize")
+            self._drop_oversized("wan-router", "an answer to another datacenter", frame)
         elif self.port is None:
             self._count("wan-router", "unreachable")
         else:
@@ -120,6 +122,7 @@ class WanSockets:
     def close(self) -> None:
         """Close everything, unless that is done. Queued frames are dropped."""
         self._timer.cancel()
+        self._oversized.clear()
         while self.links:
             self.links.popitem()[1].close()
         if self.port is not None:
@@ -138,6 +141,11 @@ class WanSockets:
         up = {link.session: link for link in self.links.values() if link.session is not None}
         for session in flooding(up):
             up[session].end_flood()
+
+    def _drop_oversized(self, socket: str, what: str, frame: bytes) -> None:
+        self._count(socket, "oversize")
+        text = f"gateway: dropped {what}: it has {len(frame)} bytes, more than a frame may have"
+        self._oversized.report(socket, text, "that is a bug in discoagent; please report it")
 
     def _count(self, socket: str, reason: str) -> None:
         self.counters[socket, reason] += 1

@@ -6,11 +6,13 @@ at once, and the name is looked up beside them, because a cut may also cut off i
 
 TCP repeats lost data ever more slowly. So a connection that leaves a question unanswered is
 replaced, and an attempt is given up soon: then the link is back soon after a cut of any length.
+
+A handshake has only small packets. So if one connection after another shakes hands without a loss
+and then brings no answer, the path probably drops large packets.
 """
 
 import asyncio
 import enum
-import logging
 import os
 import random
 import time
@@ -38,7 +40,9 @@ from discoagent.mesh.sockets import (
     round_trip,
     tcp,
 )
+from discoagent.mesh.wan_faults import INVALID, LARGE_LOST, OTHER_KEY, TOO_FAST, remedy_for
 from discoagent.model.cluster_key import ClusterKey
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 from discoagent.wire.fields import WireError
 
 CONNECT_SECONDS = 1.6  # the kernel repeats a SYN after 1 s, and some kernels next after 3 s
@@ -47,10 +51,8 @@ HANDSHAKE_ROUND_TRIPS = 3
 SILENCE_SECONDS = 3.0  # after a question, which a gateway answers within 1 s
 SLOWEST = 64 * 1024  # bytes a second: a large question gets more time
 PAUSE_MIN, PAUSE_MAX = 0.05, 1.0  # seconds from one attempt to the next; it doubles
+MUTE_CONNECTIONS = 2  # in a row, after which the MTU is named
 NO_ANSWER = "does not answer"
-INVALID = "invalid"  # stands for all warnings of invalid messages
-
-_log = logging.getLogger("discoagent")
 
 
 class _Outcome(enum.Enum):
@@ -126,6 +128,7 @@ class _Session(Inflow):
         self.began = time.monotonic()
         self.due: float | None = None  # when the next bytes must have arrived
         self.patience = SILENCE_SECONDS
+        self.began_well = not dealer.connection.has_repeated()
 
 
 class WanLink:
@@ -166,7 +169,11 @@ class WanLink:
         self._dealers: set[_Dealer] = set()  # of the attempts
         self.session: _Session | None = None
         self._pause = 0.0
-        self._logged: set[str] = set()  # since a connection last proved to work
+        self._mute = 0  # connections in a row that began well, and brought no answer
+        # `doctor` has `error` by the directory, on each agent of the mesh.
+        self._failures = Troubles(None, lasts=UNTIL_ENDED)
+        self._failing: dict[str, None] = {}  # their keys, since a connection last proved to work
+        self._dropped = Troubles(f"datacenter {datacenter}")
         self._begin()
 
     def ask(self, frame: bytes) -> None:
@@ -180,7 +187,7 @@ class WanLink:
             session.due = time.monotonic() + session.patience
         try:
             session.dealer.socket.send(frame, zmq.NOBLOCK)
-        except zmq.Again:
+        except zmq.Again:  # then no answer comes, and `look` reports that
             self._count("full")
         session.drain.arm_if_readable()
 
@@ -209,18 +216,21 @@ class WanLink:
             session.due = now + session.patience  # a large answer is arriving
         elif session.due is not None and now > session.due and not session.drain.arm_if_readable():
             self._count("silent")
-            self._restart(NO_ANSWER)
-            self._warn(self.error)
+            if self._mute < MUTE_CONNECTIONS:
+                self._mute = self._mute + 1 if session.began_well and not session.proven else 0
+            self._restart(LARGE_LOST if self._mute >= MUTE_CONNECTIONS else NO_ANSWER)
+            self._warn()
 
-    def end_flood(self, reason: str = "flood", text: str = "sends too fast") -> None:
+    def end_flood(self, reason: str = "flood", text: str = TOO_FAST) -> None:
         """Replace the connection, and drop what it has sent."""
         self._count(reason)
         self._restart(text)
-        self._warn(self.error)
+        self._warn()
 
     def close(self) -> None:
         """Close the connection, and end all attempts."""
         self._stop()
+        self._dropped.clear()
 
     # ---- connecting
 
@@ -262,7 +272,7 @@ class WanLink:
                 self._count("lookup")
                 if not self._addresses:
                     self.error = f"{self._endpoint} is an unknown name: {error}"
-                    self._warn(self.error)
+                    self._warn()
             else:
                 for address in set(self._addresses) - set(found):
                     self._tasks.pop(address).cancel()
@@ -316,11 +326,14 @@ class WanLink:
         self._stop()
         self._keys.sort(key=lambda it: it != dealer.key)
         self._refusing.clear()
-        self.session, self.error = _Session(dealer, self._take), ""
+        self.session = _Session(dealer, self._take)
+        if self._mute < MUTE_CONNECTIONS:  # else only an answer shows that the link works
+            self.error = ""
         self._on_link()
 
     async def _explain(self, address: Endpoint, outcome: _Outcome, *, again: bool) -> None:
         """Find out why an attempt failed. `again`: the peer hung up at the last one, too."""
+        self._mute = 0
         if outcome is _Outcome.SILENT:
             self._failed(address, NO_ANSWER)
         elif outcome is _Outcome.BARRED:
@@ -330,19 +343,31 @@ class WanLink:
         elif again:  # once, a gateway may have ended or changed its key
             keys = ", ".join(sorted(key.fingerprint for key in self._keys))
             self._refusing.add(address)
-            self.error = f"{self._endpoint} has another WAN key: it accepts none of ours ({keys})"
-            self._warn(self.error)
+            self.error = f"{self._endpoint} {OTHER_KEY}: it accepts none of ours ({keys})"
+            self._warn()
 
     def _failed(self, address: Endpoint, reason: str) -> None:
         self._refusing.discard(address)
         if not self._refusing:  # which says more than the failure of another address
             self.error = f"{self._endpoint} {reason}"
-            self._warn(self.error)
+            self._warn()
 
-    def _warn(self, text: str, kind: str = "") -> None:
-        if (kind or text) not in self._logged:
-            self._logged.add(kind or text)
-            _log.warning("datacenter %s: %s", self._datacenter, text)
+    def _warn(self) -> None:
+        self._failing[self.error] = None
+        text = f"datacenter {self._datacenter}: {self.error}"
+        self._failures.report(self.error, text, remedy_for(self.error))
+
+    def _end_failures(self) -> None:
+        text = f"datacenter {self._datacenter}: {self._endpoint} answers"
+        for key in self._failing:
+            self._failures.end(key, text)
+            text = ""  # one line for all
+        self._failing.clear()
+
+    def _drop(self, reason: str, text: str, remedy: str) -> None:
+        self._count(reason)
+        text = f"datacenter {self._datacenter}: {self._endpoint} {text}"
+        self._dropped.report(reason, text, remedy)
 
     # ---- receiving
 
@@ -357,19 +382,18 @@ class WanLink:
         elif session.rates.allows(None, cost_of(len(frame)), time.monotonic()):
             self._deliver(session, frame.bytes)
         else:
-            self._count("rate")
+            self._drop("rate", "sends too many answers: some are dropped", remedy_for(TOO_FAST))
 
     def _deliver(self, session: _Session, frame: bytes) -> None:
         try:
             self._on_tell(frame)
         except WireError as error:
-            self._count(error.reason)
-            self._warn(f"{self._endpoint} sends an invalid message ({error})", INVALID)
+            self._mute, self.error = 0, f"{self._endpoint} {INVALID}"
+            self._drop(error.reason, f"{INVALID} ({error})", remedy_for(INVALID))
             return
-        session.proven = True
-        if self._logged - {INVALID} and time.monotonic() - session.began > PAUSE_MAX:
-            self._logged &= {INVALID}
-            _log.info("datacenter %s: %s answers", self._datacenter, self._endpoint)
+        session.proven, self._mute, self.error = True, 0, ""
+        if self._failing and time.monotonic() - session.began > PAUSE_MAX:
+            self._end_failures()
 
 
 def _doubled(pause: float) -> float:

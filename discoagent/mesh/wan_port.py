@@ -9,7 +9,6 @@ its host gets no new connection. If they pile up nevertheless, the ROUTER is rep
 """
 
 import contextlib
-import logging
 import resource
 import time
 from collections import defaultdict
@@ -18,13 +17,14 @@ from collections.abc import Callable
 import zmq
 
 from discoagent.endpoints import Endpoint
-from discoagent.mesh.curve import Authenticator
+from discoagent.mesh.curve import WRONG_KEY, Authenticator
 from discoagent.mesh.inflow import FRAMES_PER_SECOND, Inflow, cost_of, flooding
 from discoagent.mesh.listeners import lend, listen_alone
 from discoagent.mesh.quotas import Rates, UnreadAnswers, network
 from discoagent.mesh.sockets import (
     ACCEPTED,
     HANDSHAKE_FAILED,
+    LINK_DOWN,
     Drain,
     Monitor,
     TcpConnection,
@@ -34,8 +34,10 @@ from discoagent.mesh.sockets import (
     send_routed,
 )
 from discoagent.mesh.turns import Turns
+from discoagent.mesh.wan_faults import INVALID, OTHER_KEY, remedy_for
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.quota import Quota
+from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
 
 STRANGERS_MAX = 256  # each may make libzmq hold a frame
@@ -47,9 +49,8 @@ SILENT_ASKER_SECONDS = 20.0  # without a valid message; a gateway asks at least 
 UNREAD_TELLS_BYTES_MAX = 64 * 1024 * 1024  # of the answers to all askers
 ABANDONED_BYTES_MAX = 128 * 1024 * 1024  # the backlogs of ended connections
 ACCEPT_TURN = 0.005  # seconds: libzmq accepts by itself, and the limits must keep up with it
-HOSTS_LOGGED_MAX = 256
-
-_log = logging.getLogger("discoagent")
+WRONG_KEY_SECONDS = 2.0  # of failed handshakes; in a rotation a gateway tries its next key at once
+UNKNOWN_HOST = "if that host is no gateway of yours, block it in the firewall"
 
 
 class _Caller(Inflow):
@@ -95,7 +96,9 @@ class WanPort:
         self._barred: set[bytes] = set()  # hosts; the authenticator's thread reads it
         self._abandoned = 0  # bytes, since the ROUTER was last empty
         self._piled_up = False  # they were too many at the last look, and still wait
-        self._logged: set[tuple[bytes, str]] = set()
+        self._refusals = Troubles("gateway")
+        self._failure = 0  # of a handshake; the end of its connection is the next event
+        self._wrong: dict[bytes, tuple[float, float]] = {}  # by host: its first and last wrong key
         self._listener = listen_alone(listen, "gateway.listen")
         self.bound = Endpoint(*self._listener.getsockname()[:2])
         try:
@@ -124,9 +127,11 @@ class WanPort:
         if caller is None:
             self._count("unreachable")
         elif not self._unread.allows(caller.connection, len(frame)):
-            self._count("unread")
+            self._drop_answer(caller, "unread")
         else:
-            if failure := send_routed(self._router, name, frame):
+            if (failure := send_routed(self._router, name, frame)) == "full":
+                self._drop_answer(caller, failure)
+            elif failure:
                 self._count(failure)
             self._drain.arm_if_readable()
 
@@ -152,12 +157,19 @@ class WanPort:
         for part in (self._monitor, self._drain, self._router, self._turns):
             part.close()
         self._listener.close()
+        self._refusals.clear()
+
+    def _drop_answer(self, caller: _Caller, reason: str) -> None:
+        self._count(reason)
+        text = f"gateway: dropped an answer to {caller.connection.peer[0]}, which reads too slowly"
+        remedy = "check the load of that gateway, and the bandwidth of the WAN"
+        self._refusals.report((caller.host, "unread"), text, remedy)
 
     def _open(self) -> None:
         router = new_wan_router(self._context)
         with contextlib.ExitStack() as undo:
             undo.callback(router.close)
-            events = ACCEPTED | HANDSHAKE_FAILED
+            events = ACCEPTED | HANDSHAKE_FAILED | LINK_DOWN
             monitor = Monitor(self._context, router, events, self._on_event, ACCEPT_TURN)
             undo.callback(monitor.close)
             lend(self._listener, router, self._key)
@@ -170,8 +182,10 @@ class WanPort:
         former = (self._monitor, self._drain, self._router)
         try:
             self._open()
-        except (OSError, zmq.ZMQError):  # the next look tries again
+        except (OSError, zmq.ZMQError) as error:  # the next look tries again
             self._count("descriptors")
+            text = f"gateway: cannot free the messages of ended connections: {error}"
+            self._refusals.report("descriptors", text, "raise LimitNOFILE= in the unit")
             return
         for part in former:
             part.close()
@@ -182,11 +196,29 @@ class WanPort:
     def _admits(self, address: str) -> bool:
         return not self._barred or network(address) not in self._barred
 
-    def _on_event(self, event: int, descriptor: int, _: str) -> None:
+    def _on_event(self, event: int, value: int, _: str) -> None:
         if event & ACCEPTED:
-            self._caller_at(descriptor)
+            self._caller_at(value)
+        elif event & LINK_DOWN:
+            if self._failure == WRONG_KEY and (caller := self._callers.get(value)) is not None:
+                self._note_wrong_key(caller)
+            self._failure = 0
         else:
             self._count("handshake")
+            self._failure = value
+
+    def _note_wrong_key(self, caller: _Caller) -> None:
+        """Report a host that has tried for a while, and never with our key."""
+        now = time.monotonic()
+        first, last = self._wrong.pop(caller.host, (now, now))
+        if now - last > SILENT_ASKER_SECONDS:
+            first = now
+        if len(self._wrong) >= STRANGERS_MAX:
+            del self._wrong[next(iter(self._wrong))]
+        self._wrong[caller.host] = first, now
+        if now - first >= WRONG_KEY_SECONDS:
+            text = f"its WAN key is not ours ({self._key.fingerprint})"
+            self._warn(caller, "key", text, remedy_for(OTHER_KEY))
 
     def _caller_at(self, descriptor: int) -> _Caller | None:
         """Return the open connection with this descriptor, which may be new."""
@@ -207,14 +239,21 @@ class WanPort:
     def _make_room(self, host: bytes) -> None:
         """End a stranger, if a further one of this host would be too many."""
         if len(self._strangers.get(host, ())) >= STRANGERS_PER_HOST_MAX:
-            self._end(self._strangers[host][0], "refused")
+            oldest = self._strangers[host][0]
         elif len(self._callers) - self._quota.taken >= self._strangers_max:
-            self._end(max(self._strangers.values(), key=len)[0], "refused")
+            oldest = max(self._strangers.values(), key=len)[0]
+        else:
+            return
+        if oldest.look():  # else it has ended by itself, as the probe of a port does
+            self._warn(oldest, "strangers", "it holds too many connections that ask nothing")
+        self._end(oldest, "refused")
 
     def _prove(self, caller: _Caller) -> None:
         """Count a stranger as an asker, or end it if its host has too many."""
         if self._quota.take(caller.host):
             self._remove_stranger(caller)
+            self._wrong.pop(caller.host, None)
+            self._refusals.end((caller.host, "key"))
             caller.proven = True
         else:
             self._end(caller, "refused")
@@ -245,11 +284,10 @@ class WanPort:
         self._barred.add(caller.host)
         self._warn(caller, reason, text)
 
-    def _warn(self, caller: _Caller, reason: str, text: str) -> None:
-        """Log each kind of fault once for each host."""
-        if (caller.host, reason) not in self._logged and len(self._logged) < HOSTS_LOGGED_MAX:
-            self._logged.add((caller.host, reason))
-            _log.warning("gateway: refused %s: %s", caller.connection.peer[0], text)
+    def _warn(self, caller: _Caller, reason: str, text: str, remedy: str = "") -> None:
+        text = f"gateway: refused {caller.connection.peer[0]}: {text}"
+        remedy = f"{remedy}; {UNKNOWN_HOST}" if remedy else UNKNOWN_HOST
+        self._refusals.report((caller.host, reason), text, remedy)
 
     # ---- messages
 
@@ -275,6 +313,7 @@ class WanPort:
             self._bar(caller, "flood", "it sends faster than this gateway reads")
         elif not self._offer(caller, first.bytes, frame.bytes):
             self._count("rate")
+            self._warn(caller, "rate", "it asks too often, so some questions are dropped")
 
     def _offer(self, caller: _Caller, name: bytes, frame: bytes) -> bool:
         if not caller.name:
@@ -289,7 +328,7 @@ class WanPort:
             self._on_ask(caller.name, frame)
         except WireError as error:
             self._count(error.reason)
-            self._warn(caller, "invalid", f"an invalid message ({error})")
+            self._warn(caller, "invalid", f"an invalid message ({error})", remedy_for(INVALID))
             return
         caller.heard_at = time.monotonic()
         if not caller.proven:

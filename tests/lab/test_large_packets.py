@@ -1,10 +1,16 @@
 """A path that drops large packets is named, and one that is only slow or lossy is not."""
 
+import contextlib
 import time
+from pathlib import Path
 
 import pytest
 
+from discoagent import DatacenterUnreachable
+from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.lab.cluster import Cluster, now
+from tests.lab.netlab import NetLab
+from tests.lab.sites import CONFIG, WAN_KEY
 from tests.lab.test_doctor import examined
 from tests.lab.waiting import until, watched
 
@@ -69,6 +75,40 @@ def test_both_ends_and_a_newcomer_name_the_mtu():
         until(lambda: lines(h1, "the changes of h3 arrive again"), "the end on h1")
         until(lambda: lines(h3, "h1 no longer asks in vain"), "the end on h3")
         until(lambda: not any(not_ok(cluster, it) for it in (1, 3, 4)), "no findings")
+
+
+def test_on_the_wan_the_mtu_is_named_instead_of_the_key():
+    gateways = {
+        "west": f'listen = "{NetLab.ipv4(1)}:7802"\nexport = ["*"]',
+        "east": f'remote = [{{name = "west", addresses = ["{NetLab.ipv4(1)}:7802"]}}]',
+    }
+    with Cluster(2) as cluster:
+        lab, key, (west, east) = cluster.lab, ClusterKey.new(), cluster.hosts
+        for host, (name, gateway) in zip(cluster.hosts, gateways.items(), strict=True):
+            write_new(Path(lab.path(host.number, WAN_KEY)), key)
+            text = f'datacenter = "{name}"\n[gateway]\nkey_file = "{WAN_KEY}"\n{gateway}'
+            Path(lab.path(host.number, CONFIG)).write_text(text, encoding="ascii")
+            host.start([], "--config", CONFIG)
+            until(host.is_ready, f"{name} to be ready")
+        west.disco.register("web", static=True)
+
+        def listed():
+            with contextlib.suppress(DatacenterUnreachable):
+                return east.disco.list(dc="west")
+
+        until(listed, "east to read west")
+        lab.drop_large(1)
+        west.disco.register("large", tags=TAGS, static=True)
+
+        until(lambda: lines(east, "MTU"), "a warning", NAMED_WITHIN)
+        found = not_ok(cluster, 2)
+        (problem,) = (it for it in found if it["state"] == "problem")
+        assert (problem["subject"], "MTU" in problem["advice"]) == ("datacenter west", True)
+        assert "WAN key" not in f"{found} {east.agent.lines}"
+
+        lab.heal()
+        until(lambda: len(listed() or ()) == 2, "the large instance")
+        until(lambda: lines(east, ":7802 answers"), "the end in the log")
 
 
 def test_a_slow_a_lossy_and_a_stopped_peer_are_not_told_to_check_the_mtu():

@@ -12,6 +12,7 @@ from discoagent import endpoints
 from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
+from discoagent.mesh.wan_faults import remedy_for
 from tests.mesh.gateways import KEY, OTHER_KEY, Gateway, Relay
 from tests.mesh.peers import Peer, needs_ipv6, no_descriptor_left, peers, run, until
 
@@ -93,9 +94,13 @@ async def test_each_failure_has_its_reason_and_is_logged_once(caplog):
             attempts = proxy.accepted
             await until(lambda: proxy.accepted > attempts + 2)
 
-            assert sorted(warnings(caplog)) == sorted(
-                f"datacenter west: {east.error('west', at)}" for at in reasons
-            )
+            await until(lambda: "its WAN key is not ours" in caplog.text)
+
+            errors = [east.error("west", at) for at in reasons]
+            *of_links, of_port = sorted(warnings(caplog))
+            assert of_links == sorted(f"datacenter west: {it}; {remedy_for(it)}" for it in errors)
+            assert of_port.startswith("gateway: refused 127.0.0.1: its WAN key is not ours")
+            assert ["WAN key" in remedy_for(it) for it in errors] == [True] + [False] * 4
             assert stranger.asked == []
 
 
@@ -145,6 +150,26 @@ async def test_a_silent_cut(delay):
             await asking
 
             assert east.counters["wan-dealer", "silent"] == 1
+
+
+@run
+async def test_handshakes_without_answers_name_the_mtu(monkeypatch, caplog):
+    monkeypatch.setattr("discoagent.mesh.wan_link.SILENCE_SECONDS", 0.2)
+    monkeypatch.setattr("discoagent.mesh.wan_link.PAUSE_MAX", 0.0)
+    caplog.set_level(logging.INFO, "discoagent")
+    with Gateway() as east, Gateway() as west:
+        west.tell = lambda *_: None
+        east.read(west.address)
+        asking = asyncio.ensure_future(east.echo(west.address))
+        await until(lambda: len(east.linked) > 4)
+        assert "MTU" in remedy_for(east.error("west", west.address))
+        assert ["MTU" in it for it in warnings(caplog)] == [False, True]
+
+        del west.tell
+        await asking
+
+        assert east.error("west", west.address) == ""
+        assert caplog.messages[2:] == [f"datacenter west: {west.address} answers"]
 
 
 @run

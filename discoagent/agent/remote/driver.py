@@ -1,7 +1,6 @@
 """The federation's driver: its clock and ticks, its two kinds of sockets, and those who wait."""
 
 import asyncio
-import logging
 import secrets
 import time
 from collections import Counter
@@ -12,6 +11,7 @@ from discoagent.agent.driver import Driver, PushPace
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.local_api.replies import Readiness
 from discoagent.agent.peers.payload_validation import check_cause, check_entries, check_host
+from discoagent.agent.remote.trouble_log import TroubleLog
 from discoagent.config.datacenters import GatewaySettings, RemoteSettings
 from discoagent.core.effects import Answer, EntryEvent, PollReceived, Send
 from discoagent.core.messages import PackedAsk, PackedTell
@@ -41,8 +41,6 @@ FLUSH_SECONDS_MIN = 0.000_5  # so that Asks leave most of a gateway's `node_mess
 FLUSH_SECONDS_MAX = 0.003  # before other work gets a turn
 WAITING_MAX = 4_096
 
-_log = logging.getLogger("discoagent")
-
 
 class Waiter(NamedTuple):
     """A request that goes on once `ready` returns true for the time."""
@@ -69,6 +67,7 @@ class FederationDriver:
         self.replica = driver.replica
         self.now = driver.now
         self.settings = RemoteSettings()
+        self.troubles = TroubleLog(self.federation, self.now)
         self._driver = driver
         self._readiness = readiness
         self._watches = watches
@@ -107,6 +106,7 @@ class FederationDriver:
             if handle is not None:
                 handle.cancel()
         self._waiting.clear()
+        self.troubles.close()
         self._close_wan()
 
     # ---- for requests
@@ -127,6 +127,7 @@ class FederationDriver:
             self._waiting.append(Waiter(ready, then))
         else:
             text = f"dc: {WAITING_MAX} requests wait for other datacenters; try again"
+            self.troubles.too_many_requests(WAITING_MAX)
             raise InvalidRequest(text, kind="limit", field="dc")
 
     def _continue(self) -> None:
@@ -149,7 +150,8 @@ class FederationDriver:
         frame, sender = effect.message.frame, effect.sender
         try:
             if type(effect.message) is PackedAsk:
-                self.federation.asked_by_agent(sender, codec.decode_ask(frame), self.now())
+                if not self.federation.asked_by_agent(sender, codec.decode_ask(frame), self.now()):
+                    self.troubles.no_room_for_ask(sender.node)
             else:
                 changed = self.federation.told_by_gateway(sender.node, _valid(frame), self.now())
                 self._at_once(self._run, changed)
@@ -159,7 +161,8 @@ class FederationDriver:
         self._flush_soon(force=bool(self._waiting))
 
     def _asked_on_wan(self, asker: bytes, frame: bytes) -> None:
-        self.federation.asked_by_remote(asker, codec.decode_ask(frame), self.now())
+        if not self.federation.asked_by_remote(asker, codec.decode_ask(frame), self.now()):
+            self.troubles.no_room_for_ask("another datacenter")
         self._flush_soon()
 
     def _told_on_wan(self, datacenter: str, address: str, frame: bytes) -> None:
@@ -196,6 +199,7 @@ class FederationDriver:
             for what, number in self._wan.counters.items():
                 self._counters[what] = number
         idle = self.federation.idle(now) and not self._waiting
+        self.troubles.check(now, at_once=idle)
         self._ticker = None if idle else self._loop.call_later(TICK, self._tick)
         self._flush_soon()
 
@@ -228,16 +232,17 @@ class FederationDriver:
                 case AskGateway(endpoint, ask):
                     self._driver.run([Send((endpoint,), PackedAsk(codec.encode_ask(ask)))])
                 case TellAgent(agent, tell):
+                    self.troubles.answered(tell)
                     self._driver.run([Answer(agent, PackedTell(codec.encode_tell(tell)))])
                 case AskRemote(datacenter, address, ask):
                     assert self._wan is not None
                     self._wan.ask(datacenter, address, codec.encode_ask(ask))
                 case TellRemote(asker, tell):
+                    self.troubles.answered(tell)
                     assert self._wan is not None
                     self._wan.tell(asker, codec.encode_tell(tell))
-                case TooLarge((datacenter, kind, name)):
-                    text = "the view of %s %s in %s does not fit into limits.memory: dropped"
-                    _log.warning(text, kind.name.lower(), name or "*", datacenter)
+                case TooLarge(view):
+                    self.troubles.too_large(view)
 
 
 def _valid(frame: bytes) -> Tell:

@@ -11,6 +11,7 @@ from discoagent.datacenters.federation import Federation
 from discoagent.datacenters.importer import Poll
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import DatacenterUnreachable, DiscoError, InvalidRequest
+from discoagent.mesh.wan_faults import remedy_for
 
 NO_GATEWAY = "no gateway of this datacenter answers"
 NAMED_MAX = 20
@@ -58,7 +59,6 @@ def error_of(view: View, federation: Federation, now: float) -> DiscoError:
     """Return the error for a view that cannot be read."""
     dc, kind, name = view.key
     condition = view.condition(now)
-    listed = {it.name: it for it in _listed(federation, now)}
     if condition is Condition.LIMIT:
         what = name or ("all services" if kind is Kind.SERVICE else "all topics")
         where = "this agent's limits.memory" if view.failed(now) else "the limits of the gateways"
@@ -67,14 +67,21 @@ def error_of(view: View, federation: Federation, now: float) -> DiscoError:
         return InvalidRequest(text, kind="limit", field="dc")
     if condition is Condition.UNKNOWN:
         return InvalidRequest(_unknown(dc, federation, now), kind="unknown-datacenter", field="dc")
-    if not answering(federation, now):
-        reason = NO_GATEWAY
-    elif view.in_transfer:
-        reason = "its entries are still being fetched"
-    else:
-        reason = (dc in listed and listed[dc].error) or "its gateways have no current data yet"
+    reason, _ = why_outdated(view, federation, now)
     since = "" if view.date == NEVER else f" for {now - view.date:.0f} s"
     return DatacenterUnreachable(f"datacenter {dc} is unreachable{since}: {reason}")
+
+
+def why_outdated(view: View, federation: Federation, now: float) -> tuple[str, str]:
+    """Return why a view is not fresh, and the remedy."""
+    dc = view.key.datacenter
+    if not answering(federation, now):
+        return NO_GATEWAY, "check that the agents of the gateways run, and can be reached"
+    if view.in_transfer:
+        return "its entries are still being fetched", "if that lasts, ask for single names"
+    if error := next((it.error for it in federation.directory.listed() if it.name == dc), ""):
+        return error, remedy_for(error)
+    return "its gateways have no current data yet", f"run `discoctl doctor` on the gateways of {dc}"
 
 
 def _unknown(dc: str, federation: Federation, now: float) -> str:
@@ -127,7 +134,7 @@ def _of_gateways(own: str, gateways: Collection[str], polls: dict[str, Poll]) ->
 
 
 def _of_remote(it: Listed, state: str) -> Finding:
-    subject, advice = f"datacenter {it.name}", "compare [gateway] and the WAN key on both sides"
+    subject, advice = f"datacenter {it.name}", remedy_for(it.error)
     if state != "reachable":
         return Finding(subject, State.PROBLEM, f"{state}: {it.error or 'no answer'}", advice)
     if it.error:

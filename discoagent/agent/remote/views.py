@@ -36,6 +36,7 @@ class Views:
         for key in keys:
             if (view := self._shelf.pin(key, now)) is None:
                 self.unpin(views)
+                self._driver.troubles.too_many_views()
                 raise InvalidRequest(
                     f"dc: this agent's clients use {VIEWS_MAX} views of other datacenters, the "
                     "maximum: end some watches, or ask for all services at once",

@@ -233,7 +233,7 @@ class Agent(Host):
 
         self._from_wan(told)
 
-    def _from_wan(self, handle: Callable[[Federation], None]) -> None:
+    def _from_wan(self, handle: Callable[[Federation], object]) -> None:
         def turn() -> None:
             assert self.federation is not None
             handle(self.federation)

@@ -156,6 +156,8 @@ def test_a_view_that_does_not_fit_fails_alone():
 
             assert len(east.list("web", dc="west")) == 1
             assert east.ask("status")["counters"]["remote.view.too-large"] == 1
+        text = "the view of service large in west does not fit into limits.memory: dropped"
+        assert findings(sites["east"]["small"])["views", text] == "warning"
         assert (
             findings(sites["east"]["small"])[
                 "gateways", "g1 is the only gateway: without it no datacenter can be read"
