@@ -11,9 +11,6 @@ from typing import Generic, TypeVar
 
 H = TypeVar("H", bound=Hashable)
 
-LOG_EVERY = 60.0  # seconds between two log lines on refusals of one holder
-HOLDERS_LOGGED_MAX = 1_000
-
 
 class Quota(Generic[H]):
     """A resource of `total` units, of which each holder gets at most `each`."""
@@ -23,7 +20,6 @@ class Quota(Generic[H]):
         self.each = total if each is None else each
         self.taken = 0
         self._held: Counter[H] = Counter()
-        self._refused: dict[H, tuple[float, int]] = {}
 
     def held(self, holder: H) -> int:
         """Return the number of units that a holder has."""
@@ -50,13 +46,3 @@ class Quota(Generic[H]):
     def give_back(self, holder: H, amount: int = 1) -> None:
         """Release units of the holder."""
         self.add(holder, -amount)
-
-    def refusals_to_log(self, holder: H, now: float) -> int:
-        """Count a refusal; return the number to log, or 0 within a minute of the last log line."""
-        logged_at, count = self._refused.pop(holder, (-LOG_EVERY, 0))
-        count += 1
-        due = now - logged_at >= LOG_EVERY
-        if len(self._refused) >= HOLDERS_LOGGED_MAX:
-            del self._refused[next(iter(self._refused))]
-        self._refused[holder] = (now, 0) if due else (logged_at, count)
-        return count if due else 0

@@ -1,6 +1,5 @@
 """The API server: each request is parsed, executed or refused, and answered."""
 
-import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, Protocol
@@ -15,6 +14,7 @@ from discoagent.agent.host.user_names import NamesUnknownError
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.queries import EntryQueries, Queries, Scope, pages_of
+from discoagent.agent.local_api.refusals import RefusalLog
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading
 from discoagent.agent.local_api.rows import Row
 from discoagent.agent.operator.log_stream import LogStreams
@@ -34,8 +34,6 @@ Query = (
     | operations.PresenceCall
     | operations.TopicsCall
 )
-
-_log = logging.getLogger("discoagent")
 
 
 class Agent(Protocol):
@@ -86,6 +84,7 @@ class ApiServer:
         self._monitors = monitors
         self._replication = replication
         self._datacenters = datacenters
+        self.refusals = RefusalLog()
         self._done: dict[type, Callable[[Caller, Any], None]] = {
             operations.HelloCall: self._hello,
             operations.ListCall: self._list,
@@ -125,7 +124,7 @@ class ApiServer:
         except protocol.Malformed as error:
             self._send(name, protocol.failed(error.number, error))
             return
-        caller = Caller(name, request.number, asker)
+        caller = Caller(name, request.number, asker, request)
         self._attempt(caller, self._execute, caller, request)
 
     def _execute(self, caller: Caller, request: protocol.Request) -> None:
@@ -140,8 +139,10 @@ class ApiServer:
         if isinstance(error, AssertionError):
             raise error
         error = no_descriptor(error) or error
-        if not isinstance(error, DiscoError):
-            _log.error("internal error in a request of pid %s", caller.asker.pid, exc_info=error)
+        if isinstance(error, DiscoError):
+            self.refusals.refused(caller, error)
+        else:
+            self.refusals.bug(caller, error)
             error = DiscoError(f"internal error of the agent: {error!r}")
         return protocol.failed(caller.number, error)
 

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.api.socket_path import daemon_path
 from discoagent.config.settings import DOORS
+from discoagent.system.troubles import Troubles
 
 _log = logging.getLogger("discoagent")
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.2, 5.0  # before the next start; doubled each time
@@ -79,6 +80,7 @@ async def _run(
     """Run a door again and again, until this is cancelled or its exit code is final."""
     loop = asyncio.get_running_loop()
     pause = PAUSE_SECONDS
+    endings = Troubles(None)  # `doctor` asks the door itself
     while True:
         began = loop.time()
         try:
@@ -92,7 +94,7 @@ async def _run(
                 return
         if loop.time() - began > STEADY_SECONDS:
             pause = PAUSE_SECONDS
-        _log.warning("discoagent-%s %s; next start in %g s", table, ending, pause)
+        endings.report(ending, f"discoagent-{table} {ending}", f"next start in {pause:g} s")
         await asyncio.sleep(pause)
         pause = min(pause * 2, PAUSE_SECONDS_MAX)
 

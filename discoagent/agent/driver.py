@@ -135,8 +135,9 @@ class Driver:
                 handle.cancel()
         self._answer()
         if self._persistence is not None:
-            self._persistence.release()
+            self._persistence.close()
             self._persistence = None
+        self.log.close()
 
     # ---- this node's entries
 

@@ -1,20 +1,14 @@
-"""The log of what the replica does: its effects, and the budgets that nodes exceed.
+"""The log of what the replica does: its effects, and the peers and messages that are refused.
 
 Each effect is logged once, with an appropriate level. A faulty peer may cause thousands of errors a
-second, under many names. Repeated errors are logged as warnings the first, the tenth, the hundredth
-time and so on. All peers together get at most LINES_AT_ONCE such lines at a time, and then one in
-SECONDS_A_LINE. The rest is logged as debug.
-
-An exceeded budget is logged at most once a minute, with the number. For the states of peers, see
-`state_log`.
+second, under many names, so these are `Troubles`. For the states of peers, see `state_log`.
 """
 
 import logging
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, assert_never
+from collections.abc import Callable
+from typing import assert_never
 
-from discoagent.agent.state_log import SUMMARY_INTERVAL, StateLog
+from discoagent.agent.state_log import StateLog
 from discoagent.core.digest import fingerprint
 from discoagent.core.effects import (
     Answer,
@@ -38,48 +32,30 @@ from discoagent.core.effects import (
     Send,
     StateChanged,
 )
-from discoagent.core.limits import Budgets
-from discoagent.quota import Quota
+from discoagent.core.messages import RefusalKind
+from discoagent.system.troubles import CURRENT_SECONDS, Troubles
 from discoagent.wire.fields import WireError
 
-NOTED_MAX = 1_000
-LINES_AT_ONCE, SECONDS_A_LINE = 20, 10.0
+PROBLEM_SECONDS = 600.0  # for which a refusal is a problem, unless the peer welcomes this agent
+
+# By the subject of the finding.
+REMEDIES = {
+    "cluster": "set the same `cluster` for both, or remove the address from `join`",
+    "version": "upgrade the older agent",
+    "key": "put the same key into the `key_file` of both hosts; if that host is unknown, block it "
+    "in the firewall",
+    "name": "set another `node` for one of the agents, or stop it",
+}
+_SUBJECTS = {RefusalKind.CLUSTER: "cluster", RefusalKind.WIRE: "version"}  # the others: "name"
+_NODE_KEY_REMEDY = (
+    "see which agent uses the name; if the node was reinstalled, run `discoctl forget NODE`"
+)
+_NONSENSE_REMEDY = (
+    "if an agent runs there, upgrade the older of the two; otherwise block that host in the "
+    "firewall"
+)
 
 _log = logging.getLogger("discoagent")
-BUDGET_INTERVAL = 60.0  # seconds between two lines about one budget
-
-BUDGETS: Mapping[object, str] = {
-    "reported-in-vain": "other nodes report more than {0.reported_nodes} nodes that have never "
-    "answered this agent (limits.reported_nodes): dropped %d of them; further reported "
-    "nodes have to wait",
-    "quarantined": "a node has more than {0.node_entries} entries or {0.node_bytes} bytes, or "
-    "too large a share of the {0.memory} bytes for all nodes (limits.node_entries, "
-    "node_bytes, memory): its changes are ignored; see QUARANTINED in `discoctl members -o "
-    "wide` (new cases: %d)",
-    ("router", "rate"): "a node sends more than {0.node_messages} messages a second "
-    "(limits.node_messages): dropped %d",
-}
-
-
-class Rate:
-    """A rate limit: `burst` times at once, then once in `seconds`."""
-
-    def __init__(self, now: Callable[[], float], burst: int, seconds: float) -> None:
-        self._now = now
-        self._burst = burst
-        self._seconds = seconds
-        self._left = float(burst)
-        self._at = now()
-
-    def allows(self) -> bool:
-        """Use the limit once; return False if it is exhausted."""
-        at = self._now()
-        self._left = min(self._left + (at - self._at) / self._seconds, self._burst)
-        self._at = at
-        if self._left < 1:
-            return False
-        self._left -= 1
-        return True
 
 
 class EffectLog:
@@ -88,39 +64,34 @@ class EffectLog:
     def __init__(self, now: Callable[[], float], lately_overloaded: Callable[[], bool]) -> None:
         self.states = StateLog(now)
         self._lately_overloaded = lately_overloaded
-        self._times: Counter[tuple[str, ...]] = Counter()
-        self._rate = Rate(now, LINES_AT_ONCE, SECONDS_A_LINE)
-        self._blamed_overload = Rate(now, 1, SUMMARY_INTERVAL)
-        self._now = now
-        self._keys_refused = Quota[str](0)
-        self._left_out = 0  # suppressed lines since the last one
+        # By subject, and by whether it is a problem. What any host can cause by connecting is none.
+        self._refusals = {
+            (subject, is_problem): Troubles(subject, is_problem=is_problem, lasts=lasts, now=now)
+            for subject in REMEDIES
+            for is_problem, lasts in ((False, CURRENT_SECONDS), (True, PROBLEM_SECONDS))
+        }
+        self._dropped = Troubles("mesh", now=now)
+        self._reports = Troubles(None, now=now)  # `doctor` has the finding `advertise`
+        self._new_keys = Troubles(None, now=now)
+
+    def close(self) -> None:
+        """End all troubles."""
+        for troubles in (self._dropped, *self._refusals.values()):
+            troubles.clear()
 
     def nonsense(self, socket: str, peer: str, error: WireError) -> None:
-        """Log that a message of a peer was dropped."""
+        """Report that a message of a peer was dropped."""
         text = f"dropped a message on the {socket} socket from {peer}: {error}"
-        self._log_error(("nonsense", peer, error.reason), text, peer)
+        if error.reason == "version":
+            troubles = self._refusals["version", socket in ("dealer", "sub")]  # our connections
+            troubles.report(peer, text, REMEDIES["version"], peer=peer)
+        else:
+            self._dropped.report((peer, error.reason), text, _NONSENSE_REMEDY, peer=peer)
 
-    def key_refused(self, peer: str, text: str) -> None:
-        """Log a connection that failed for its keys: one line a peer and minute, with a count."""
-        if count := self._keys_refused.refusals_to_log(text, self._now()):
-            times = f" ({count} times)" if count > 1 else ""
-            _log.warning("%s%s", text, times, extra=_about(peer))
-
-    def _log_error(self, key: tuple[str, ...], text: str, peer: str) -> None:
-        """Log an error of a peer; `key` identifies repeated errors."""
-        if len(self._times) >= NOTED_MAX and key not in self._times:
-            self._times.clear()
-        self._times[key] += 1
-        times = self._times[key]
-        due = str(times).strip("0") == "1"  # 1, 10, 100, ...
-        aloud = due and self._rate.allows()
-        self._left_out += due and not aloud
-        if aloud and times > 1:
-            text += f" ({times} times so far)"
-        if aloud and self._left_out:
-            text += f" ({self._left_out} similar lines were suppressed)"
-            self._left_out = 0
-        _log.log(logging.WARNING if aloud else logging.DEBUG, "%s", text, extra=_about(peer))
+    def key_refused(self, peer: str, text: str, *, outbound: bool) -> None:
+        """Report a connection that failed for its keys. `outbound`: this agent has made it."""
+        key = peer if outbound else text  # several agents may connect from one address
+        self._refusals["key", outbound].report(key, text, REMEDIES["key"], peer=peer)
 
     def log(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
         """Log one effect. Changes of instances are not logged; watches show them."""
@@ -133,12 +104,10 @@ class EffectLog:
                 self._refused(effect)
             case ReportedDown():
                 self._reported_down(effect)
-            case KeyReplaced(node=node):
-                before, after = (fingerprint(it.encode()) for it in (effect.before, effect.after))
-                text = "node %s has returned with another node key: %s, before %s"
-                _log.warning(text, node, after, before, extra=_about(node))
+            case KeyReplaced():
+                self._key_replaced(effect)
             case Greeted():
-                _log.debug("< welcome of %s at %s", effect.peer, effect.endpoint)
+                self._greeted(effect)
             case Connect() | Dial() | Redial() | Disconnect():
                 _log.debug("= %s %s", type(effect).__name__.lower(), effect.endpoint)
             case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived() | PollReceived():
@@ -149,46 +118,33 @@ class EffectLog:
                 assert_never(effect)
 
     def _refused(self, effect: HelloRefused) -> None:
-        """Log a refused Hello. Its text may contain a time, so it is not part of the key."""
+        node, subject = effect.peer.node, _SUBJECTS.get(effect.kind, "name")
         who = "refused" if effect.by_us else "refused by"
-        key = ("refused", who, effect.peer.node, effect.kind.name)
-        self._log_error(key, f"{who} {effect.peer.node}: {effect.text}", effect.peer.node)
+        remedy = _NODE_KEY_REMEDY if effect.kind is RefusalKind.NODE_KEY else REMEDIES[subject]
+        # Only an agent of this cluster gets as far as a dispute about a name.
+        troubles = self._refusals[subject, subject == "name" or not effect.by_us]
+        troubles.report(effect.endpoint, f"{who} {node}: {effect.text}", remedy, peer=node)
+
+    def _greeted(self, effect: Greeted) -> None:
+        _log.debug("< welcome of %s at %s", effect.peer, effect.endpoint)
+        for troubles in self._refusals.values():
+            troubles.end(effect.endpoint)
+        # The sender of a heartbeat is known only by its host.
+        self._refusals["version", True].end(effect.endpoint.rpartition(":")[0].strip("[]"))
+
+    def _key_replaced(self, effect: KeyReplaced) -> None:
+        before, after = (fingerprint(it.encode()) for it in (effect.before, effect.after))
+        text = f"node {effect.node} has returned with another node key: {after}, before {before}"
+        remedy = "unless it was reinstalled, see which agent uses the name"
+        self._new_keys.report(effect.node, text, remedy, peer=effect.node)
 
     def _reported_down(self, effect: ReportedDown) -> None:
-        """Log that a peer considers this node down. After an overload, all of them may."""
+        """Report that a peer considers this node down. After an overload, all of them may."""
         node = effect.reported_by.node
+        text = f"node {node} considers this node down, because "
         if self._lately_overloaded():
-            if self._blamed_overload.allows():
-                text = "node %s considers this node down, because this agent is or was overloaded"
-                _log.warning(text, node, extra=_about(node))
-            else:
-                _log.debug("node %s considers this node down", node, extra=_about(node))
+            self._reports.report(None, f"{text}this agent is or was overloaded", peer=node)
             return
-        text = (
-            f"node {node} considers this node down, because it cannot connect to "
-            f"{effect.endpoint}; open that port and the next one for it, or correct `advertise`"
-        )
-        self._log_error(("down", node, effect.endpoint), text, node)
-
-
-def _about(peer: str) -> dict[str, dict[str, str]]:
-    """Return the fields of a log record: see `logs`."""
-    return {"fields": {"peer": peer}}
-
-
-class BudgetLog:
-    """Compares the counters of the replica and the transport with those of the last look."""
-
-    def __init__(self, counters: Sequence[Mapping[Any, int]], budgets: Budgets) -> None:
-        self._counters = counters
-        self._budgets = budgets
-        self._logged: dict[object, tuple[float, int]] = {}
-
-    def log_exceeded(self, now: float) -> None:
-        """Log each budget that was exceeded since its last line."""
-        for name, text in BUDGETS.items():
-            count = sum(counters.get(name, 0) for counters in self._counters)
-            at, before = self._logged.get(name, (-BUDGET_INTERVAL, 0))
-            if count > before and now - at >= BUDGET_INTERVAL:
-                self._logged[name] = now, count
-                _log.warning(text.format(self._budgets), count - before)
+        text += f"it cannot connect to {effect.endpoint}"
+        remedy = "open that port and the next one for it, or correct `advertise`"
+        self._reports.report(node, text, remedy, peer=node)

@@ -15,7 +15,6 @@ from discoagent import __version__
 from discoagent.agent.api_server import ApiServer
 from discoagent.agent.datacenters import Datacenters
 from discoagent.agent.driver import Clock, Driver
-from discoagent.agent.effect_log import BudgetLog
 from discoagent.agent.events.event_stream import EventStream
 from discoagent.agent.host import credentials
 from discoagent.agent.host.access import Privileges
@@ -31,6 +30,7 @@ from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
 from discoagent.agent.peers.discovery import Discovery
+from discoagent.agent.peers.drop_log import DropLog
 from discoagent.agent.peers.known_peers import KnownPeers, last_present
 from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
@@ -206,7 +206,7 @@ class Incarnation:
         """Register the handlers for the effects of the replica."""
         driver, transport = self._driver, self._transport
         counters = (self._replica.counters, transport.counters)
-        self._budget_log = BudgetLog(counters, self._config.limits)
+        self._drop_log = DropLog(counters, self._config.limits, self.now)
         driver.publish_to(self._events.publish)
         driver.on(Send, lambda effect: transport.send(effect.endpoints, effect.message))
         driver.on(Answer, lambda effect: transport.answer(effect.to, effect.message))
@@ -218,7 +218,6 @@ class Incarnation:
         driver.on(Greeted, self._discovery.greeted)
         driver.on(Greeted, self._settling.greeted)
         driver.on(HelloRefused, self._discovery.refused)
-        driver.on(HelloRefused, self._operator.doctor.refused)
         driver.on(Probed, self._operator.doctor.probed)
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self._known_peers.changed)
@@ -361,6 +360,7 @@ class Incarnation:
             driver=self._driver,
             lifetimes=self.registry.lifetimes,
             revive=self.registry.revive,
+            losses=self.registry.instances.losses,
         )
         self._events.open(restored.kept, self._settling.incomplete_until)
         self._driver.run(Emit(event) for event in restored.events)
@@ -401,11 +401,13 @@ class Incarnation:
         self._events.close()
         self._driver.close()
         self._discovery.close()
+        self._drop_log.close()
         self.registry.close()
         self._replication.close()
         self._operator.monitors.close()
         self._transport.close()
         self._socket.close()
+        self._server.refusals.close()
         self._workers.close()
         self._loop.set_exception_handler(None)
 
@@ -460,10 +462,10 @@ class Incarnation:
         self._later("tick", max(next_tick, TICK_MIN), self._tick)
 
     def _look_after_peers(self) -> None:
-        """Notice a lost address, send missed keys, log exceeded budgets, tidy up after syncs."""
+        """Notice a lost address, send missed keys, report what was dropped, tidy up after syncs."""
         self._reachability.check_address()
         self._cluster_keys.send()
-        self._budget_log.log_exceeded(self.now())
+        self._drop_log.report()
         if (chunks := self._driver.received["SyncChunk"]) >= self._chunks_at_trim + TRIM_CHUNKS:
             self._chunks_at_trim = chunks
             return_free_memory()
@@ -522,12 +524,10 @@ class Incarnation:
 
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)
-        self._operator.doctor.nonsense(peer, error)
         self._stalls.rejected(peer)
 
     def _on_key_refused(self, refusal: KeyRefusal) -> None:
-        self._driver.log.key_refused(refusal.peer, refusal.text)
-        self._operator.doctor.key_refused(refusal.text)
+        self._driver.log.key_refused(refusal.peer, refusal.text, outbound=refusal.outbound)
         self._discovery.key_refused(refusal.peer, refusal.text)
 
     def _on_link(self, endpoint: str, up: bool) -> None:  # noqa: FBT001 - the transport's signature

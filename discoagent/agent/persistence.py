@@ -5,7 +5,6 @@ restart, an ended registration does not return, and an acknowledged one is not l
 """
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 
@@ -20,12 +19,11 @@ from discoagent.core.entry import Entry, Key, Kind
 from discoagent.core.replica import MemberView
 from discoagent.store.rows import PEERS_KEPT, KnownPeer, StoredEntry
 from discoagent.store.store import Store
+from discoagent.system.troubles import Troubles
 
 WRITE_AFTER = 0.1  # seconds from a change to its transaction, which includes later changes
 PATIENCE = 0.25  # seconds; then answers are sent even if the disk has not finished
 TOMBSTONE = (Kind.MEMBER, "tombstone")  # kind and name of such a row, which no entry can have
-
-_log = logging.getLogger("discoagent")
 
 
 class Persistence:
@@ -54,6 +52,7 @@ class Persistence:
         self._over = False
         self._marked = 0  # the clock that the stored entries belong to
         self._incomplete_until = 0
+        self._slow = Troubles("disk")
 
     def begin(self, incomplete_until: int) -> StoredEntry:
         """Return the first mark of this incarnation; see `mark` for the argument."""
@@ -104,6 +103,11 @@ class Persistence:
         self._hand_over()
         if self._waiting:
             self.written(self._waiting[-1][0])
+
+    def close(self) -> None:
+        """Release everything, at the end of the incarnation."""
+        self.release()
+        self._slow.clear()
 
     def know(self, members: Iterable[MemberView], own: str, awaited: Iterable[KnownPeer]) -> None:
         """Store the endpoints of the peers, so that the next start finds them without a seed.
@@ -231,9 +235,10 @@ class Persistence:
 
     def _give_up(self) -> None:
         self._impatience = None
-        _log.warning(
-            "the state directory is slow (> %g s): answering before changes are durable",
-            PATIENCE,
+        self._slow.report(
+            None,
+            f"the state directory is slow (> {PATIENCE:g} s): answering before changes are durable",
+            "take load off its disk, or set `state_dir` to a faster one",
         )
         self.release()
 

@@ -75,6 +75,7 @@ class KeyRefusal(NamedTuple):
 
     peer: str
     text: str
+    outbound: bool = False
 
 
 def serve(socket: "zmq.Socket[bytes]", key: ClusterKey | None) -> None:
@@ -184,7 +185,7 @@ async def refused_outbound(
         text = "runs without a cluster key"
     else:
         return None
-    return KeyRefusal(endpoint, f"{endpoint} {text}")
+    return KeyRefusal(endpoint, f"{endpoint} {text}", outbound=True)
 
 
 async def exchange_greetings(address: Endpoint, mechanism: bytes) -> bytes:

@@ -40,6 +40,7 @@ from discoagent.mesh.sockets import (
     tcp,
 )
 from discoagent.model.cluster_key import ClusterKey
+from discoagent.system.troubles import Troubles
 
 WAITING_MAX = 64  # waiting messages until the peer has been reached
 LOOKUP_INTERVAL = 2.0  # seconds between two lookups of an unreachable host name
@@ -72,6 +73,7 @@ class Link:
         on_refused: Callable[[KeyRefusal], None],
         on_key: Callable[[ClusterKey | None], None],
         count: Callable[[str], None],
+        lookups: Troubles,
     ) -> None:
         """Connect immediately, or as soon as the host name is resolved.
 
@@ -79,7 +81,8 @@ class Link:
         id for a connection with that key. `take` reads one message from the DEALER; `on_state` is
         called when the connection is established or lost, `count` with the reasons for failures,
         `on_refused` if the peer accepts none of the keys, `on_key` with the key that it accepts.
-        Raises zmq.ZMQError if no file descriptor is left.
+        `lookups` gets the failures to resolve the host name. Raises zmq.ZMQError if no file
+        descriptor is left.
         """
         self.endpoint = endpoint
         self.up = False
@@ -92,7 +95,7 @@ class Link:
         self._on_state = on_state
         self._on_refused = on_refused
         self._on_key = on_key
-        self._count = count
+        self._count, self._lookups = count, lookups
         self._keys = keys
         self._offered = 0  # which of the keys
         self._failures = 0  # handshakes since the last one that succeeded
@@ -249,6 +252,7 @@ class Link:
             if task is not None:
                 task.cancel()
         self._unwatch()
+        self._lookups.end(self.endpoint)
         self._drain.close()
         self._dealer.close(FAREWELL_LINGER_MS if linger and self.up else 0)
         self._unsubscribe()
@@ -422,8 +426,13 @@ class Link:
     async def _look_up(self) -> None:
         try:
             self._untried = await resolve(self.endpoint)
-        except OSError:
+        except OSError as error:
             self._count("lookup")
+            text = f"cannot connect to the peer at {self.endpoint}: {error}"
+            remedy = "check the resolver of this host, and `advertise` of that node"
+            self._lookups.report(self.endpoint, text, remedy)
+        else:
+            self._lookups.end(self.endpoint)
         self._lookup = None
         if self._untried:
             self._try_next()

@@ -12,7 +12,6 @@ the peer has acknowledged. The agent reads that count only when a host seems to 
 """
 
 import contextlib
-import logging
 import resource
 import socket
 import time
@@ -22,6 +21,7 @@ from typing import NamedTuple
 from discoagent.core.limits import PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_PER_ADDRESS_MAX
 from discoagent.mesh.sockets import TcpConnection, borrowed, peer_of, round_trip
 from discoagent.quota import Quota
+from discoagent.system.troubles import Troubles
 
 FILES_PER_PEER = 5  # its DEALER takes two, the other three connections one each
 AVERAGE_AFTER = 20.0  # seconds from which on heartbeats outweigh the handshake in the average
@@ -35,8 +35,6 @@ READERS_MAX = 1_000  # connections that are counted before the agent looks which
 READ_INTERVAL = 0.1  # seconds between two looks at all of these
 _MAPPED = bytes(10) + b"\xff\xff"
 _NETWORK_BYTES = 8  # the network part of an IPv6 address: one host may have all addresses in it
-
-_log = logging.getLogger("discoagent")
 
 
 class Accepted(NamedTuple):
@@ -67,6 +65,11 @@ class PeerConnections:
         self._ports = {"router": port, "pub": port + 1}
         self._count_refusal = count_refusal
         self._looked_at = 0.0
+        self._refusals = Troubles("mesh")
+
+    def close(self) -> None:
+        """End the troubles with hosts that were over their quota."""
+        self._refusals.clear()
 
     def accepted(self, role: str, descriptor: int) -> None:
         """Count a new connection to a socket, or shut it down."""
@@ -136,16 +139,13 @@ class PeerConnections:
 
     def _refuse(self, role: str, holder: bytes, host: str) -> None:
         self._count_refusal(role)
-        quota = self._quotas[role]
-        if count := quota.refusals_to_log(holder, time.monotonic()):
-            _log.warning(
-                "%s has %s connections to port %s, the maximum for one host at the moment: "
-                "closed its newest one (%s refused)",
-                host,
-                quota.held(holder),
-                self._ports[role],
-                count,
-            )
+        self._refusals.report(
+            (role, holder),
+            f"{host} has {self._quotas[role].held(holder)} connections to port "
+            f"{self._ports[role]}, the maximum for one host at the moment: closed its newest one",
+            "block that host in the firewall; if so many agents have that address, raise "
+            "LimitNOFILE= in the unit",
+        )
 
 
 class Rates:

@@ -64,6 +64,7 @@ from discoagent.mesh.sockets import (
 )
 from discoagent.mesh.traffic import Traffic, TrafficGauge
 from discoagent.model.cluster_key import ClusterKey
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 from discoagent.wire.codec import SUFFIXES, decode, encode, heartbeat_reader, of_wall_clock, topic
 from discoagent.wire.fields import WireError
 
@@ -134,6 +135,7 @@ class Transport:
         self._rates = Rates(messages_per_second)
         self._wall_ms = wall_ms
         self._links: dict[str, Link] = {}
+        self._lookups = Troubles("lookup", lasts=UNTIL_ENDED)
         self._unbroken: Counter[str] = Counter()
         self._askers: dict[bytes, TcpConnection] = {}  # by routing id
         self._asking: dict[int, bytes] = {}  # the routing ids by descriptor
@@ -194,6 +196,7 @@ class Transport:
         """Close everything. Waits at most 0.3 s for the last messages to connected peers."""
         self._publisher.close()
         self.lag.close()
+        self._connections.close()
         self._listeners.close()
         for reader in self._readers:
             reader.close()
@@ -225,6 +228,7 @@ class Transport:
                 on_refused=self._on_refused,
                 on_key=self._on_key,
                 count=partial(self._count, "dealer"),
+                lookups=self._lookups,
             )
         except ValueError:
             self._count("dealer", "endpoint")

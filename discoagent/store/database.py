@@ -19,7 +19,6 @@ events of any kind are *thinned*: they lose the events of metas. Earlier release
 and ignore the table of *tallies*, which has the share of instances in each chunk.
 """
 
-import logging
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -52,6 +51,7 @@ from discoagent.store.rows import (
     unpack_events,
 )
 from discoagent.store.versions import LaterReleaseError
+from discoagent.system.troubles import Troubles
 
 T = TypeVar("T")
 Row = TypeVar("Row", bound=tuple[Any, ...])
@@ -89,7 +89,6 @@ CHUNKS_TOGETHER = 8  # in one statement, because they are large
 CHECKPOINT_BYTES_KEPT = 64 * 1024 * 1024  # all checkpoints together
 DAY_MS = 86_400_000
 
-_log = logging.getLogger("discoagent")
 
 # The column `life` holds an incarnation; existing files have that name in their schema.
 _TABLES = """
@@ -586,6 +585,7 @@ class Reading:
     def __init__(self) -> None:
         self._db: Database | None = None
         self._using = threading.Lock()  # of `_db`
+        self._unreadable = Troubles("history")
 
     def events_after(
         self, life: int, number: int, upto: int | None = None, *, metas: bool = True
@@ -656,5 +656,6 @@ class Reading:
             try:
                 return read(self._db)
             except (BrokenStoreError, sqlite3.Error) as error:
-                _log.warning("%s: cannot read the event log: %s", self._db.path, error)
+                text = f"{self._db.path}: cannot read the event log: {error}"
+                self._unreadable.report(None, text, "the history lacks events: check the disk")
                 return nothing

@@ -37,6 +37,7 @@ from discoagent.store.rows import BOUNDS, Bounds, BrokenStoreError, Identity, Re
 from discoagent.store.versions import LATER_FORMAT, refuse_later_format
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError
+from discoagent.system.troubles import Troubles
 
 FILE_NAME = "agent.db"
 LEDGER_NAME = "agent.ledger"
@@ -192,6 +193,7 @@ class Files:
         event log.
         """
         self._identity = identity
+        self.losses = Troubles("state")  # of the database file
         self._opened: tuple[int, int] | None = None  # device and inode of the open file
         self.path = directory / FILE_NAME
         self._wal = directory / f"{FILE_NAME}-wal"
@@ -269,15 +271,9 @@ class Files:
             db.abandon()
             raise
 
-    def open_ledger(self) -> ledger.Ledger | None:
-        """Open the ledger; None if it cannot be written."""
-        try:
-            return ledger.Ledger(self._ledger)
-        except ExposedError as error:
-            _log.warning("%s; until the next start each change waits for the disk", error.strerror)
-            return None
-        except OSError:
-            return None
+    def open_ledger(self) -> ledger.Ledger:
+        """Open the ledger. Raises OSError if it cannot be written."""
+        return ledger.Ledger(self._ledger)
 
     def _with_ledger(self, read: Read) -> Read:
         """Add the changes in the ledger, which the database does not have yet."""
@@ -297,7 +293,8 @@ class Files:
         for suffix in ("-wal", "-shm"):
             self.path.with_name(FILE_NAME + suffix).unlink(missing_ok=True)
         self.path.rename(aside)
-        _log.warning("%s is broken (%s): set aside as %s", self.path, error, aside.name)
+        text = f"{self.path} is broken ({error}): set aside as {aside.name}"
+        self.losses.report("broken", text, "check the disk, and the static instances")
         for former in sorted(self.path.parent.glob(f"{FILE_NAME}.broken-*"))[:-BROKEN_KEPT]:
             former.unlink(missing_ok=True)
 

@@ -20,7 +20,6 @@ undo the changes that the kernel has not written yet; the state is then an earli
 """
 
 import contextlib
-import logging
 import sqlite3
 import threading
 import time
@@ -49,13 +48,13 @@ from discoagent.store.rows import (
     pack_row,
 )
 from discoagent.store.versions import LaterReleaseError
+from discoagent.system.safe_paths import ExposedError
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 RETRY_SECONDS = 1.0  # until the file is tried again; twice as long after each failure
 RETRY_SECONDS_MAX = 30.0
 LOOK_SECONDS = 10.0  # between two checks that the file was not removed or replaced
 CLOSE_SECONDS = 5.0  # for which the process waits for the disk when it ends
-
-_log = logging.getLogger("discoagent")
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,10 +113,12 @@ class Store(Reading):
         self._empty = True
         self._retry = RETRY_SECONDS
         self.trouble: str | None = None  # the error because of which the file cannot be written
+        self._outage = Troubles(None, lasts=UNTIL_ENDED)  # `doctor` reads `trouble`
+        self._no_ledger = Troubles("state", lasts=UNTIL_ENDED)
         self.recalled = Recalled()
         if self._files is not None:
             self.recalled = self._recall()
-            self._ledger = self._files.open_ledger()
+            self._open_ledger(self._files)
         self._writer = threading.Thread(target=self._run, name="store", daemon=True)
         self._writer.start()
 
@@ -161,17 +162,30 @@ class Store(Reading):
 
     def replace_entries(self, rows: Iterable[StoredEntry]) -> None:
         """Store exactly these entries. This is only possible in the file, not in the ledger."""
-        if self._misplaced and self._files is not None:
+        if self._files is not None and (self._misplaced or self._ledger is None):
             self._misplaced = False
-            if self._ledger is not None:
-                self._ledger.close()
-            self._ledger = self._files.open_ledger()
+            self._open_ledger(self._files)
         self._fresh.clear()
         self._batch.whole = True
         self._batch.entries = {pack_key(row.key): pack_row(row) for row in rows}
         self._batch.live = len(self._batch.entries)
         self._empty = False
         self._insecure = self._last_change = self._next_number()
+
+    def _open_ledger(self, files: Files) -> None:
+        if self._ledger is not None:
+            self._ledger.close()
+        try:
+            self._ledger = files.open_ledger()
+        except OSError as error:
+            self._ledger = None
+            # While the store is away, the cause is the same; the ledger is tried when it returns.
+            if isinstance(error, ExposedError) or not self.away:
+                why = f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+                text = f"each change waits for the disk, because the ledger cannot be used: {why}"
+                self._no_ledger.report(None, text, "correct that, then restart the agent")
+        else:
+            self._no_ledger.end(None)
 
     def know_peers(self, peers: Iterable[KnownPeer], gone: Iterable[str] = ()) -> None:
         """Store the endpoints of peers, and remove those at which no peer is expected any more."""
@@ -256,6 +270,10 @@ class Store(Reading):
             self._closing = True
             self._changed.notify_all()
         self._writer.join(CLOSE_SECONDS)
+        self._no_ledger.clear()
+        self._unreadable.clear()
+        if self._files is not None:
+            self._files.losses.clear()
         if self._ledger is not None:
             self._ledger.close()
             self._ledger = None
@@ -336,10 +354,11 @@ class Store(Reading):
         if self._db is not None:
             if files.in_place():
                 return
-            _log.warning(
-                "%s was removed or replaced while this agent was using it: it is created again "
-                "with all entries",
-                self._path,
+            files.losses.report(
+                "removed",
+                f"{self._path} was removed or replaced while this agent was using it: it is "
+                "created again with all entries",
+                "stop the agent before you change its state directory",
             )
             with self._using, contextlib.suppress(sqlite3.Error):
                 db, self._db = self._db, None
@@ -357,19 +376,20 @@ class Store(Reading):
             db, _ = self._files.open()
             db.write(again)
         except LaterReleaseError as error:  # its files were put here while this agent runs
-            if self.trouble != str(error):
-                self._say_away(error)
+            self._say_away(error)
             self._retry = RETRY_SECONDS_MAX
             return
         except (OSError, sqlite3.Error, BrokenStoreError) as error:
-            _log.debug("%s: still cannot be written: %s", self._path, error)
+            self._say_away(self.trouble or error)  # the first error is the more telling one
             self._retry = min(2 * self._retry, RETRY_SECONDS_MAX)
             return
         with self._using:
             self._db = db
-        self.trouble, self._retry = None, RETRY_SECONDS
-        _log.info("%s can be written again", self._path)
-        self._on_returned()
+        was_away, self.trouble, self._retry = self.trouble, None, RETRY_SECONDS
+        self._on_returned()  # first, so that a change that follows the line follows all entries
+        text = f"{self._path} can be written again"
+        self._outage.end(None, text)
+        self._files.losses.end("removed", "" if was_away else text)
 
     # ---- the file
 
@@ -393,10 +413,7 @@ class Store(Reading):
         good = not self._files.behind
         return Recalled(read.incarnation, entries, read.peers, good, read.incarnations)
 
-    def _say_away(self, error: Exception) -> None:
+    def _say_away(self, error: Exception | str) -> None:
         self.trouble = str(error)
-        _log.warning(
-            "%s cannot be written (%s): a restart would lose changes; retrying until it works",
-            self._path,
-            error,
-        )
+        text = f"{self._path} cannot be written ({error}): a restart would lose changes"
+        self._outage.report(None, text, "retrying until it works")

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import errno
 import ipaddress
-import logging
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -20,19 +19,17 @@ from discoagent.endpoints import (
     resolve,
 )
 from discoagent.system.systemd import Manager
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 T = TypeVar("T")
 
 RETRY = 0.5  # seconds between two looks for a missing address
-WARN_AGAIN = 60.0  # seconds
 
 # Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
 _ELSEWHERE = (
     (socket.AF_INET, ("198.51.100.1", 9)),
     (socket.AF_INET6, ("2001:db8::1", 9)),
 )
-
-_log = logging.getLogger("discoagent")
 
 
 class NoAddressError(Exception):
@@ -47,16 +44,13 @@ async def wait_for(
     A mistyped address cannot be told from a late one, so the log repeats what is missing, and the
     service manager shows it.
     """
-    loop = asyncio.get_running_loop()
-    status, warn_at = "", 0.0
+    missing = Troubles(None, lasts=UNTIL_ENDED)  # nothing answers `doctor` yet
     while True:
         try:
             return await look()
         except NoAddressError as error:
-            before, status = status, f"waiting for the network: {error}"
-        if status != before or loop.time() >= warn_at:
-            warn_at = loop.time() + WARN_AGAIN
-            _log.warning("%s", status)
+            status = f"waiting for the network: {error}"
+        missing.report(status, status)
         manager.waiting(status)
         await asyncio.sleep(RETRY)
         if stopped():

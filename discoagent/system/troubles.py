@@ -18,7 +18,8 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 REPEAT_SECONDS = 60.0  # between two lines about one trouble
-LINES_AT_ONCE, SECONDS_A_LINE = 5, 30.0  # for all troubles of one kind together
+LINES_AT_ONCE = 5  # for all troubles of one kind together
+SECONDS_A_LINE = 30.0  # until such a kind may have one more
 CURRENT_SECONDS = 120.0
 UNTIL_ENDED = NEVER = inf
 KEPT_MAX = 256  # troubles of one kind

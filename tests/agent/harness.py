@@ -231,6 +231,11 @@ class AgentProcess(Running):
         with self.raw() as asker:
             return asker.ask("status")
 
+    def findings(self) -> list[tuple[str, str, str, str]]:
+        """Return subject, state, text and advice of each finding of `doctor` that is not `ok`."""
+        with self.raw() as asker:
+            return [tuple(it) for it in asker.ask("examine")["diagnoses"] if it[1] != "ok"]
+
     def stop(self, number: int = signal.SIGTERM) -> int:
         """Send a signal and return the exit code."""
         self.signal(number)

@@ -1,13 +1,16 @@
 """Log lines about peers: one for each event, and a limited number."""
 
 import logging
+from collections.abc import Iterator
 
 import pytest
 
-from discoagent.agent.effect_log import LINES_AT_ONCE, SECONDS_A_LINE, EffectLog
-from discoagent.core.effects import HelloRefused, NodeState, StateChanged
+from discoagent.agent.effect_log import PROBLEM_SECONDS, REMEDIES, EffectLog
+from discoagent.core.effects import Greeted, HelloRefused, KeyReplaced, NodeState, StateChanged
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import RefusalKind
+from discoagent.system import troubles
+from discoagent.system.troubles import LINES_AT_ONCE, REPEAT_SECONDS
 from discoagent.wire.fields import WireError
 
 
@@ -28,55 +31,78 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def log(clock: Clock, caplog: pytest.LogCaptureFixture) -> EffectLog:
+def log(clock: Clock, caplog: pytest.LogCaptureFixture) -> Iterator[EffectLog]:
     """A log that is read at the level of warnings."""
     caplog.set_level(logging.WARNING, "discoagent")
-    return EffectLog(clock, lambda: False)
+    log = EffectLog(clock, lambda: False)
+    yield log
+    log.close()
 
 
-def refusal(node: str, age: float) -> HelloRefused:
-    """Return a refusal whose text is another each time."""
-    text = f"node name {node} is in use, heard {age:.1f} s ago"
-    return HelloRefused(RefusalKind.NAME, "b:1", ReplicaId(node, 1), "test", text, by_us=True)
+def refusal(node, kind=RefusalKind.NAME, *, text="it is refused here", by_us=True):
+    return HelloRefused(kind, f"{node}:1", ReplicaId(node, 1), "test", text, by_us=by_us)
 
 
-def test_a_repeated_event_is_logged_ever_more_rarely(
-    log: EffectLog, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The first, the tenth, the hundredth and the thousandth time, each with how often it was."""
-    error = WireError("range", "clock is -1")
-    for number in range(1, 1_100):
-        log.nonsense("router", "10.0.0.9", error)
-        log.log(refusal("b", number / 10))
-
-    assert [line.split(" (")[1:] for line in caplog.messages[::2]] == [
-        [],
-        ["10 times so far)"],
-        ["100 times so far)"],
-        ["1000 times so far)"],
-    ]
-    assert (
-        caplog.messages[0]
-        == "dropped a message on the router socket from 10.0.0.9: range: clock is -1"
-    )
-    assert caplog.messages[1] == "refused b: node name b is in use, heard 0.1 s ago"
-    assert len(caplog.messages) == 8
+def shown():
+    """Return what `doctor` would show of the refusals of these tests."""
+    found = troubles.current()
+    return [(it.subject, it.is_problem) for it in found if "it is refused here" in it.text]
 
 
-def test_events_under_many_names(
-    log: EffectLog, clock: Clock, caplog: pytest.LogCaptureFixture
-) -> None:
-    """A burst, then a line now and then with the number of suppressed ones."""
-    for number in range(5_000):
-        log.log(refusal(f"b{number}", 1))
+def test_a_repeated_event_is_logged_once_a_minute(log, clock, caplog):
+    for second in range(round(REPEAT_SECONDS) + 1):
+        log.nonsense("router", "10.0.0.9", WireError("range", "clock is -1"))
+        log.log(refusal("b", text=f"heard {second} s ago"))
+        log.log(KeyReplaced("b", "old", f"new {second}"))
+        clock.now += 1
+
+    assert [line.endswith(" (60 times)") for line in caplog.messages] == [False] * 3 + [True] * 3
+    dropped = "dropped a message on the router socket from 10.0.0.9: range: clock is -1; if an"
+    assert caplog.messages[0].startswith(dropped)
+    assert caplog.messages[1] == f"refused b: heard 0 s ago; {REMEDIES['name']}"
+
+
+def test_strangers_cannot_push_other_lines_out_of_the_log(log, caplog):
+    for number in range(1_000):
+        log.log(refusal(f"b{number}", RefusalKind.CLUSTER))
     assert len(caplog.messages) == LINES_AT_ONCE
 
-    clock.now += SECONDS_A_LINE
-    log.log(refusal("c", 1))
-    log.log(refusal("d", 1))
-    (line,) = caplog.messages[LINES_AT_ONCE:]
-    assert line.startswith("refused c: ")
-    assert line.endswith(f" ({5_000 - LINES_AT_ONCE} similar lines were suppressed)")
+    log.log(refusal("seed", RefusalKind.CLUSTER, by_us=False))
+
+    assert caplog.messages[-1].startswith("refused by seed: ")
+
+
+@pytest.mark.parametrize(
+    ("kind", "by_us", "finding"),
+    [
+        (RefusalKind.CLUSTER, True, ("cluster", False)),
+        (RefusalKind.CLUSTER, False, ("cluster", True)),
+        (RefusalKind.WIRE, True, ("version", False)),
+        (RefusalKind.WIRE, False, ("version", True)),
+        (RefusalKind.NAME, True, ("name", True)),
+        (RefusalKind.COPY, True, ("name", True)),
+        (RefusalKind.NODE_KEY, False, ("name", True)),
+    ],
+)
+def test_a_refusal_is_a_finding_until_the_peer_welcomes_us(log, kind, by_us, finding):
+    log.log(refusal("b", kind, by_us=by_us))
+    log.log(Greeted("c:1", ReplicaId("c", 1)))
+    assert shown() == [finding]
+
+    log.log(Greeted("b:1", ReplicaId("b", 1)))
+
+    assert shown() == []
+
+
+def test_a_refusal_ends_with_time_and_with_the_incarnation(log, clock):
+    log.log(refusal("b"))
+    clock.now += PROBLEM_SECONDS
+    log.log(refusal("c"))
+    assert len(shown()) == 1
+
+    log.close()
+
+    assert shown() == []
 
 
 def test_a_line_names_its_peer(log: EffectLog, caplog: pytest.LogCaptureFixture) -> None:

@@ -258,7 +258,7 @@ def test_nodes_that_do_not_exist(victims: Victims) -> None:
         files, memory = victims.a.files - files, victims.a.resident_kb - memory
 
     print(f"{files} more files, {memory} KiB more; a newcomer was ready after {took:.2f} s")
-    victims.a.logged("this agent (limits.reported_nodes): dropped")
+    victims.a.logged("this agent (limits.reported_nodes): some were dropped")
     assert files < 500
     assert memory < 20 * 1024
 

@@ -92,21 +92,22 @@ def test_no_meta_value_is_logged(talkative: AgentProcess) -> None:
 
 
 def test_a_peer_that_misbehaves_cannot_flood_it() -> None:
-    """The first, the tenth, the hundredth message is logged; a counter has the full number."""
+    """The first message is logged, and `doctor` warns; a counter has the full number."""
     with scratch_directory() as directory, start_agent(directory) as agent:
-        shout(agent.bind, b"nonsense", FRAMES)
+        shout(agent.bind, b"", FRAMES)
 
         def dropped() -> int:
             counters = agent.status()["counters"]
             return sum(n for name, n in counters.items() if name.startswith("mesh.router."))
 
         wait_until(lambda: dropped() >= FRAMES)
+        ((subject, state, text, _),) = agent.findings()
         agent.stop()
         lines = [line for line in agent.lines if "dropped a message" in line]
 
-        assert [line.rpartition(" (")[2] for line in lines[1:]] == [
-            f"{10**power} times so far)" for power in (1, 2, 3)
-        ]
+        assert (subject, state) == ("mesh", "warning")
+        assert len(lines) == 1
+        assert f"warning: {text}; " in lines[0]
 
 
 def test_text_on_a_terminal() -> None:

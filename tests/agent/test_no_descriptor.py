@@ -95,6 +95,9 @@ def test_checks_and_owners(agent: AgentProcess, asker: Raw) -> None:
             error = asker.refusal("register", service="late", lifetime=["process", stranger.pid])
             assert "no file descriptor" in error.message
         until_all(asker, ids, lambda output: "Too many open files" not in output)
+        line = agent.logged("cannot run the exec check of exec/")
+        assert "so it stays passing: Too many open files; raise LimitNOFILE=" in line
+        assert [it[:2] for it in agent.findings()] == [("limits", "warning")]  # for `late`
         asker.register("late")
 
         added = next(events).instance

@@ -9,6 +9,7 @@ import pytest
 from discoagent.api.zmtp import OPENING
 from discoagent.mesh import quotas
 from discoagent.mesh.quotas import network
+from discoagent.system import troubles
 from tests.mesh.peers import DEADLINE, Peer, hello, peers, run, until
 
 STRANGER = "127.0.0.9"
@@ -101,6 +102,10 @@ def test_a_cluster_in_one_ipv6_network(monkeypatch: pytest.MonkeyPatch) -> None:
         for host in range(30, 40):
             connect(host)
         assert len(refused) == 6
+        port = f"to port {server.getsockname()[1]}, the maximum for one host"
+        assert [it.times for it in troubles.current() if port in it.text] == [6]
+        connections.close()
+        assert not any(port in it.text for it in troubles.current())
 
 
 def test_a_descriptor_that_a_local_client_has_by_now() -> None:

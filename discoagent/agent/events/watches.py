@@ -25,12 +25,14 @@ from discoagent.agent.events.event_log import EventLog, bytes_of
 from discoagent.agent.events.resume import Resumer, ResumeRequest
 from discoagent.agent.local_api import event_rows, queries
 from discoagent.agent.local_api.queries import Group, Scope
+from discoagent.agent.local_api.refusals import OverQuota
 from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api import protocol
 from discoagent.core.effects import EntryEvent
 from discoagent.errors import InvalidRequest
 from discoagent.quota import Quota
 from discoagent.store.rows import LoggedEvent
+from discoagent.system.troubles import Troubles
 
 WATCHES_MAX = 10_000
 WATCHES_PER_USER_MAX = 1_000  # because each event costs time for each watch
@@ -64,6 +66,7 @@ class Feed:
 
     __slots__ = (
         "_events",
+        "_resets",
         "end",
         "idle",
         "marked",
@@ -77,8 +80,9 @@ class Feed:
     )
 
     def __init__(
-        self, uid: int, scope: Scope, rows: RowFormat, *, marked: bool, now: float
+        self, uid: int, scope: Scope, rows: RowFormat, resets: Troubles, *, marked: bool, now: float
     ) -> None:
+        self._resets = resets
         self.rows = rows
         self.uid = uid
         self.scope = scope
@@ -141,8 +145,15 @@ class Feed:
 
     def drop_before(self, place: int) -> None:
         """Drop old events; a watch that has not read them falls behind."""
-        for watch in [it for it in self.reading if it.place < place]:
+        behind = [it for it in self.reading if it.place < place]
+        for watch in behind:
             watch.fall_behind()
+        if behind:
+            text = (
+                f"a watch of uid {self.uid} is too far behind: it misses events, and gets a reset"
+            )
+            remedy = "let its program read faster, or watch less"
+            self._resets.report(self.uid, text, remedy, times=len(behind))
         first = min((it.place for it in self.reading), default=self.end)
         while len(self._events) > self.end - first:
             self._events.popleft()
@@ -225,6 +236,7 @@ class Watches:
         self._names = Quota[int](NAMES_MAX)
         self._added: Counter[int] = Counter()  # to the feeds of each user, since `_shorten`
         self._packed_bytes = 0
+        self._resets = Troubles("watches")
         self._caught_up = False
 
     def __len__(self) -> int:
@@ -252,7 +264,7 @@ class Watches:
                 if places is self._places
                 else ("watches of one topic", "topics")
             )
-            raise InvalidRequest(
+            raise OverQuota(
                 f"watch: uid {uid} has {places.held(uid)} {what}, the maximum for one user at the "
                 f"moment: end some, or watch several {several} with one"
             )
@@ -351,6 +363,7 @@ class Watches:
 
     def close(self) -> None:
         """Cancel pending reads of missed events; the local socket still sends the last events."""
+        self._resets.clear()
         for task in self._tasks:
             task.cancel()
 
@@ -365,11 +378,11 @@ class Watches:
         if feed is None:
             groups = scope.groups()
             if not self._names.take(uid, len(groups)):
-                raise InvalidRequest(
+                raise OverQuota(
                     f"watch: uid {uid} watches {self._names.held(uid)} services and topics by "
                     "name, and cannot add these: end some watches, or watch all services"
                 )
-            feed = Feed(uid, scope, rows, marked=marked, now=self._loop.time())
+            feed = Feed(uid, scope, rows, self._resets, marked=marked, now=self._loop.time())
             self._feeds[uid, scope, marked] = feed
             for group in groups:
                 self._by_group.setdefault((scope.datacenter, group), {})[feed] = None

@@ -20,9 +20,10 @@ from discoagent.agent.health.tcp_check import Connecting
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.lifetimes import LATE, Leases
 from discoagent.api.check_rules import split_host_port
-from discoagent.core.entry import Key
+from discoagent.core.entry import Key, Kind
 from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, predecessors, whole
 from discoagent.model.instance import Body
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 LANES = {"tcp": 64, "http": 64, "grpc": 64, "exec": 8, PORT: 64}  # maximum number at a time
 # For each user: a tcp check takes 0.1 ms of the event loop, the other kinds some milliseconds each.
@@ -33,6 +34,7 @@ PACES = {
     "exec": Pace(50.0, 10),
 }
 STARTED_PER_TURN = 32
+STARVED_SECONDS = 5.0  # a check that waits so long for its turn, and a whole interval, is reported
 
 
 class ScheduledCheck:
@@ -127,6 +129,8 @@ class Checker:
         connector = Connector(loop, self._own_workers)
         self._web, self._grpc = HttpChecks(connector), GrpcChecks(connector)
         self.ports = Ports(loop, self._own_workers)
+        self._not_run = Troubles("checks", lasts=UNTIL_ENDED)
+        self._starved = Troubles("checks")
 
     # -- entries
 
@@ -221,6 +225,7 @@ class Checker:
         for workers in (self._own_workers, *self._workers.values()):
             workers.close()
         self._guard.close()
+        self._starved.clear()
 
     def report_ttl(self, key: Key, state: str, note: str, check: str | None = None) -> bool | None:
         """Process an owner's report for a `ttl` check; return whether the state changed.
@@ -270,6 +275,7 @@ class Checker:
         for one in list(checks):
             self._words.end(one)
             self._deadlines.end(one)
+            self._not_run.end(one)
             if one.slot is None:
                 continue
             self._schedule.drop(one.slot)
@@ -306,6 +312,8 @@ class Checker:
                 if slot.dropped:
                     self._ready += self._schedule.finish(slot, self._loop.time())
                     continue
+                if slot.waited > STARVED_SECONDS and slot.waited > slot.interval:
+                    self._report_starved(slot)
                 one = slot.what
                 one.cancel = _nothing  # a check that ends immediately resets this
                 cancel = self._ask(one)
@@ -313,6 +321,25 @@ class Checker:
                     one.cancel = cancel
         finally:
             self._pumping = False
+
+    def _report_starved(self, slot: Slot[ScheduledCheck]) -> None:
+        self._starved.report(
+            (slot.lane, slot.user),
+            f"the {slot.lane} checks of uid {slot.user} are too many or too slow: one of "
+            f"{_name(slot.what.entry)} has waited {slot.waited:.0f} s for its turn, so failures "
+            "are noticed late",
+            "give them a longer `interval` or a shorter `timeout`",
+        )
+
+    def _report_not_run(self, one: ScheduledCheck, outcome: CheckOutcome) -> None:
+        why = outcome.output.rpartition(": ")[2]  # the text before that may name the command
+        self._not_run.report(
+            one,
+            f"cannot run the {one.health.check.kind} check of {_name(one.entry)}, so it stays "
+            f"{one.health.state}: {why}",
+            "raise LimitNOFILE=, TasksMax= or MemoryMax= in the unit if the agent lacks files, "
+            "tasks or memory; otherwise remove the check",
+        )
 
     def _ask(self, one: ScheduledCheck) -> Callable[[], object]:
         check = one.health.check
@@ -384,6 +411,10 @@ class Checker:
         assert one.slot is not None
         now = self._loop.time()
         took = now - one.slot.due
+        if outcome.state == UNKNOWN:
+            self._report_not_run(one, outcome)
+        else:
+            self._not_run.end(one)
         # Only a pause of the agent makes a run outlast its timeout, and then the service may have
         # answered in time. Never twice in a row: a starved agent must still detect failures.
         paused = took > one.health.check.timeout_ms / 1000 + LATE
@@ -444,6 +475,11 @@ class Checker:
 
 def _nothing() -> None:
     """Do nothing: the run has already ended."""
+
+
+def _name(entry: Checked) -> str:
+    kind, service, instance = entry.key
+    return "this node" if kind is Kind.MEMBER else f"{service}/{instance}"
 
 
 def _where(check: Check, entry: Checked) -> tuple[str, int]:

@@ -16,7 +16,6 @@ use it.
 
 import asyncio
 import contextlib
-import logging
 import os
 import signal
 import subprocess
@@ -25,13 +24,13 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
+
 PROGRAM = Path(__file__).with_name("group_killer.py")
 LOOK_INTERVAL = 1.0  # seconds between two looks for orphans
 PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
 started: set[int] = set()  # the running children of this process that its reapers know
-
-_log = logging.getLogger("discoagent")
 
 
 class ProcessReaper:
@@ -41,7 +40,7 @@ class ProcessReaper:
         self._groups: set[int] = set()
         self._killer: subprocess.Popen[bytes] | None = None
         self._lock = threading.Lock()
-        self._warned = False
+        self._unguarded = Troubles("checks", lasts=UNTIL_ENDED)
 
     def begin(self) -> None:
         """Start the group killer. Call it before starting a command."""
@@ -71,6 +70,7 @@ class ProcessReaper:
 
     def close(self) -> None:
         """End the group killer without killing any group."""
+        self._unguarded.clear()
         with self._lock:
             self._end()
 
@@ -86,10 +86,10 @@ class ProcessReaper:
                 start_new_session=True,
             )
         except OSError as error:
-            if not self._warned:
-                _log.warning("if this agent is killed, its check commands will continue: %s", error)
-            self._warned = True
+            text = f"if this agent is killed, its check commands will continue: {error}"
+            self._unguarded.report(None, text, f"check that it can start {sys.executable}")
             return
+        self._unguarded.end(None)
         started.add(self._killer.pid)
         assert self._killer.stdin is not None
         os.set_blocking(self._killer.stdin.fileno(), False)

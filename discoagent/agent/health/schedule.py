@@ -38,7 +38,19 @@ class Hurry(Enum):
 class Slot(Generic[T]):
     """One check in the schedule. `lane` has the limit that it shares with other checks."""
 
-    __slots__ = ("dropped", "due", "interval", "lane", "paced", "running", "spread", "user", "what")
+    __slots__ = (
+        "dropped",
+        "due",
+        "held_at",
+        "interval",
+        "lane",
+        "paced",
+        "running",
+        "spread",
+        "user",
+        "waited",
+        "what",
+    )
 
     def __init__(self, what: T, lane: str, user: int, interval: float) -> None:
         self.what = what
@@ -48,6 +60,8 @@ class Slot(Generic[T]):
         self.due = 0.0
         self.spread = False  # it is out of step with the checks that started with it
         self.paced = False  # counted in the user's rate limit
+        self.held_at = math.inf  # since when a limit keeps it from running
+        self.waited = 0.0  # seconds for which the limits have delayed its latest run
         self.running = False
         self.dropped = False
 
@@ -112,6 +126,7 @@ class Schedule(Generic[T]):
             if slot.dropped:
                 continue
             paced = self._paced(slot, now)
+            slot.held_at = min(slot.held_at, now)
             if paced > now:
                 heapq.heappush(self._heap, (paced, slot))
             elif self._has_room(slot.lane, slot.user):
@@ -159,6 +174,7 @@ class Schedule(Generic[T]):
         return self._running[lane] < most or self._running_of[lane, user] < most // SHARES
 
     def _begin(self, slot: Slot[T], now: float) -> Slot[T]:
+        slot.waited, slot.held_at = now - slot.held_at, math.inf
         slot.paced = False
         slot.running = True
         slot.due = now

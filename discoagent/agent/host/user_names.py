@@ -14,10 +14,13 @@ from collections.abc import Callable
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.threads import Workers
 from discoagent.errors import AgentUnavailable
+from discoagent.system.troubles import Troubles
 
 KNOWN_SECONDS = 60.0  # after which the names of a user are looked up again
 USERS_KEPT = 1_024
 WAITING_MAX = 64  # requests of a user that wait for its names
+SLOW_SECONDS = 5.0  # after which a lookup is reported, again and again
+_REMEDY = "check the sources of users and groups in /etc/nsswitch.conf"
 
 Names = frozenset[str]
 _Key = tuple[int, int]
@@ -40,6 +43,7 @@ class UserNames:
         self._known: dict[_Key, tuple[float, Names]] = {}
         self._sought: dict[_Key, asyncio.Future[Names]] = {}
         self._waiting: dict[_Key, int] = {}
+        self._lookups = Troubles("lookup")
 
     def of(self, asker: ClientCredentials) -> Names:
         """Return the names and numbers of a client's user and groups; groups begin with `@`.
@@ -65,7 +69,14 @@ class UserNames:
         if sought is None:
             sought = self._sought[key] = self._workers.do(lambda: _looked_up(*key))
             sought.add_done_callback(lambda found: self._found(key, found))
+            sought.get_loop().call_later(SLOW_SECONDS, self._report_slow, key, sought)
         return sought
+
+    def _report_slow(self, key: _Key, sought: asyncio.Future[Names]) -> None:
+        if not sought.done():
+            text = f"the lookup of the groups of uid {key[0]} hangs, and its requests may wait"
+            self._lookups.report(key, text, _REMEDY)
+            sought.get_loop().call_later(SLOW_SECONDS, self._report_slow, key, sought)
 
     def _found(self, key: _Key, found: asyncio.Future[Names]) -> None:
         del self._sought[key]
@@ -74,6 +85,11 @@ class UserNames:
             self._known.clear()
         failed = found.cancelled() or found.exception() is not None
         self._known[key] = self._now(), _numbers(*key) if failed else found.result()
+        if not failed:
+            self._lookups.end(key)
+        elif not found.cancelled():
+            text = f"cannot look up the groups of uid {key[0]}, so [policy] knows only its number"
+            self._lookups.report(key, f"{text}: {found.exception()}", _REMEDY)
 
 
 def _numbers(uid: int, gid: int) -> Names:

@@ -18,7 +18,6 @@ No user can delay another, or use up memory and file descriptors:
 import asyncio
 import contextlib
 import itertools
-import logging
 import resource
 import socket
 import time
@@ -33,6 +32,7 @@ from discoagent.api import protocol
 from discoagent.api.zmtp import OPENING, MessageReader, ProtocolError, framed
 from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.quota import Quota
+from discoagent.system.troubles import Troubles
 
 READ_BYTES = 64 * 1024
 TURN = 0.000_5  # seconds for one connection's turn
@@ -45,8 +45,13 @@ QUEUED_MAX = 64  # waiting long answers of a connection; then no further request
 STALLED = 2.0  # seconds without reading after which a client may be disconnected
 PARKED = 10.0  # the same for a watch without credit
 REFUSED_MAX = 64  # connections over quota that may send a request; further ones are closed at once
-
-_log = logging.getLogger("discoagent")
+# The counters that an operator must know of, and their remedies.
+TROUBLES = {
+    "descriptors": "clients wait until files are closed, or until LimitNOFILE= is higher",
+    "refused": "see `discoctl manual limits`",
+    "unread": "see whether that process hangs or is stopped",
+    "nonsense": "correct that program: see `discoctl manual local-api`",
+}
 
 T = TypeVar("T")
 Take = Callable[[bytes, ClientCredentials, bytes], None]
@@ -55,6 +60,10 @@ Take = Callable[[bytes, ClientCredentials, bytes], None]
 def _refusal(reason: str, number: int | None = None) -> bytes:
     """Return the error for a request over quota; without a number it is for the connection."""
     return framed(protocol.failed(number, AgentUnavailable(reason, kind="limit")))
+
+
+def _closed(connection: LocalConnection) -> str:
+    return f"closed a connection of pid {connection.asker.pid} (uid {connection.asker.uid})"
 
 
 class LocalSocket:
@@ -83,6 +92,7 @@ class LocalSocket:
         self._refused_max = min(REFUSED_MAX, files // 16)
         self._places = Quota[int](min(protocol.CONNECTIONS_MAX, files // 4))
         self._kept = Quota[int](protocol.KEPT_BYTES_MAX)
+        self._troubles = {name: Troubles("connections") for name in TROUBLES}
 
     # -- connections
 
@@ -149,11 +159,14 @@ class LocalSocket:
 
     def _accept_later(self, why: str) -> None:
         assert self._loop is not None
-        if not self.counters["descriptors"]:
-            _log.warning("socket: cannot accept a connection: %s", why)
-        self.counters["descriptors"] += 1
+        self._count("descriptors", None, f"cannot accept a connection: {why}")
         self._stop_accepting()
         self._accepting = self._loop.call_later(ACCEPT_AGAIN, self._start_accepting)
+
+    def _count(self, counter: str, uid: int | None, text: str) -> None:
+        """Count and report one of the `TROUBLES`."""
+        self.counters[counter] += 1
+        self._troubles[counter].report(uid, f"socket: {text}", TROUBLES[counter])
 
     def _let_in(self, end: socket.socket, asker: ClientCredentials) -> None:
         """Open a connection. Over quota it stays open for one request, which gets an error."""
@@ -180,14 +193,12 @@ class LocalSocket:
         self._flush(connection)
 
     def _refuse(self, uid: int) -> str:
-        """Count and log that a user exceeds its quota of connections; return the error for it."""
+        """Report that a user exceeds its quota of connections; return the error for it."""
         error = (
             f"uid {uid} has {self._places.held(uid)} connections to this agent, the maximum for "
             "one user at the moment: close some, or send more requests over each"
         )
-        self.counters["refused"] += 1
-        if count := self._places.refusals_to_log(uid, self._now()):
-            _log.warning("socket: %s (%s refused)", error, count)
+        self._count("refused", uid, error)
         return error
 
     def _late(self, connection: LocalConnection) -> None:
@@ -233,12 +244,8 @@ class LocalSocket:
 
     def _cut_off(self, connection: LocalConnection) -> None:
         """Close the connection of a client that does not read its answers."""
-        self.counters["unread"] += 1
-        _log.info(
-            "socket: closed a connection of pid %s (uid %s): it does not read its answers",
-            connection.asker.pid,
-            connection.asker.uid,
-        )
+        text = f"{_closed(connection)}: it does not read its answers"
+        self._count("unread", connection.asker.uid, text)
         self._end(connection)
 
     # -- reading
@@ -286,8 +293,8 @@ class LocalSocket:
         try:
             request = reader.next()
         except ProtocolError as error:
-            self.counters["nonsense"] += 1
-            _log.debug("socket: pid %s broke the protocol: %s", connection.asker.pid, error)
+            text = f"{_closed(connection)}: it broke the protocol: {error}"
+            self._count("nonsense", connection.asker.uid, text)
             self._end(connection)
             return None
         if reader.replies:
@@ -604,6 +611,8 @@ class LocalSocket:
             for connection in list(self._connections.values()):
                 self._end(connection)
             self._loop = None
+        for troubles in self._troubles.values():
+            troubles.clear()
         self._listener.close()
 
     def _send_rest(self) -> None:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, Protocol
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.queries import EntryQueries
 from discoagent.agent.local_api.rows import Row
+from discoagent.api.protocol import Request
 
 ALONE_AFTER = 2.0  # seconds after which an agent that reaches no seed is ready nevertheless
 WAITING_MAX = 10_000
@@ -24,11 +25,15 @@ Later = Callable[[Callable[[], None]], None]
 
 
 class Caller(NamedTuple):
-    """The sender of a request: its connection, and the number that the answers must have."""
+    """The sender of a request: its connection, and the number that the answers must have.
+
+    `request` is for the report of a failure.
+    """
 
     name: bytes
     number: int
     asker: ClientCredentials
+    request: Request | None = None
 
 
 class Replies(Protocol):

@@ -22,6 +22,7 @@ from discoagent.api.zmtp import MessageReader
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 BACKLOG = 1024  # connections that wait to be accepted; further clients block in connect
 
@@ -97,7 +98,8 @@ class Listener:
         """
         self.path = _check_free(check_path(path))
         self._mode, self._group = mode, group
-        self._lost = False  # clients cannot connect, which was logged
+        self._faults = Troubles("socket", lasts=UNTIL_ENDED)
+        self._removals = Troubles("socket")
         self._lock = SocketLock(path)
         try:
             self.socket = self._bind()
@@ -122,8 +124,24 @@ class Listener:
             ) from None
         finally:
             os.umask(former)
-        _give_to_group(self.path, self._group)
+        self._give_to_group()
         return listener
+
+    def _give_to_group(self) -> None:
+        """Give the socket to its group. If the group does not exist, this is only logged."""
+        path, group = self.path, self._group
+        self._faults.end("group")
+        if not group:
+            return
+        try:
+            os.lchown(path, -1, grp.getgrnam(group).gr_gid)
+        except KeyError:
+            text = "socket: there is no group %r, so only uid %d, its group and root can use %s"
+            _log.info(text, group, os.geteuid(), path)
+        except OSError as error:
+            text = f"socket: cannot give {path} to group {group!r}: {error.strerror}"
+            remedy = "add the agent's user to that group or set `socket_group`, then restart it"
+            self._faults.report("group", text, remedy)
 
     @property
     def reachable(self) -> bool:
@@ -133,7 +151,9 @@ class Listener:
         except FileNotFoundError:
             return False
         except OSError as error:
-            self._warn(f"cannot read {self.path}: {error.strerror}")
+            self._report_lost(f"cannot read {self.path}: {error.strerror}")
+        else:
+            self._faults.end("lost")
         return True
 
     def renew(self) -> None:
@@ -144,20 +164,21 @@ class Listener:
                 former.abandon()
             listener = self._bind()
         except (DiscoError, OSError) as error:  # or it was removed again
-            self._warn(f"{self.path} was removed, and cannot be created again: {error}")
+            self._report_lost(f"{self.path} was removed, and cannot be created again: {error}")
             return
         self.socket.close()
         self.socket = listener
-        self._lost = False
-        _log.warning("socket: %s was removed: created it again", self.path)
+        text = f"socket: {self.path} was removed: created it again"
+        self._removals.report(None, text, "keep the programs that clean up away from its directory")
 
-    def _warn(self, what: str) -> None:
-        if not self._lost:
-            self._lost = True
-            _log.warning("socket: %s", what)
+    def _report_lost(self, text: str) -> None:
+        remedy = "make its directory writable for the agent's user, who retries"
+        self._faults.report("lost", f"socket: {text}", remedy)
 
     def close(self) -> None:
         """Remove the socket and its lock."""
+        self._faults.clear()
+        self._removals.clear()
         self.socket.close()
         if self._lock.held:  # otherwise it may belong to another agent
             with contextlib.suppress(FileNotFoundError):
@@ -174,19 +195,6 @@ def _check_free(path: str) -> str:
     if not stat.S_ISSOCK(mode):
         raise InvalidRequest(f"socket: {path} exists and is not a socket", field="socket")
     return path
-
-
-def _give_to_group(path: str, group: str) -> None:
-    """Give the socket to a group. If the group does not exist, this is only logged."""
-    if not group:
-        return
-    try:
-        os.lchown(path, -1, grp.getgrnam(group).gr_gid)
-    except KeyError:
-        text = "socket: there is no group %r, so only uid %d, its group and root can use %s"
-        _log.info(text, group, os.geteuid(), path)
-    except OSError as error:
-        _log.warning("socket: cannot give %s to group %r: %s", path, group, error.strerror)
 
 
 @dataclass(slots=True, eq=False)

@@ -14,7 +14,6 @@ from discoagent.system.troubles import Trouble
 
 DISK_FREE_MIN = 16 * 1024 * 1024
 FILES_BASE, FILES_PER_PEER = 256, 8  # five at rest, and three more while it is dialled
-RECENT = 600.0  # seconds for which a refusal is reported
 AGE_SHOWN = 30.0  # seconds after which the finding of a trouble says when it last occurred
 SKEW_MAX = 30.0  # seconds between the wall clocks of two hosts, which date their events
 OVERLOAD_FIRST = (
@@ -39,7 +38,6 @@ def diagnose(facts: Facts) -> list[Finding]:
         *_store(facts.store),
         *_services(facts),
         *_node_names(facts),
-        *_refusals(facts),
         *map(trouble_finding, facts.troubles),
         *_versions(facts),
         *_clocks(facts),
@@ -236,35 +234,6 @@ def _node_names(facts: Facts) -> Iterator[Finding]:
                 f"the names of the nodes {_names(alike)} differ only by case: DNS finds only one",
                 "set another `node` for one of them, then restart its agent",
             )
-
-
-_REFUSED = {
-    "cluster": (
-        "cluster",
-        "set the same `cluster` for both, or remove the address from `join`",
-    ),
-    "wire": ("version", "upgrade the older agent"),
-    "key": (
-        "key",
-        (
-            "put the same key into the `key_file` of both hosts; if that host is unknown, block "
-            "it in the firewall"
-        ),
-    ),
-    "node_key": (
-        "name",
-        "see which agent uses the name; if the node was reinstalled, run `discoctl forget NODE`",
-    ),
-    "name": ("name", "set another `node` for one of the agents, or stop it"),
-}
-
-
-def _refusals(facts: Facts) -> Iterator[Finding]:
-    for refusal in facts.refusals:
-        if refusal.ago <= RECENT:
-            subject, advice = _REFUSED[refusal.word]
-            text = f"{refusal.text} ({refusal.ago:.0f} s ago)"
-            yield Finding(subject, State.PROBLEM, text, advice)
 
 
 def trouble_finding(trouble: Trouble) -> Finding:

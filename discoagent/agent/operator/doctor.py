@@ -3,7 +3,6 @@
 import asyncio
 import os
 import resource
-from collections import deque
 from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
@@ -16,14 +15,13 @@ from discoagent.agent.operator.findings import (
     Facts,
     Finding,
     PeerFacts,
-    RefusalFacts,
     StateFacts,
 )
 from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.registry.service_files import ServiceFiles
 from discoagent.config.config import DoorPlace
-from discoagent.core.effects import DialOutcome, HelloRefused, NodeState, Probed
+from discoagent.core.effects import DialOutcome, NodeState, Probed
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import PRESENT
 from discoagent.endpoints import Endpoint, parse
@@ -32,10 +30,8 @@ from discoagent.store.store import Store
 from discoagent.system import safe_paths, troubles
 from discoagent.system.safe_paths import ExposedError
 from discoagent.wire.codec import wall_clock
-from discoagent.wire.fields import WireError
 
 ANSWER_SECONDS = 1.5
-REFUSALS_KEPT = 32
 PEERS_MAX = 64  # maximum number of examined peers
 DIALS_AT_ONCE = 32
 
@@ -77,25 +73,6 @@ class Doctor:
         self._datacenters = datacenters
         self._bad_paths = bad_paths
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
-        self._refusals: deque[tuple[float, str, str]] = deque(maxlen=REFUSALS_KEPT)
-
-    def refused(self, effect: HelloRefused) -> None:
-        """Record a refused Hello."""
-        self._remember(effect.kind.name.lower(), effect.text)
-
-    def nonsense(self, peer: str, error: WireError) -> None:
-        """Record a message with another wire version."""
-        if error.reason == "version":
-            self._remember("wire", f"{peer} uses another wire {error}")  # "version: ..."
-
-    def key_refused(self, text: str) -> None:
-        """Remember that a connection failed for its keys."""
-        self._remember("key", text)
-
-    def _remember(self, word: str, text: str) -> None:
-        for former in [it for it in self._refusals if it[2] == text]:
-            self._refusals.remove(former)
-        self._refusals.append((self._now(), word, text))
 
     def probed(self, effect: Probed) -> None:
         """Process a peer's answer: how it sees this node, and its wall clock."""
@@ -151,9 +128,6 @@ class Doctor:
                         missed_at=tuple(port for port in missed if peer.endpoint in missed[port])
                     )
                     for peer in peers
-                ),
-                refusals=tuple(
-                    RefusalFacts(word, text, self._now() - at) for at, word, text in self._refusals
                 ),
                 troubles=tuple(troubles.current()),
             )

@@ -52,17 +52,6 @@ class PeerFacts(NamedTuple):
     has_bad_path: bool = False
 
 
-class RefusalFacts(NamedTuple):
-    """A refused Hello or key: `word` is the reason (cluster, wire, name, key).
-
-    `ago` is in seconds.
-    """
-
-    word: str
-    text: str
-    ago: float
-
-
 class StateFacts(NamedTuple):
     """The facts about the state directory.
 
@@ -110,7 +99,6 @@ class Facts(NamedTuple):
     suspect_after: float
     service_problems: tuple[str, ...]
     peers: tuple[PeerFacts, ...]
-    refusals: tuple[RefusalFacts, ...]
     key: str | None = None
     file_warnings: tuple[str, ...] = ()
     overload: Overload | None = None

@@ -52,6 +52,8 @@ class LogStreams:
                 first = not lines
                 if len(lines) < LINES_MAX:
                     lines.append((at_ms, word, message))
+                else:
+                    lines[-1] = (at_ms, "warning", "lines are missing here: they came too fast")
             if first:
                 with contextlib.suppress(RuntimeError):  # the event loop is closed
                     self._loop.call_soon_threadsafe(self._flush, key)

@@ -63,7 +63,7 @@ class Discovery:
 
     def use(self, seeds: Iterable[str]) -> None:
         """Contact these seeds and the former peers from now on."""
-        self._seeds.use(tuple(dict.fromkeys((*seeds, *(it.endpoint for it in self._former)))))
+        self._seeds.use(tuple(seeds), (it.endpoint for it in self._former))
 
     async def run(self) -> None:
         """Contact seeds and former peers until cancelled. Without any, become ready immediately."""

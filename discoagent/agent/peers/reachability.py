@@ -15,6 +15,7 @@ from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.effects import NodeState, ReportedDown
 from discoagent.endpoints import Endpoint
 from discoagent.system import network
+from discoagent.system.troubles import Troubles
 
 _log = logging.getLogger("discoagent")
 
@@ -63,6 +64,7 @@ class Reachability:
         self._changed = changed
         self._reports: dict[str, float] = {}
         self._looking = False
+        self._lookups = Troubles(None)  # `doctor` has the finding `advertise`
         self._awaits_peer = self._chosen and not moved_for
 
     @property
@@ -111,7 +113,7 @@ class Reachability:
             seeds = [endpoints.parse(seed) for seed in self._seeds()]
             host = (await network.advertised(self._bound, seeds, self._deciding(reported_by))).host
         except network.NoAddressError as error:
-            _log.debug("looking for this host's address: %s", error)
+            self._lookups.report(None, f"cannot find this host's address again: {error}")
             return
         finally:
             self._looking = False

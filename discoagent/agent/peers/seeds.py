@@ -10,6 +10,7 @@ from discoagent.core.effects import DialOutcome, Greeted, HelloRefused
 from discoagent.core.messages import RefusalKind
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.mesh.dialling import dial
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 RETRY = 1.0  # seconds between two rounds until a seed is reached, and between connection attempts
 ROUNDS_REACHED = 10  # the interval of rounds after that, in these seconds
@@ -50,7 +51,8 @@ class Seeds:
         self._reached = reached
         self._answered: dict[str, str] = {}
         self._found: dict[str, tuple[str, ...]] = {}
-        self._unknown: set[str] = set()
+        self._configured: Collection[str] = ()
+        self._lookups = Troubles("lookup", lasts=UNTIL_ENDED)
         self._round = 0
         self._dialled: dict[str, int] = {}  # the last round in which each was dialled
         self._open: set[str] = set()  # endpoints that answered in this round
@@ -60,9 +62,12 @@ class Seeds:
         self.seeds: tuple[str, ...] = ()
         self.reached = False
 
-    def use(self, seeds: Sequence[str]) -> None:
-        """Set the seeds, and contact them immediately."""
-        self.seeds = tuple(seeds)
+    def use(self, seeds: Sequence[str], former: Iterable[str] = ()) -> None:
+        """Set the seeds and the endpoints of former peers, and contact them immediately."""
+        for seed in set(self._configured).difference(seeds):
+            self._lookups.end(seed)
+        self._configured = frozenset(seeds)
+        self.seeds = tuple(dict.fromkeys((*seeds, *former)))
         self._changed.set()
 
     def greeted(self, effect: Greeted) -> None:
@@ -83,6 +88,7 @@ class Seeds:
                 await asyncio.gather(*(self._try(seed) for seed in self.seeds))
                 await self._pause(ROUNDS_REACHED if self.reached else 1)
         finally:
+            self._lookups.clear()
             for task in self._dials:
                 task.cancel()
 
@@ -105,12 +111,13 @@ class Seeds:
         try:
             found = await endpoints.resolve(endpoints.parse(seed))
         except OSError as error:
-            # Only the first failure is a warning, because the lookup is repeated every second.
-            level = logging.DEBUG if seed in self._unknown else logging.WARNING
-            self._unknown.add(seed)
-            _log.log(level, "seed %s: %s", seed, error)
+            if seed in self._configured:
+                remedy = "correct or remove it in `join`, or check the resolver of this host"
+                self._lookups.report(seed, f"seed {seed}: {error}", remedy)
+            else:  # the name of a former peer may be gone with its host
+                _log.debug("former peer %s: %s", seed, error)
             return
-        self._unknown.discard(seed)
+        self._lookups.end(seed, f"seed {seed} can be looked up again")
         self._found[seed] = tuple(map(str, found))
         self._greet(self._lost(self._found[seed]))
 

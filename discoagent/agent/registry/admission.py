@@ -114,14 +114,14 @@ class Admission:
                 raise Refused(f"checks: {check}: {problem}", kind="check", field="checks")
             if check.kind == "exec" and not here:
                 raise Refused(
-                    f"checks: {check} would run on the agent's host, outside of this container: "
-                    "use http, tcp or ttl",
+                    "checks: an exec check would run on the agent's host, outside of this "
+                    "container: use http, tcp or ttl",
                     kind="permission",
                     field="checks",
                 )
             if check.kind == "exec" and not may_run_as(owner_uid, self._uid):
                 raise Refused(
-                    f"checks: {check} must run as its owner, uid {owner_uid}, and this agent "
+                    f"checks: an exec check must run as its owner, uid {owner_uid}, and this agent "
                     f"(uid {self._uid}) cannot run commands as that user; {capabilities.HINT}",
                     kind="permission",
                     field="checks",

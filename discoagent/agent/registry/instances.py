@@ -3,7 +3,6 @@
 Each change is a step of this node's chain.
 """
 
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from itertools import zip_longest
@@ -45,11 +44,12 @@ from discoagent.model.check import (
     whole,
 )
 from discoagent.model.instance import DRAINING, NO_META, OWNER_EXTRAS, Body, JsonView, unpack_owner
+from discoagent.system.troubles import Troubles
 
 _OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on
 _NO_OPTIONS = RegisterCall("")[_OPTIONS]
 
-_log = logging.getLogger("discoagent")
+LOSS_SECONDS = 600.0  # for which `doctor` shows an instance that the agent could not keep
 
 
 class Instances:
@@ -70,6 +70,7 @@ class Instances:
         self._checking = checking
         self._admission = admission
         self._address = address
+        self.losses = Troubles("services", lasts=LOSS_SECONDS, lines_at_once=20)
         self._looking: dict[Key, list[Callable[[], object]]] = {}
         self._taken_over: dict[Key, tuple[Entry, Private]] = {}  # as its old master had it
 
@@ -225,7 +226,8 @@ class Instances:
             try:
                 add()
             except DiscoError as error:  # its user has reached a maximum since
-                _log.warning("%s/%s is not registered: %s", key[1], key[2], error)
+                text = f"{key[1]}/{key[2]} is not registered: {error}"
+                self.losses.report(key, text, "then run `discoctl reload`")
 
         if self._entries.settled or not self._start_first_checks(call, key, ownership, add_later):
             add()
@@ -372,7 +374,9 @@ class Instances:
         body = Body.unpack(body_of(former))._replace(address=held.address, mode=held.mode)
         try:
             self._pass_on(self._node.stamp(body), private, entry, ownership)
-        except DiscoError:  # it is larger, and its user has no room left
+        except DiscoError as error:  # it is larger, and its user has no room left
+            text = f"{key[1]}/{key[2]} is not returned to its former process: {error}"
+            self.losses.report(key, text, "then register it again")
             return False
         return True
 

@@ -5,7 +5,6 @@ An entry is registered again if its owner is still running. Otherwise it ends, w
 """
 
 import asyncio
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -38,10 +37,9 @@ from discoagent.endpoints import parse
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Body, is_plain, unpack_owner
 from discoagent.store.rows import StoredEntry
+from discoagent.system.troubles import Troubles
 
 LEASE_LEFT_MIN = 3.0  # seconds: a lease could not be renewed while the agent was not running
-
-_log = logging.getLogger("discoagent")
 
 
 class LocalRegistry:
@@ -163,6 +161,7 @@ class LocalRegistry:
         """Stop all checks and timers. No entry ends because of this."""
         self.maintenance.close()
         self._node.close()
+        self.instances.losses.clear()
         self.checking.close()
         self.lifetimes.close()
 
@@ -181,8 +180,12 @@ def restore(
     driver: Driver,
     lifetimes: Lifetimes,
     revive: Callable[[Entry], None],
+    losses: Troubles,
 ) -> Restored:
-    """Register the entries that have not ended; `revive` continues their checks."""
+    """Register the entries that have not ended; `revive` continues their checks.
+
+    `losses` gets those that cannot be restored.
+    """
     restored = Restored([], {}, [])
     # Peers that still show these entries see no difference. For peers that had set this node to
     # down, the entries return.
@@ -206,7 +209,8 @@ def restore(
         try:
             bound = _bound(row, entry, lifetimes, boot, wall_ms)
         except DiscoError as error:  # the agent must start nevertheless
-            _log.warning("%s/%s is not restored: %s", entry.name, entry.id, error)
+            text = f"{entry.name}/{entry.id} is not restored: {error}"
+            losses.report(entry.key, text, "it is missing until its program registers it again")
             bound = False
         if bound:
             lifetimes.private.restore(entry.key, row.private)

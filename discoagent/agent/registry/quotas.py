@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+from discoagent.agent.local_api.refusals import OverQuota
 from discoagent.core.chain import Chain
 from discoagent.core.entry import Entry
 from discoagent.core.limits import (
@@ -9,7 +10,6 @@ from discoagent.core.limits import (
     ENTRIES_PER_NODE_MAX,
     ENTRIES_PER_USER_MAX,
 )
-from discoagent.errors import InvalidRequest
 from discoagent.model.instance import unpack_owner
 
 MIB = 1024 * 1024
@@ -25,9 +25,9 @@ class UserShares:
         self._bytes: Counter[int] = Counter()
 
     def check(self, field: str, owner: bytes) -> None:
-        """Raise InvalidRequest if this node, or the owner's user, has the maximum of entries."""
+        """Raise OverQuota if this node, or the owner's user, has the maximum of entries."""
         if len(self._own) > ENTRIES_PER_NODE_MAX:
-            raise InvalidRequest(
+            raise OverQuota(
                 f"{field}: this node has {len(self._own)} entries, the maximum is "
                 f"{ENTRIES_PER_NODE_MAX}",
                 field=field,
@@ -35,7 +35,7 @@ class UserShares:
         uid = unpack_owner(owner).uid
         held = self._counted()[uid]
         if held >= ENTRIES_PER_USER_MAX:
-            raise InvalidRequest(
+            raise OverQuota(
                 f"{field}: uid {uid} has {held} entries on this node, the maximum for one user: "
                 "deregister some",
                 field=field,
@@ -49,10 +49,10 @@ class UserShares:
         self._bytes[uid] += size
 
     def check_growth(self, uid: int, growth: int) -> None:
-        """Raise InvalidRequest if the user's entries become too large by so many bytes."""
+        """Raise OverQuota if the user's entries become too large by so many bytes."""
         self._counted()
         if growth > 0 and self._bytes[uid] + growth > ENTRIES_BYTES_PER_USER_MAX:
-            raise InvalidRequest(
+            raise OverQuota(
                 f"meta: the entries of uid {uid} on this node have {self._bytes[uid] // MIB} MiB, "
                 f"the maximum for one user is {ENTRIES_BYTES_PER_USER_MAX // MIB} MiB: deregister "
                 "some",

@@ -74,7 +74,7 @@ class RemoteRequests:
         views = self._views.pinned(ViewKey(dc, *group) for group in groups)
         queries = ViewQueries(ViewEntries(views, stale=False), self._views.rows(dc), lambda *_: "")
         remote = RemoteEntries(queries.rows, queries.shown, partial(self._views.unpin, views))
-        name, number, asker = caller
+        name, number, asker = caller.name, caller.number, caller.asker
         try:
             watch = self._watches.open(
                 name, number, scope, marked=call.caught_up, uid=asker.uid, remote=remote

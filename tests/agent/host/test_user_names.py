@@ -11,7 +11,9 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import NamesUnknownError, UserNames
 from discoagent.errors import AgentUnavailable
+from discoagent.system import troubles
 from tests.agent.harness import DEADLINE
+from tests.mesh.peers import until
 
 ALICE = ClientCredentials(1_001, 100, 0)
 
@@ -24,13 +26,18 @@ def test_a_server_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
         answers.wait(DEADLINE)
         raise OSError(f"no answer for {uid}")
 
+    def reported(text: str) -> bool:
+        return any(text in it.text for it in troubles.current())
+
     monkeypatch.setattr(user_names, "_looked_up", looked_up)
+    monkeypatch.setattr(user_names, "SLOW_SECONDS", 0.01)
 
     async def story() -> None:
         workers = Workers(asyncio.get_running_loop())
         names = UserNames(workers)
         with pytest.raises(NamesUnknownError) as unknown:
             names.of(ALICE)
+        await until(lambda: reported("the groups of uid 1001 hangs"))
         for _ in range(user_names.WAITING_MAX - 1):
             with pytest.raises(NamesUnknownError):
                 names.of(ALICE)
@@ -40,6 +47,7 @@ def test_a_server_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
         with suppress(OSError):
             await unknown.value.known
         assert names.of(ALICE) == {"1001", "@100"}
+        assert reported("knows only its number: no answer for 1001")
         workers.close()
 
     asyncio.run(story())

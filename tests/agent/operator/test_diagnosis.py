@@ -7,7 +7,7 @@ import pytest
 
 from discoagent.agent.operator.diagnosis import diagnose
 from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_doors
-from discoagent.agent.operator.findings import Facts, PeerFacts, RefusalFacts, State, StateFacts
+from discoagent.agent.operator.findings import Facts, PeerFacts, State, StateFacts
 from discoagent.config.config import DoorPlace
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
@@ -47,7 +47,6 @@ HEALTHY = Facts(
     suspect_after=2.0,
     service_problems=(),
     peers=(B,),
-    refusals=(),
 )
 
 
@@ -162,14 +161,6 @@ def test_a_healthy_agent() -> None:
             "b at 10.0.0.1:7900 also runs on this host",
             "stop one",
         ),
-        (
-            {"refusals": (RefusalFacts("cluster", "c is of 'x'", 3),)},
-            "cluster",
-            "of 'x'",
-            "cluster",
-        ),
-        ({"refusals": (RefusalFacts("wire", "speaks 2", 3),)}, "version", "speaks 2", "upgrade"),
-        ({"refusals": (RefusalFacts("name", "a is in use", 3),)}, "name", "in use", "node"),
     ],
 )
 def test_a_fault_is_named(changes: dict[str, Any], subject: str, text: str, advice: str) -> None:
@@ -204,10 +195,9 @@ def test_not_ready_yet_is_no_problem() -> None:
 
 
 def test_past_faults() -> None:
-    """A refusal of an hour ago, a node that left, an address that peers alone reach."""
-    old = RefusalFacts("cluster", "c is of 'x'", 3_600)
+    """A node that left, and an address that peers alone reach."""
     left = B._replace(state=NodeState.LEFT, router=REFUSED)
-    facts = HEALTHY._replace(refusals=(old,), peers=(B, left), advertised=SILENT)
+    facts = HEALTHY._replace(peers=(B, left), advertised=SILENT)
     assert {it.state for it in diagnose(facts)} == {State.OK}
 
 

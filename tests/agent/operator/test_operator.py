@@ -8,7 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from discoagent.agent.operator.log_stream import LogStreams
+from discoagent.agent.operator.log_stream import LINES_MAX, LogStreams
 from discoagent.client import Disco
 from discoagent.errors import Refused
 from tests.agent.harness import DEADLINE, AgentProcess, Raw, scratch_directory, start_agent
@@ -124,3 +124,22 @@ def test_metrics_are_prometheus_text(agent: AgentProcess, asker: Raw) -> None:
     assert float(samples['discoagent_local_total{what="requests"}']) > 0
     named = {line.split()[2] for line in lines if line.startswith("# TYPE")}
     assert {sample.partition("{")[0] for sample in samples} == named
+
+
+def test_a_monitor_is_told_of_the_lines_that_it_misses():
+    takers, calls, sent = [], [], []
+    streams = LogStreams(
+        loop=SimpleNamespace(call_soon_threadsafe=lambda *call: calls.append(call)),
+        send=lambda _, frame: sent.append(msgpack.unpackb(frame)) or True,
+        listen=lambda _, take: takers.append(take),
+    )
+    streams.open(b"client", 1, "info")
+
+    for number in range(LINES_MAX + 5):
+        takers[0](number, "info", "a line")
+    ((flush, key),) = calls
+    flush(key)
+
+    ((_, _, lines),) = sent
+    assert len(lines) == LINES_MAX
+    assert "lines are missing" in lines[-1][2]

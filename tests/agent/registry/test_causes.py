@@ -287,6 +287,7 @@ class Lives(RuleBasedStateMachine):
             driver=world.driver,
             lifetimes=world.lifetimes,
             revive=world.registry.revive,
+            losses=world.registry.instances.losses,
         )
         world.driver.run([Emit(event) for event in restored.events])
         world.driver.settle(Cause("updated", b"", world.tick_ms()), restored.ended)

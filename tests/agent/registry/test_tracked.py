@@ -308,7 +308,7 @@ def test_a_node_holds_so_many(monkeypatch: Any) -> None:
         for key in ("a", "b", "c"):
             world.ask("track", topic="room", key=key)
         error = refusal(world, "track", topic="room", key="d")
-        assert (type(error), error.field) == (InvalidRequest, "topic")
+        assert (type(error), error.field) == (quotas.OverQuota, "topic")
         assert "the maximum is 3" in error.message
 
     in_world(story)
