@@ -10,7 +10,6 @@ the members, which it requests once a second, with the status of the agent.
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from discoagent.aio import AsyncDisco
 from discoagent.client import calls
@@ -21,6 +20,7 @@ from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, Time
 from discoagent.model.instance import Event, Instance, JsonView, Member
 from discoagent.model.results import ServiceSummary
 from discoagent.system.memory import return_free_memory
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 MEMBERS_SECONDS = 1.0  # between two requests for the members
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that has never answered
@@ -48,7 +48,7 @@ class Follower:
         self._stale_ms_max = max_stale * 1000
         self.disco = disco
         self.hindrance = ""
-        """The reason why the agent has not sent them yet, for the log, or an empty text."""
+        """The last reason why the agent did not answer, for the log, or an empty text."""
         self.index = self._floor = time.time_ns() // 1_000
         """The number of the last change; greater than 0."""
         self.members: Sequence[Member] = ()
@@ -69,6 +69,7 @@ class Follower:
         self._linked = False
         self._answered = time.monotonic()
         self._away = True
+        self._refused = Troubles("agent", lasts=UNTIL_ENDED)
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -195,8 +196,12 @@ class Follower:
                 watch = self.disco.watch(on_link=self._take_link)
                 async for event in keeping(watch, self._held.rows):
                     self._take(event)
-            except (AgentUnavailable, TimeoutExpired) as error:  # it has not started yet
+            except (AgentUnavailable, TimeoutExpired) as error:  # it has not started, or is full
                 self.hindrance = error.message
+                self._take_link(up=False)
+                if error.kind == "limit":
+                    text = f"the door gets no changes, because the agent refuses its watch: {error}"
+                    self._refused.report(None, text, "end other clients of the door's user")
             except InvalidRequest as error:  # too many watches
                 raise DiscoError(error.message) from error
             await asyncio.sleep(RETRY_SECONDS)
@@ -210,6 +215,7 @@ class Follower:
         about = event.instance or event.before
         if event.kind == "synced":
             self._synced, self._linked, self._away = True, True, False
+            self._refused.end(None)
         elif about is not None:
             self._held.changed(about)
             self._advance(about.service)
@@ -240,13 +246,17 @@ class Follower:
 
     async def _follow_members(self) -> None:
         while True:
-            with suppress(AgentUnavailable, TimeoutExpired):
+            try:
                 self._take_status(await self.disco.status())
                 members = await self.disco.members()
                 self._answered = time.monotonic()
                 self._away = not self._linked
+                if not self._away:
+                    self.hindrance = ""
                 if not (self.disco.partial and self.members):
                     self._take_members(members)
+            except (AgentUnavailable, TimeoutExpired) as error:
+                self.hindrance = error.message
             if time.monotonic() - self._answered > MEMBERS_SECONDS + self.disco.timeout:
                 self._away = True
             if self._held.trim():

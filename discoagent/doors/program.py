@@ -22,13 +22,18 @@ from discoagent.aio import AsyncDisco
 from discoagent.config.config import DoorConfig
 from discoagent.config.settings import ContainersSettings, HttpSettings
 from discoagent.doors.follower import Follower
+from discoagent.doors.reporting import report_troubles
 from discoagent.errors import DiscoError, InvalidRequest, Refused
 from discoagent.system import network
 from discoagent.system.systemd import Manager
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 CONFIGURATION, PERMISSION, TAKEN, INTERNAL = 2, 4, 6, 7
 FILES_FREE = 300  # for the agent's socket, and for connections that arrive at the same time
 CLIENTS_MAX = 10_000  # each may take 35 KB, even if it never sends a whole request
+CONNECTIONS_REMEDY = (
+    f"`ss -tnp` shows their clients; LimitNOFILE raises the maximum up to {CLIENTS_MAX}"
+)
 SIGN_SECONDS = 0.25  # between two reports to the service manager
 
 Serve = Callable[[Follower, Any], AbstractAsyncContextManager[str]]
@@ -121,12 +126,14 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyn
         follower = Follower(disco, max_stale=door.max_stale, socket=loaded.socket, datacenter=name)
         async with serve(follower, door) as address:
             attending = _attend(follower, manager, address)
-            await until_first(manager, follower.run(), attending, stopped.wait())
+            reporting = report_troubles(disco, "http" if isinstance(door, HttpSettings) else "dns")
+            await until_first(manager, follower.run(), attending, reporting, stopped.wait())
 
 
 async def _attend(follower: Follower, manager: Manager, address: str) -> None:
     """Log the state of the follower, and report it to the service manager."""
-    ready = away = waits = False
+    ready = False
+    absence = Troubles(None, lasts=UNTIL_ENDED)  # the doctor notices that by itself
 
     def status() -> str:
         if not follower.synced:
@@ -139,14 +146,25 @@ async def _attend(follower: Follower, manager: Manager, address: str) -> None:
             ready = True
             _log.info("ready listen=%s", address)
             manager.ready(status())
-        if follower.hindrance and not (ready or waits):
-            waits = True
-            _log.warning("listening on %s, waiting for the agent: %s", address, follower.hindrance)
-        if ready and away != bool(follower.stale_ms):
-            away = not away
-            _log.log(
-                logging.WARNING if away else logging.INFO,
-                "the agent is away: answering from memory" if away else "the agent is back",
-            )
+        if not ready and follower.hindrance:
+            text = f"listening on {address}, waiting for the agent: {follower.hindrance}"
+            absence.report("start", text)
+        elif ready:
+            _report_absence(follower, absence)
         manager.tick(status)
         await asyncio.sleep(SIGN_SECONDS)
+
+
+def _report_absence(follower: Follower, absence: Troubles) -> None:
+    """Report that the agent is away, or back."""
+    if not follower.stale_ms:
+        absence.end("stale", "the door answers again")
+        absence.end("away", "the agent is back")
+        return
+    cause = follower.hindrance or "its connection has ended"
+    remedy = "if that lasts, run `discoctl doctor`"
+    if follower.current:
+        absence.report("away", f"the agent is away: answering from memory ({cause})", remedy)
+    else:
+        text = f"the agent is away for longer than max_stale: answering with errors ({cause})"
+        absence.report("stale", text, remedy)

@@ -5,10 +5,10 @@ The WAN may fail before the local instances do. The agent then has only the view
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from discoagent.aio import AsyncDisco
-from discoagent.errors import DiscoError
+from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.system.troubles import Troubles
 
 RENEW_SECONDS = 60.0  # between two requests for one service
 RENEWING_MAX = 8  # requests at a time
@@ -22,6 +22,7 @@ class Standby:
         self._disco, self._note = disco, note
         self._recent: dict[str, asyncio.Task[None]] = {}
         self._renewing = asyncio.Semaphore(RENEWING_MAX)
+        self._refused = Troubles("datacenters")
 
     def close(self) -> None:
         """End all requests."""
@@ -45,5 +46,10 @@ class Standby:
         due()
 
     async def _ask(self, service: str) -> None:
-        with suppress(DiscoError):
+        try:
             await self._disco.list(service, failover=True)
+        except (AgentUnavailable, TimeoutExpired):
+            pass  # the door logs that the agent is away
+        except DiscoError as error:
+            text = f"cannot prepare the failover of {service}: {error.message}"
+            self._refused.report(error.kind, text)

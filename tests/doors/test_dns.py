@@ -77,6 +77,7 @@ def test_a_resolver_that_hangs(host: tuple[Disco, DnsDoor]) -> None:
     assert [set(map(str, it)) for it in answers] == [{"127.0.0.1"}, {"10.2.0.1", "10.1.0.9"}]
     assert door.addresses("slow.service") == {"10.2.0.1", "10.1.0.9"}
     assert door.lines.count("looking up hangs.test") == 1
+    door.line("cannot resolve hangs.test, the address of an instance: the resolver has not")
 
 
 def test_the_datacenter_is_that_of_the_http_door(host: tuple[Disco, DnsDoor], tmp_path) -> None:
@@ -122,6 +123,7 @@ def test_queries_on_one_connection(host: tuple[Disco, DnsDoor]) -> None:
     ]
     try:
         assert opened[-1].recv(1) == b""
+        door.line(f"refused a connection of 127.0.0.9, which has {CONNECTIONS_MAX}")
         opened[0].sendall(len(wires[0]).to_bytes(2) + wires[0])
         assert opened[0].recv(1)
     finally:

@@ -93,7 +93,8 @@ def test_the_last_addresses_outlast_a_failure_for_a_while(host, caplog):
         assert await host.resolve(FAILURE) == Resolved(failed=True)
 
     asyncio.run(scenario())
-    assert caplog.messages == [f"cannot resolve db, the address of an instance: {FAILURE.strerror}"]
+    (line,) = caplog.messages
+    assert line.startswith(f"cannot resolve db, the address of an instance: {FAILURE.strerror}; ")
 
 
 def test_no_query_waits_for_a_name_that_has_just_timed_out(host, monkeypatch):

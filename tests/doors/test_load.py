@@ -124,6 +124,8 @@ def test_clients_that_do_not_read(host: Host) -> None:
             assert len(door.ask(path).json) == 55
             assert is_reset(oldest)
             assert not is_reset(second, 0)
+        door.line("a client at 127.0.0.1 that does not read its events")
+        door.line("a client at 127.0.0.1 that does not read a long answer")
 
 
 @pytest.mark.soak
@@ -151,6 +153,7 @@ def test_more_connections_than_files() -> None:
         for _ in range(240):
             opened.enter_context(socket.create_connection(("127.0.0.1", door.port)))
         assert door.ask("/v1/services").json == []
+        door.line("80 connections are open, the maximum, so the door closes idle ones")
         assert agent.stop() == 0
         opened.enter_context(start_agent(directory))
         opened.enter_context(Disco(agent.socket, timeout=DEADLINE)).register("late", port=1)

@@ -139,6 +139,8 @@ async def test_limits_of_a_socket(host):
                 while "deaf" in host.disco.presence("limits"):
                     noise.update({"after": noise.ref, "text": "x" * 4_000})
             await reader.beat()
+        door.line("refused a request on a presence socket: id: a socket may track at most 2")
+        door.line("that does not read its presence socket")
 
 
 @in_loop

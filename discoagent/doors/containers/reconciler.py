@@ -5,7 +5,6 @@ and inspects the containers that have changed or that the agent does not show as
 """
 
 import asyncio
-import logging
 from collections import Counter, defaultdict
 from contextlib import suppress
 
@@ -14,13 +13,14 @@ from discoagent.doors.containers.container import NOT_HEALTHY, WITH_PROCESS, Sum
 from discoagent.doors.containers.engine import Engine, EngineError, GoneError
 from discoagent.doors.containers.registrar import Held, Registrar
 from discoagent.errors import AgentUnavailable, TimeoutExpired
+from discoagent.system.troubles import NEVER, UNTIL_ENDED, Troubles
 
 ROUND_SECONDS = 2.0  # from the start of one round to the next, without an event
 PAUSE_SECONDS = 0.05  # between two rounds, so that a burst of events shares one
 RETRY_SECONDS = 0.5  # while the engine or the agent is away
 PATIENCE_SECONDS = 0.5  # of a round for its containers; slower ones go on beside the next
-
-_log = logging.getLogger("discoagent")
+STREAM_FAILURES = 3  # in a row, after which a round would have noticed an engine that is away
+PROBLEM_LINES_AT_ONCE = 50  # the first round reports the problems of all containers
 
 
 class Reconciler:
@@ -34,6 +34,12 @@ class Reconciler:
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._woken = asyncio.Event()
         self._held: Held = {}
+        self._absences = Troubles(None, lasts=UNTIL_ENDED)  # the doctor has them from `/health`
+        self._no_events = Troubles("engine", lasts=UNTIL_ENDED, repeats=NEVER)
+        self._problems = Troubles(
+            "containers", lasts=UNTIL_ENDED, repeats=NEVER, lines_at_once=PROBLEM_LINES_AT_ONCE
+        )
+        self._reported: set[str] = set()
         self.waits_for: dict[str, str] = {"engine": "the engine", "agent": "the agent"}
         """The sides that do not answer, each with a description."""
         self.synced = False
@@ -45,7 +51,7 @@ class Reconciler:
         return Counter(
             containers=sum(it.container is not None for it in known),
             instances=sum(len(it.shown(self._held)) for it in known),
-            problems=sum(it.has_problem for it in known),
+            problems=sum(bool(it.problems) for it in known),
         )
 
     async def run(self) -> None:
@@ -71,16 +77,40 @@ class Reconciler:
 
     async def follow_events(self) -> None:
         """Begin a round at each event, until this is cancelled."""
+        failures = 0
         while True:
-            if "engine" not in self.waits_for:
-                with suppress(EngineError):  # the rounds report an engine that is away
+            if "engine" in self.waits_for:
+                failures = 0
+            else:
+                try:
                     async for _ in self._engine.changes():
+                        failures = 0
+                        self._no_events.end(None)
                         self._woken.set()
+                except EngineError as error:
+                    failures += 1
+                    self._report_no_events(error, failures)
             await asyncio.sleep(RETRY_SECONDS)
+
+    def _report_no_events(self, error: EngineError, failures: int) -> None:
+        if failures < STREAM_FAILURES:
+            self._woken.set()
+        else:
+            text = f"changes take up to {ROUND_SECONDS:g} s, because there are no events: {error}"
+            self._no_events.report(None, text, "let the door read /events of the engine")
+
+    def _report_problems(self) -> None:
+        problems = {it for registrar in self._registrars.values() for it in registrar.problems}
+        for problem in self._reported - problems:
+            self._problems.end(problem)
+        for problem in sorted(problems):
+            self._problems.report(problem, problem, "see `discoctl manual containers`")
+        self._reported = problems
 
     async def _round(self) -> None:
         for key in [key for key, task in self._busy.items() if task.done()]:
             self._busy.pop(key).result()
+        self._report_problems()  # of the containers that took longer than their round
         listed, held = await self._containers(), await self._instances()
         if listed is None or held is None:
             return
@@ -93,6 +123,7 @@ class Reconciler:
             self._busy[key] = asyncio.create_task(self._update(key, listed[key], held))
         if due:
             await asyncio.wait([self._busy[key] for key in due], timeout=PATIENCE_SECONDS)
+        self._report_problems()
         self.synced = True
 
     def _is_due(self, key: str, summary: Summary) -> bool:
@@ -153,10 +184,9 @@ class Reconciler:
         return dict(held)
 
     def _lost(self, side: str, description: str) -> None:
-        if self.waits_for.get(side) != description:
-            _log.warning("waiting for %s", description)
+        self._absences.report(side, f"waiting for {description}")
         self.waits_for[side] = description
 
     def _found(self, side: str) -> None:
-        if self.waits_for.pop(side, None) and self.synced:
-            _log.info("the %s is back", side)
+        self.waits_for.pop(side, None)
+        self._absences.end(side, f"the {side} is back" if self.synced else "")

@@ -8,7 +8,6 @@ Reports to one check would not do: none leads to `pending`, or from there to `cr
 four pauses that check would count as flapping, for many times its long interval.
 """
 
-import logging
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -30,8 +29,6 @@ ELSEWHERE = "; an engine on another machine cannot be used"
 Key = tuple[str, str]  # service and id
 Held = Mapping[int | None, Sequence[Instance]]  # this node's instances by the pid of their lifetime
 
-_log = logging.getLogger("discoagent")
-
 
 class Registrar:
     """Makes the agent show one container. Its methods raise if the agent does not answer."""
@@ -40,12 +37,11 @@ class Registrar:
         self._disco = disco
         self._name = name
         self._wanted: list[Wanted] = []
-        self._logged: set[str] = set()
         self._reported = 0.0
         self._no_process_since: float | None = None
         self.container: Container | None = None
-        self.has_problem = False
-        """True if the last attempt did not give the container all that it asks for."""
+        self.problems: set[str] = set()
+        """Why the last attempt did not give the container all that it asks for."""
 
     def shown(self, held: Held) -> dict[Key, Instance]:
         """Return the door's instances of the container."""
@@ -67,22 +63,19 @@ class Registrar:
         )
 
     def complain(self, problem: str) -> None:
-        """Log a problem, unless this container has had it before."""
-        self.has_problem = True
-        if problem not in self._logged:
-            self._logged.add(problem)
-            _log.warning("container %s: %s", self._name, problem)
+        """Add a problem, which lasts until the next attempt."""
+        self.problems.add(f"container {self._name}: {problem}")
 
     def stopped(self) -> None:
-        """Forget all but what has been logged: the container may start again."""
-        self.container, self.has_problem, self._no_process_since = None, False, None
+        """Forget the container, which may start again."""
+        self.container, self.problems, self._no_process_since = None, set(), None
 
     async def apply(self, container: Container, held: Held) -> None:
         """Register, change and deregister instances until they are as the container asks."""
         if container.status not in WITH_PROCESS or not container.pid:
             self.stopped()
             return
-        self.container, self._name, self.has_problem = container, container.name, False
+        self.container, self._name, self.problems = container, container.name, set()
         self._wanted, problems = settings.instances(container)
         for problem in problems:
             self.complain(problem)

@@ -18,13 +18,16 @@ from discoagent.config.settings import ContainersSettings, SettingError, engine_
 from discoagent.doors import program
 from discoagent.doors.containers.engine import SOCKETS, Engine
 from discoagent.doors.containers.reconciler import Reconciler
+from discoagent.doors.reporting import report_troubles
 from discoagent.errors import InvalidRequest
 from discoagent.system.systemd import Manager
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 DOOR = {"door": "containers"}
 SERVER = {"Server": "discoagent-containers"}
 
 _log = logging.getLogger("discoagent")
+_no_port = Troubles("metrics", lasts=UNTIL_ENDED)
 
 
 def run(loaded: DoorConfig) -> int:
@@ -37,13 +40,15 @@ async def _work(loaded: DoorConfig, manager: Manager, stopped: asyncio.Event) ->
     engine = Engine(_sockets(loaded.door))
     async with AsyncExitStack() as stack:
         stack.push_async_callback(engine.close)
-        reconciler = Reconciler(engine, await stack.enter_async_context(AsyncDisco(loaded.socket)))
+        disco = await stack.enter_async_context(AsyncDisco(loaded.socket))
+        reconciler = Reconciler(engine, disco)
         address = await _listen(stack, reconciler, loaded.door.listen)
         await program.until_first(
             manager,
             reconciler.run(),
             reconciler.follow_events(),
             _attend(reconciler, manager, engine, address),
+            report_troubles(disco, "containers"),
             stopped.wait(),
         )
 
@@ -73,6 +78,7 @@ async def _listen(stack: AsyncExitStack, reconciler: Reconciler, listen: str) ->
         body = {"waits_for": waits_for, **reconciler.counts()}
         return web.json_response(body, status=503 if waits_for else 200, headers=SERVER)
 
+    logging.getLogger("aiohttp.server").setLevel(logging.CRITICAL)  # it would log port probes
     app = web.Application()
     app.add_routes([web.get("/metrics", metrics), web.get("/health", health)])
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
@@ -81,7 +87,8 @@ async def _listen(stack: AsyncExitStack, reconciler: Reconciler, listen: str) ->
     try:
         await web.TCPSite(runner, *endpoints.parse(listen, any_port=True, port_max=65_535)).start()
     except OSError as error:  # the containers matter more
-        _log.warning("no metrics: cannot listen on %s: %s", listen, error.strerror)
+        text = f"no metrics: cannot listen on {listen}: {error.strerror}"
+        _no_port.report(None, text, "set another `listen` in [containers], and restart the door")
         return "none"
     return str(endpoints.Endpoint(*runner.addresses[0][:2]))
 

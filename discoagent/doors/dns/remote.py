@@ -9,8 +9,9 @@ from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels
 from discoagent.doors.dns.zone import FAILED, Hosts, Zone, canonical, packed
 from discoagent.doors.remote import Remotes, Snapshot, is_unknown, remember
-from discoagent.errors import DiscoError
+from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.model.instance import Instance
+from discoagent.system.troubles import Troubles
 
 
 class RemoteNames:
@@ -23,6 +24,7 @@ class RemoteNames:
         self._in_use: OrderedDict[Elsewhere, list[str]] = OrderedDict()
         self._on_node: OrderedDict[tuple[str, str], str] = OrderedDict()  # a service of each node
         self._empty = Zone(lambda _: ())
+        self._failures = Troubles("datacenters")
 
     def in_use(self, names: Iterable[Elsewhere]) -> bool:
         """Return whether instances have had all of these names, which random ones have not."""
@@ -46,18 +48,30 @@ class RemoteNames:
             else:
                 return await self._denied()
             if dc is None and not found.instances:
-                return FAILED if found.unreachable else await self._denied()
+                return await self._denied(found.unreachable)
         except DiscoError as error:
-            return None if is_unknown(error) else FAILED
+            return None if is_unknown(error) else self._failed_with(dc, error)
         hosts = self._find(labels, found)
         if hosts is not None and not hosts.empty:
             remember(self._in_use, name, [it for it in services or () if found.spellings(it)])
         return hosts
 
-    async def _denied(self) -> Hosts | None:
-        """Deny a name, unless no gateway answers: the agent may then not know all datacenters."""
+    async def _denied(self, unreachable: Sequence[str] = ()) -> Hosts | None:
+        """Deny a name, unless a datacenter or all gateways are silent: it may exist there."""
+        if unreachable:
+            return self._fail("failover", f"a failover cannot ask {', '.join(unreachable)}")
         own, *_ = await self._remotes.datacenters()
-        return None if own.gateways else FAILED
+        return None if own.gateways else self._fail(None, "no gateway of this datacenter answers")
+
+    def _failed_with(self, dc: str | None, error: DiscoError) -> Hosts:
+        if isinstance(error, AgentUnavailable) and error.kind != "limit":
+            return FAILED  # the door logs that the agent is away
+        return self._fail((dc, error.kind), error.message)
+
+    def _fail(self, key: object, cause: str) -> Hosts:
+        text = f"names of other datacenters get SERVFAIL: {cause}"
+        self._failures.report(key, text, "`discoctl datacenters` shows their states")
+        return FAILED
 
     async def _services(self, name: Elsewhere, services: list[str]) -> Snapshot:
         """Return the instances of the services that a name may stand for."""

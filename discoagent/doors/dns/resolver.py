@@ -6,7 +6,6 @@ CNAME): the query that comes back starts no lookup, and is answered at the deadl
 """
 
 import asyncio
-import logging
 import socket
 import threading
 import time
@@ -17,6 +16,7 @@ from typing import NamedTuple
 
 from discoagent import endpoints
 from discoagent.doors.dns.aliases import Resolved
+from discoagent.system.troubles import Troubles
 
 FRESH_SECONDS = 5.0  # of a result; getaddrinfo does not report the TTL
 WAIT_SECONDS = 1.8  # of queries for a lookup: less than the timeout of clients (RFC 8767)
@@ -28,7 +28,7 @@ THREADS_MAX = 32
 
 _NO_SUCH_NAME = frozenset({socket.EAI_NONAME, socket.EAI_NODATA})
 _UNKNOWN = Resolved(failed=True, due=True)
-_log = logging.getLogger("discoagent")
+_REMEDY = "correct that address, or check the resolver of this host"
 
 Addresses = tuple[bytes, ...]
 
@@ -48,7 +48,6 @@ class _Entry(NamedTuple):
     """The last result for a name, and the times until which it has each effect."""
 
     addresses: Addresses = ()
-    problem: str = ""
     fresh: float = 0.0
     stale: float = 0.0
     outage: float = 0.0
@@ -69,6 +68,7 @@ class HostResolver:
         self._lookups: dict[str, asyncio.Future[None]] = {}  # done at the result or the deadline
         self._queue: deque[str] = deque()
         self._threads = 0
+        self._failures, self._limits = Troubles("lookups"), Troubles("lookups")
 
     def cached(self, name: str) -> Resolved:
         """Return what is known about a name now."""
@@ -89,11 +89,23 @@ class HostResolver:
                 if self._clock() < self._cache.get(name, _Entry()).outage:
                     _release(self._lookups[name])
                 else:
-                    loop.call_later(WAIT_SECONDS, _release, self._lookups[name])
-            if name in self._lookups and not self._lookups[name].done():
+                    loop.call_later(WAIT_SECONDS, self._time_out, name, self._lookups[name])
+            if name not in self._lookups:
+                text = f"{LOOKUPS_MAX} lookups are under way, so further host names are left out"
+                self._limits.report("lookups", text, "check the resolver of this host")
+            elif not self._lookups[name].done():
                 awaited.append(self._lookups[name])
         self._start_threads()
         return awaited
+
+    def _time_out(self, name: str, lookup: asyncio.Future[None]) -> None:
+        if not lookup.done():
+            self._report(name, f"the resolver has not answered within {WAIT_SECONDS:g} s")
+        _release(lookup)
+
+    def _report(self, name: str, problem: str) -> None:
+        text = f"cannot resolve {name}, the address of an instance: {problem}"
+        self._failures.report(name, text, _REMEDY)
 
     def _start_threads(self) -> None:
         loop = asyncio.get_running_loop()
@@ -103,6 +115,8 @@ class HostResolver:
             try:
                 thread.start()
             except RuntimeError:  # a limit of tasks; the next query or result tries again
+                text = "lookups of host names wait, because the door cannot start a thread"
+                self._limits.report("threads", text, "raise its TasksMax")
                 return
             self._queue.popleft()
             self._threads += 1
@@ -124,15 +138,17 @@ class HostResolver:
             kept = last.addresses if now < last.stale else ()
             outage = now + OUTAGE_SECONDS if took >= WAIT_SECONDS else 0.0
             problem = result.strerror or repr(result)
-            entry = _Entry(kept, problem, now + FRESH_SECONDS, last.stale, outage, failed=True)
+            entry = _Entry(kept, now + FRESH_SECONDS, last.stale, outage, failed=True)
         else:
             # After the deadline the door gives out the old addresses. In a loop they come back as
             # the result, so a late result must not extend their life.
             stale = last.stale if lookup.done() else now + STALE_SECONDS
             problem = "" if result else "it has no address"
-            entry = _Entry(result, problem, now + FRESH_SECONDS, stale)
-        if entry.problem and not last.problem:
-            _log.warning("cannot resolve %s, the address of an instance: %s", name, entry.problem)
+            entry = _Entry(result, now + FRESH_SECONDS, stale)
+        if problem:
+            self._report(name, problem)
+        elif not lookup.done():
+            self._failures.end(name)
         self._cache[name] = entry
         if len(self._cache) > CACHED_MAX:
             self._cache.popitem(last=False)

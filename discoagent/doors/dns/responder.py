@@ -6,6 +6,7 @@
 import random
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import Enum
 from functools import lru_cache, partial
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
@@ -21,7 +22,7 @@ from dns.rdatatype import RdataType
 from discoagent.doors.dns.aliases import Aliases, Resolved
 from discoagent.doors.dns.forms import FAILOVER, Elsewhere, Labels
 from discoagent.doors.dns.reverse import Reverse, address_of
-from discoagent.doors.dns.zone import FAILED, NO_HOSTS, Hosts, Zone, canonical
+from discoagent.doors.dns.zone import FAILED, NAMES_MAX, NO_HOSTS, Hosts, Zone, canonical
 
 QUERY_BYTES_MAX = 1_232
 UDP_BYTES = 512  # of an answer to a client without EDNS
@@ -84,6 +85,23 @@ class Sections(NamedTuple):
     records: bytes = b""
 
 
+class Gap(Enum):
+    """A reason why an answer lacks records without the flag TC: its description and its remedy."""
+
+    TOO_LONG = (
+        "has more records than an answer by TCP can hold, so each has a random selection",
+        "ask for a tag, or use the HTTP API",
+    )
+    MANY_NAMES = (
+        f"has {NAMES_MAX} host names or more, and an answer has the addresses of {NAMES_MAX}",
+        "register the instances with IP addresses",
+    )
+    LOOP = (
+        "gets SERVFAIL, because its CNAME records form a loop or too long a chain",
+        "correct the addresses of its instances",
+    )
+
+
 class UnresolvedError(Exception):
     """An answer needs the addresses of `names` from the host's resolver."""
 
@@ -112,12 +130,15 @@ class Responder:
         serial: Callable[[], int | None],
         resolved: Callable[[str], Resolved],
         reverse: Reverse | None = None,
+        incomplete: Callable[[Labels, Gap], None] = lambda *_: None,
     ) -> None:
         """`ttl` in seconds; `serial`: the number of the last change, None while it is not known.
 
-        `resolved` returns what is known about a name outside the domains.
+        `resolved` returns what is known about a name outside the domains. `incomplete` is called
+        with each name whose answer has a gap.
         """
         self._resolved = resolved
+        self._incomplete = incomplete
         self._zone = zone
         self._reverse = reverse or Reverse()
         self._ttl = ttl
@@ -190,8 +211,10 @@ class Responder:
         begin = _HEADER.size + len(question.wire)
         end = (TCP_BYTES if tcp else question.limit) - len(question.opt)
         packer = Packer(domain, begin, end, ttl=self._ttl, truncates=not tcp)
-        if hosts is not None and not self._add(packer, question.type, hosts, fetched, final=final):
+        if hosts is not None and not self._add(packer, question, hosts, fetched, final=final):
             return None, Sections(Rcode.SERVFAIL)
+        if tcp and not packer.complete:
+            self._incomplete(question.labels, Gap.TOO_LONG)
         if not names:
             packer.add_domain(question.type, serial)
         packer.add_soa_if_empty(serial)
@@ -224,9 +247,10 @@ class Responder:
         return Sections(Rcode.NOERROR, AA, (1, 0, 0), record + data)
 
     def _add(
-        self, packer: "Packer", wanted: int, hosts: Hosts, fetched: Fetched, *, final: bool
+        self, packer: "Packer", question: Question, hosts: Hosts, fetched: Fetched, *, final: bool
     ) -> bool:
         """Add the records of hosts; return False if they, or their host names, give no answer."""
+        wanted = question.type
         if not hosts.names:
             packer.add_hosts(wanted, hosts)
             return hosts is not FAILED
@@ -239,6 +263,10 @@ class Responder:
             found = list(dict.fromkeys(hosts.ipv4 + hosts.ipv6 + aliases.addresses(hosts.names)))
             # A CNAME is an answer even without addresses: some resolvers follow it themselves.
             answered = chain is not None and bool(chain or found or not aliases.failed)
+            if chain is None:
+                self._incomplete(question.labels, Gap.LOOP)
+            elif len(hosts.names) >= NAMES_MAX:
+                self._incomplete(question.labels, Gap.MANY_NAMES)
             outside = bool(chain and own(chain[-1]) is None)
             packer.add_chain(wanted, chain or (), found, outside=outside)
         else:
@@ -315,6 +343,11 @@ class Packer:
         self._counts = [0, 0, 0]
         self._records: list[bytes] = []
         self._named: dict[str, bytes] = {}  # host names in SRV records, as owners of records
+
+    @property
+    def complete(self) -> bool:
+        """True if no record of the answer was left out."""
+        return self._complete
 
     def packed(self, rcode: int) -> Sections:
         """Return the records that were added."""

@@ -6,7 +6,6 @@ Answers by UDP leave from the address that was asked, also where the door listen
 import asyncio
 import errno
 import ipaddress
-import logging
 import socket
 import struct
 from collections import Counter
@@ -17,6 +16,7 @@ from typing import Any
 
 from discoagent import endpoints
 from discoagent.config.settings import DnsSettings
+from discoagent.doors.dns import reports
 from discoagent.doors.dns.remote import RemoteNames
 from discoagent.doors.dns.resolver import HostResolver
 from discoagent.doors.dns.responder import ElsewhereError, Responder, UnresolvedError
@@ -38,7 +38,6 @@ UNSENT_BYTES_MAX = 1 << 20  # of the answers that a connection gets out of turn
 _ANCILLARY_BYTES = socket.CMSG_SPACE(struct.calcsize("16sI"))
 _TRUNCATED = int(socket.MSG_TRUNC)  # `&` on an enum takes as long as a cached answer
 _IP_PKTINFO = 8  # linux/in.h; the socket module lacks it
-_log = logging.getLogger("discoagent")
 
 
 @asynccontextmanager
@@ -56,7 +55,7 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
 
     remotes = Remotes(follower.socket)
     own = [] if endpoints.is_wildcard(host) else [host]
-    zone, reverse = Zone(read, own, _warn_once(), stays), Reverse()
+    zone, reverse = Zone(read, own, reports.assumed_datacenter, stays), Reverse()
     for names in (zone, reverse):
         names.take_location(follower.location)
         follower.on_location.append(names.take_location)
@@ -77,37 +76,23 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         serial=serial,
         resolved=resolver.cached,
         reverse=reverse,
+        incomplete=reports.incomplete_answer,
     )
     waiting = Waiting(responder, resolver, RemoteNames(remotes, settings.domains))
     door = DnsServer(responder, waiting, may_ask(settings.allow))
     loop = asyncio.get_running_loop()
     server = await asyncio.start_server(door.converse, sock=listener)
     loop.add_reader(datagrams, door.answer_datagrams, datagrams)
+    counting = asyncio.create_task(reports.follow_drops(datagrams))
     try:
         yield str(endpoints.Endpoint(host, port))
     finally:
+        counting.cancel()
         loop.remove_reader(datagrams)
         datagrams.close()
         server.close()
         door.close()
         await remotes.close()
-
-
-def _warn_once() -> Callable[[str], None]:
-    """Return a function that logs the first datacenter that is assumed to be this one."""
-    warned = False
-
-    def warn(datacenter: str) -> None:
-        nonlocal warned
-        if not warned:
-            warned = True
-            _log.warning(
-                "a query names the datacenter %r, but neither the agent's `datacenter` nor a valid "
-                "http.datacenter is set, so every datacenter gets the instances of this cluster",
-                datacenter,
-            )
-
-    return warn
 
 
 def may_ask(allow: tuple[str, ...]) -> Callable[[str], bool]:
@@ -152,12 +137,15 @@ class DnsServer:
                 return
             if flags & _TRUNCATED:
                 continue
+            allowed = self._allowed(client[0])
             try:
-                answer = self._responder.answer(query, allowed=self._allowed(client[0]))
+                answer = self._responder.answer(query, allowed=allowed)
             except (UnresolvedError, ElsewhereError) as error:
                 self._waiting.add(query, error, partial(_send, datagrams, ancillary, client))
             else:
                 _send(datagrams, ancillary, client, answer)
+                if not allowed:
+                    reports.refused_client(client[0], answer)
 
     async def converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer the queries of one connection, in their order.
@@ -169,11 +157,11 @@ class DnsServer:
         self._writers.add(writer)
         late: set[asyncio.Task[None]] = set()
         try:
-            if self._connections[host] <= CONNECTIONS_MAX and len(self._writers) <= self._most:
+            if self._has_room(host):
                 while await self._exchange(reader, writer, late, allowed=self._allowed(host)):
                     pass
         except TimeoutError:
-            writer.transport.abort()  # the client is idle, or does not read its answers
+            _abort(writer)  # the client is idle, or does not read its answers
         except EOFError:
             if late:  # the client may still read
                 await asyncio.wait(late)
@@ -185,6 +173,16 @@ class DnsServer:
             self._connections[host] -= 1
             if not self._connections[host]:
                 del self._connections[host]
+
+    def _has_room(self, host: str) -> bool:
+        """Return whether a new connection, which is counted already, may stay."""
+        if self._connections[host] > CONNECTIONS_MAX:
+            reports.too_many_of_client(host, CONNECTIONS_MAX)
+        elif len(self._writers) > self._most:
+            reports.too_many_connections(self._most)
+        else:
+            return True
+        return False
 
     async def _exchange(
         self,
@@ -211,6 +209,8 @@ class DnsServer:
         if answer is None:
             return False
         _write(writer, answer)
+        if not allowed:
+            reports.refused_client(writer.get_extra_info("peername")[0], answer)
         async with asyncio.timeout(IDLE_SECONDS):
             await writer.drain()
         return allowed
@@ -219,9 +219,16 @@ class DnsServer:
 def _write(writer: asyncio.StreamWriter, answer: bytes | None) -> None:
     """Send an answer by TCP, if there is one. End the connection of a client that does not read."""
     if writer.transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
-        writer.transport.abort()
+        _abort(writer)
     elif answer is not None and not writer.is_closing():
         writer.write(len(answer).to_bytes(2) + answer)
+
+
+def _abort(writer: asyncio.StreamWriter) -> None:
+    """End a connection at once, and report it if answers are lost."""
+    if writer.transport.get_write_buffer_size():
+        reports.not_reading(writer.get_extra_info("peername")[0])
+    writer.transport.abort()
 
 
 def _send(
@@ -235,8 +242,8 @@ def _send(
         return
     try:
         datagrams.sendmsg([answer], ancillary and _sender(ancillary), 0, client)
-    except OSError:  # the client cannot be reached, and will repeat its query
-        return
+    except OSError as error:
+        reports.unsent_answer(client[0], error)
 
 
 def _sender(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int, bytes]]:

@@ -9,6 +9,7 @@ from discoagent.doors.dns.remote import RemoteNames
 from discoagent.doors.dns.resolver import HostResolver
 from discoagent.doors.dns.responder import ElsewhereError, Responder, UnresolvedError
 from discoagent.doors.dns.zone import Hosts
+from discoagent.system.troubles import Troubles
 
 WAITING_MAX = 1_000  # queries in each of the three groups; others get what is known
 
@@ -27,6 +28,7 @@ class Waiting:
         self._for_lookups: Tasks = set()
         self._in_use: Tasks = set()
         self._new: Tasks = set()
+        self._full = Troubles("queries")
 
     def close(self) -> None:
         """Drop the queries that wait."""
@@ -43,6 +45,8 @@ class Waiting:
         else:
             group = self._for_lookups if self._resolver.start(lack.names) else None
         if group is None or len(group) >= WAITING_MAX:
+            if group is not None:
+                self._report_full(lack)
             send(self._responder.answer(query, tcp=tcp, final=True))
             return None
 
@@ -53,6 +57,14 @@ class Waiting:
         group.add(task)
         task.add_done_callback(group.discard)
         return task
+
+    def _report_full(self, lack: Lack) -> None:
+        if isinstance(lack, ElsewhereError):
+            awaited, remedy = "other datacenters", "`discoctl datacenters` shows their states"
+        else:
+            awaited, remedy = "lookups of host names", "check the resolver of this host"
+        text = f"{WAITING_MAX} queries wait for {awaited}, so further ones may get SERVFAIL"
+        self._full.report(awaited, text, remedy)
 
     async def answer(self, query: bytes, lack: Lack, *, tcp: bool) -> bytes | None:
         """Return the answer to a query. Remote names may lead to further ones, and to lookups."""

@@ -27,10 +27,12 @@ from discoagent.doors.http.answers import (
     array,
     dump,
     raw_answer,
+    status_of,
 )
 from discoagent.doors.http.body import body_of
 from discoagent.doors.http.connections import reset
 from discoagent.doors.http.datacenters import marked, other_datacenter, refuse_together
+from discoagent.doors.http.refusals import Refusals
 from discoagent.doors.http.registrations import Registrar, refuse_commands, sees_output
 from discoagent.doors.remote import Remotes
 from discoagent.errors import (
@@ -342,7 +344,8 @@ class EventStreams:
     stream has comments, and after other temporary errors such a client gets `reconnect_later`.
     """
 
-    def __init__(self, follower: Follower) -> None:
+    def __init__(self, follower: Follower, refusals: Refusals) -> None:
+        self._refusals = refusals
         self._follower = follower
         self._tasks: set[asyncio.Task[object]] = set()
 
@@ -366,7 +369,10 @@ class EventStreams:
         if dc and token:
             raise refuse_together("from", "dc")
         if len(self._tasks) >= STREAMS_MAX:
-            raise AgentUnavailable(f"{STREAMS_MAX} streams are open, which is the maximum")
+            raise AgentUnavailable(
+                f"{STREAMS_MAX} streams are open, which is the maximum; let one stream follow "
+                "several services"
+            )
         task = asyncio.current_task()
         assert task is not None
         self._tasks.add(task)
@@ -385,6 +391,7 @@ class EventStreams:
         except DiscoError as error:
             if not response.prepared:
                 raise
+            self._refusals.report(request, status_of(error), error)
             with suppress(ConnectionError):  # the status is sent; the next request gets the error
                 await response.write(_comment(error))
         finally:
@@ -438,7 +445,7 @@ async def _send(
             async with asyncio.timeout(BEHIND_SECONDS_MAX):
                 await response.write(b"".join(texts))
         except TimeoutError:
-            reset(transport)
+            reset(transport, "its events")
             return
         event = await watch.poll(COMMENT_SECONDS)
 

@@ -14,8 +14,13 @@ from contextlib import contextmanager, suppress
 
 from aiohttp import web
 
+from discoagent.doors.program import CONNECTIONS_REMEDY
+from discoagent.system.troubles import Troubles
+
 LONG_BYTES = 64 * 1024  # of an answer that counts as unread until it is sent
 UNREAD_BYTES_MAX = 64 * 1024 * 1024  # of all unread answers
+
+_not_reading = Troubles("connections")
 
 
 class Connections:
@@ -24,6 +29,7 @@ class Connections:
     def __init__(self, most: int) -> None:
         """`most`: the number of connections that may be open."""
         self._most = most
+        self._at_limit = Troubles("connections")
         self._busy: set[asyncio.Transport] = set()
         self._unread: dict[asyncio.Transport, int] = {}
 
@@ -36,12 +42,18 @@ class Connections:
                 for transport in (it.transport for it in present):
                     if transport and transport not in self._busy and not transport.is_closing():
                         transport.abort()
+                        self._report_limit("closes idle ones")
                         break
                 else:
+                    self._report_limit("refuses new ones")
                     return _Refused()
             return server()
 
         return accept
+
+    def _report_limit(self, effect: str) -> None:
+        text = f"{self._most} connections are open, the maximum, so the door {effect}"
+        self._at_limit.report(effect, text, CONNECTIONS_REMEDY)
 
     @contextmanager
     def answering(self, request: web.Request) -> Iterator[None]:
@@ -70,7 +82,7 @@ class Connections:
         while sum(self._unread.values()) > UNREAD_BYTES_MAX and len(self._unread) > 1:
             oldest = next(iter(self._unread))
             del self._unread[oldest]
-            reset(oldest)
+            reset(oldest, "a long answer")
         try:
             with suppress(ConnectionError):
                 await sent.prepare(request)
@@ -90,8 +102,11 @@ class _Refused(asyncio.Protocol):
         transport.close()
 
 
-def reset(transport: asyncio.Transport) -> None:
+def reset(transport: asyncio.Transport, unread: str) -> None:
     """Reset the connection of a client that does not read; the kernel drops the unread data."""
+    host, *_ = transport.get_extra_info("peername") or ("an unknown address",)
+    text = f"reset the connection of a client at {host} that does not read {unread}"
+    _not_reading.report((host, unread), text, "find out whether that client hangs or is overloaded")
     with suppress(OSError):  # it is closed already
         transport.get_extra_info("socket").setsockopt(
             socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)

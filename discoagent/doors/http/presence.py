@@ -23,13 +23,17 @@ from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, answer
 from discoagent.doors.http.connections import reset
 from discoagent.doors.http.datacenters import marked, other_datacenter
+from discoagent.doors.http.refusals import without_excerpts
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import DiscoError, InvalidRequest, shorten
+from discoagent.system.troubles import Troubles
 
 SOCKET_IDLE_SECONDS = 60.0
 SERVER_CHANNELS_MAX = 5_000
 SERVER_METAS_MAX = 50_000
 EVENT_FIELDS = {"track": ("id", "key", "meta"), "untrack": ("id",)}
+
+_refused = Troubles("presence")
 
 
 class PresenceRoutes:
@@ -93,12 +97,14 @@ async def _close(
     """Tell the client why its socket ends; reset the connection if it does not listen."""
     transport = request.transport
     if not isinstance(error, NotReadingError):
+        text = f"closed a presence socket of {request.remote}, with its metas: {error.reason}"
+        _refused.report(error.code, text, "`discoctl manual http` has the rules of the socket")
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS):
                 await response.close(code=error.code, message=error.reason.encode())
                 return
     if transport is not None:
-        reset(transport)
+        reset(transport, "its presence socket")
 
 
 class _Socket:
@@ -144,4 +150,6 @@ class _Server:
         return Change(name, Presence.checked(payload.get("key"), payload.get("meta", {})))
 
     def reason(self, error: DiscoError) -> str:
+        text = f"refused a request on a presence socket: {without_excerpts(error.message)}"
+        _refused.report((error.kind, error.field), text)
         return error.message

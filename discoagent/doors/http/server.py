@@ -14,7 +14,7 @@ from discoagent.config.settings import HttpSettings
 from discoagent.doors import page
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import OPEN, Access, read_token
-from discoagent.doors.http.answers import STALE_HEADER, failure
+from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
 from discoagent.doors.http.api import (
     WATCH,
     Api,
@@ -29,11 +29,13 @@ from discoagent.doors.http.consul.routes import Consul
 from discoagent.doors.http.datacenters import Handler, guarded
 from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
+from discoagent.doors.http.refusals import Refusals
 from discoagent.doors.http.registrations import Registrar
 from discoagent.doors.http.targets import TargetDiscovery
 from discoagent.doors.program import connections_max
 from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
+from discoagent.system.troubles import Troubles
 
 BACKLOG = 1_024  # connections that the kernel holds until the door accepts them
 ACCEPTED_AT_ONCE = 16  # connections; each opens a file before an idle one can be closed for it
@@ -45,31 +47,27 @@ HEADERS = {
 }
 LEAD_TO_PAGE = ("/", "/ui/")
 
-_log = logging.getLogger("discoagent")
-
 
 @asynccontextmanager
 async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str]:
     """Answer HTTP requests from a follower until the block ends; the value is the address."""
-    # aiohttp would log each malformed request, which gets the status 400.
-    logging.getLogger("aiohttp.server").setLevel(logging.CRITICAL)
     access = Access(read_token(settings.token_file), settings.hosts, lambda: follower.node)
+    refusals = Refusals(access.token, follower)
+    logging.getLogger("aiohttp.server").addFilter(refusals)
     remotes = Remotes(follower.socket)
-    streams = EventStreams(follower)
+    streams = EventStreams(follower, refusals)
     metrics = Metrics(follower)
     connections = Connections(connections_max())
-    rules = _Rules(follower, access, metrics, connections)
+    rules = _Rules(follower, access, metrics, connections, refusals)
     app = web.Application(middlewares=[rules.apply], client_max_size=BODY_BYTES_MAX)
     registrar = Registrar(follower, write=settings.write)
-    consul = Consul(follower, registrar, remotes)
+    consul = Consul(follower, registrar, remotes, refusals)
     api = Api(follower, registrar, remotes)
     presence = PresenceRoutes(follower, registrar, remotes.disco)
     for part in (api, streams, presence, TargetDiscovery(follower), metrics):
         app.add_routes(guarded(follower, part.routes()))
     app.add_routes(consul.routes())
-    app.router.add_get("/ui", _page)
-    for path in LEAD_TO_PAGE:
-        app.router.add_get(path, _redirect)
+    app.add_routes([web.get("/ui", _page), *(web.get(it, _redirect) for it in LEAD_TO_PAGE)])
 
     async def end_waiting(_: web.Application) -> None:
         streams.close()
@@ -130,12 +128,19 @@ class _Rules:
     """The rules for each request: access, the age of answers, and the form of errors."""
 
     def __init__(
-        self, follower: Follower, access: Access, metrics: Metrics, connections: Connections
+        self,
+        follower: Follower,
+        access: Access,
+        metrics: Metrics,
+        connections: Connections,
+        refusals: Refusals,
     ) -> None:
         self._follower = follower
         self._access = access
         self._metrics = metrics
         self._connections = connections
+        self._refusals = refusals
+        self._bugs = Troubles("requests")
 
     @web.middleware
     async def apply(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -150,18 +155,25 @@ class _Rules:
             response = await self._answer(request, handler)
         except DiscoError as error:
             response = self._failure(request, error)
+            self._refusals.report(request, status_of(error), error)
         except web.HTTPRequestEntityTooLarge as error:
             limit = f"body: must be at most {BODY_BYTES_MAX} bytes ({BODY_BYTES_MAX // 1024} KiB)"
             response = failure(InvalidRequest(limit, field="body"))
             response.set_status(error.status)
+            self._refusals.report(request, error.status, limit)
         except web.HTTPException as error:  # no such route, another method
             allow = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else None
             refused = refusal(request.path)
             response = (
                 web.Response(status=error.status, headers=allow) if refused is None else refused
             )
-        except Exception:  # noqa: BLE001 - the client gets an error, not a closed connection
-            _log.exception("internal error at %s %s", request.method, request.path)
+            reason = response.text or "the door has no such route"
+            self._refusals.report(request, response.status, reason)
+        except Exception as error:  # noqa: BLE001 - the client gets an error, not a closed connection
+            text = f"internal error at {request.method} {request.path}"
+            self._bugs.report(
+                type(error).__name__, text, "report it, with the door's log", bug=error
+            )
             internal = DiscoError("internal error; the log of discoagent-http has more")
             response = self._failure(request, internal)
         if not response.prepared:

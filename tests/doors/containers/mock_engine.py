@@ -40,6 +40,7 @@ class MockEngine:
         self.path = str(path)
         self.containers = {}  # by their first names
         self.requests = []
+        self.has_events = True
         self.failing = set()  # ids whose inspection is an error
         self.hanging = set()  # ids whose inspection gets no answer
         self.streams = []
@@ -155,7 +156,7 @@ class _Handler(BaseHTTPRequestHandler):
                 self._answer(200, "OK")
             case [version, *_] if version != f"v{VERSION}":
                 self._answer(400, {"message": "unsupported version"})
-            case [_, "events"]:
+            case [_, "events"] if engine.has_events:
                 self._stream(engine)
             case [_, "containers", "json"]:
                 self._answer(200, engine.rows(filters.get("health")))

@@ -13,6 +13,7 @@ from discoagent.model.check import Check
 from tests.agent.harness import scratch_directory, start_agent, wait_until
 from tests.doors.containers.door import QUICK, ContainersDoor, command
 from tests.doors.containers.mock_engine import MockEngine
+from tests.doors.findings import warnings_of
 from tests.processes import Running
 
 WEB = {"SERVICE_NAME": "web"}
@@ -275,6 +276,7 @@ def test_doctor_and_metrics():
         wait_until(lambda: says("ok", "follows the engine: containers 1, instances 1"))
         host.engine.run("bad", {"SERVICE_NAME": "a b"})
         wait_until(lambda: says("warning", "containers with a problem 1"))
+        wait_until(lambda: says("warning", "container bad: SERVICE_NAME: must be"))
         host.engine.stop()
         wait_until(lambda: says("problem", "discoagent-containers waits for the engine at unix://"))
         assert door.metrics() == {
@@ -284,6 +286,18 @@ def test_doctor_and_metrics():
             "discoagent_containers_instances": 1,
             "discoagent_containers_problems": 1,
         }
+        host.engine.change("bad", Status="exited")
+        host.engine.start()
+        wait_until(lambda: not says("warning", "container bad"))
+
+
+def test_an_engine_that_refuses_its_events(host):
+    host.engine.has_events = False
+    host.door().line("because there are no events: status 404")
+    wait_until(lambda: warnings_of(host.agent, "containers"))
+
+    host.engine.has_events = True
+    wait_until(lambda: not warnings_of(host.agent, "containers"))
 
 
 def test_it_works_without_its_port(host):

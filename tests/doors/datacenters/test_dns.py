@@ -161,6 +161,7 @@ def test_queries_that_wait_delay_no_others_and_leave_room_for_names_in_use(east,
         late = answers(4)
         door.stop()
 
+    door.line("3 queries wait for other datacenters, so further ones may get SERVFAIL")
     assert early == {"web": "NOERROR", "r3": "SERVFAIL", "r4": "SERVFAIL"}
     assert late == {"v2": "NOERROR"} | dict.fromkeys(("r0", "r1", "r2"), "NXDOMAIN")
 

@@ -45,6 +45,8 @@ def test_stale_then_unreachable_then_back():
         assert "west" in door.ask("/v1/resolve/web?failover").json["error"]["message"]
         for name in ("web.service.west", "web.query"):
             assert east.dns.ask(name).rcode() == dns.rcode.SERVFAIL
+        east.dns.line("names of other datacenters get SERVFAIL: a failover cannot ask west")
+        door.line("refused GET /v1/resolve/web with 503: ")
         assert summary(east.dns.ask("service.west")) == ("NOERROR", [])
         assert east.dns.addresses("local.query") == {"10.1.0.1"}
 

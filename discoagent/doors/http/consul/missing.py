@@ -3,8 +3,6 @@
 Clients take 404 for "nothing there" and go on, so these get 501 with a reason.
 """
 
-import logging
-
 from aiohttp import web
 
 from discoagent.doors.follower import Follower
@@ -12,6 +10,7 @@ from discoagent.doors.http.answers import Query
 from discoagent.doors.http.consul import blocking
 from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.errors import shorten
+from discoagent.system.troubles import NEVER, Troubles
 
 NO_SERVICE = ""  # nothing with this name ever changes
 NO_KEYS = "discoagent has no key-value store: keep settings in files, or in the meta of a service"
@@ -31,25 +30,21 @@ REASONS = {
     **dict.fromkeys(("connect", "agent/connect", "catalog/connect", "health/connect"), _NO_MESH),
 }
 
-_log = logging.getLogger("discoagent")
-
 
 class Keys:
     """Reading keys. There are none, but many clients read optional ones, and wait for them."""
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
-        self._logged = False
+        self._reads = Troubles("requests", repeats=NEVER)  # optional keys are no mistake
 
     def routes(self) -> dict[str, Read]:
         """Return the route by its path."""
         return {"/v1/kv/{key:.*}": self._key}
 
     async def _key(self, request: web.Request, query: Query) -> Answer:
-        if not self._logged:  # a template silently takes its default
-            self._logged = True
-            key = shorten(request.match_info["key"])
-            _log.warning("a client reads the key %s, and every key is missing; %s", key, NO_KEYS)
+        key = shorten(request.match_info["key"])  # a template silently takes its default
+        self._reads.report(None, f"a client reads the key {key}, and every key is missing", NO_KEYS)
         return Answer(await blocking.wait(self._follower, query, NO_SERVICE), b"", 404)
 
 

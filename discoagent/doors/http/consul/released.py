@@ -7,7 +7,6 @@ a critical instance. Doors of those releases made such instances, and their agen
 import asyncio
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 
 from discoagent.client.calls import CheckReport
 from discoagent.consul import names
@@ -15,10 +14,11 @@ from discoagent.consul.definitions import ServiceDefinition
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.registrations import ROOT, Registrar
-from discoagent.errors import DiscoError, InvalidRequest
+from discoagent.errors import DiscoError, InvalidRequest, NoInstance
 from discoagent.model import duration
 from discoagent.model.check import COMMON, CRITICAL, PASSING, PENDING, WARNING, worst
 from discoagent.model.instance import Instance
+from discoagent.system.troubles import Troubles
 
 VERSIONS = ("0.1.", "0.2.")
 LOOK_SECONDS = 1.0  # between two looks for instances that have been critical for too long
@@ -73,6 +73,7 @@ async def register(
 async def end_critical(follower: Follower, registrar: Registrar, index: OwnIndex) -> None:
     """Deregister the instances that are critical for the time in their meta, until cancelled."""
     since: dict[str, float] = {}
+    refused = Troubles("requests")
     while True:
         now = time.monotonic()
         due = list(_critical(index.with_deadline_in_meta()))
@@ -81,8 +82,13 @@ async def end_critical(follower: Follower, registrar: Registrar, index: OwnIndex
             shown = follower.instance(it.service, it.id, it.node)
             # It may have recovered during the previous call, or while the agent is away.
             if now - since[it.name] >= after and shown == it and not follower.stale_ms:
-                with suppress(DiscoError):
+                try:
                     await registrar.deregister(ROOT, it.service, it.id)
+                except NoInstance:
+                    pass
+                except DiscoError as error:
+                    text = f"cannot end {it.name}, which is critical for too long: {error.message}"
+                    refused.report(it.name, text, "use `discoctl deregister`")
         await asyncio.sleep(LOOK_SECONDS)
 
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from discoagent.doors.remote import RemoteClient
 from discoagent.errors import DiscoError
+from discoagent.system.troubles import Troubles
 
 # Each watch holds one of the agent's views. The queries for further services poll.
 SERVICE_WATCHES_MAX = 256
@@ -13,6 +14,8 @@ EMPTY_WATCHES_MAX = 64  # of these, for names without instances
 LINGER_SECONDS = 5.0  # of a watch after its last query: a client asks again at once
 RETRY_SECONDS = 1.0  # after the agent has refused a watch
 POLL_SECONDS = 1.0  # for a service with instances that has no watch
+
+_polling = Troubles("datacenters")
 
 Scope = tuple[str, str | None]  # a datacenter, and a service in lower case or None for all
 
@@ -37,15 +40,23 @@ class _Watch:
 
     async def _run(self, disco: RemoteClient, dc: str, services: list[str]) -> None:
         while True:
-            with suppress(DiscoError):
+            try:
                 async with disco.watch_any_case(services, dc) as events:
                     synced = False
                     async for event in events:
                         synced = synced or event.kind == "synced"
                         if synced:
                             self.wake()
+            except DiscoError as error:
+                if error.kind == "limit":  # the queries themselves get any other error
+                    _report_polling("the agent has no room for a further watch")
             self.wake()  # without a watch the queries poll
             await asyncio.sleep(RETRY_SECONDS)
+
+
+def _report_polling(cause: str) -> None:
+    text = f"blocking queries for other datacenters notice changes late, because {cause}"
+    _polling.report(cause, text, "let the clients follow fewer services, or spread them over hosts")
 
 
 class RemoteChanges:
@@ -74,6 +85,8 @@ class RemoteChanges:
             return since
         scope = dc, service and service.lower()
         if service and scope not in self._watches and not self._has_room(exists=exists):
+            if exists:
+                _report_polling(f"they wait for more than {SERVICE_WATCHES_MAX} services")
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(seconds, POLL_SECONDS) if exists else seconds):
                     await self.closed.wait()

@@ -16,19 +16,27 @@ from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.doors.http.consul.remote import RemoteReads
 from discoagent.doors.http.consul.writes import Write, Writes
+from discoagent.doors.http.refusals import Refusals
 from discoagent.doors.http.registrations import Registrar
 from discoagent.doors.remote import Remotes, is_unknown
 from discoagent.errors import DatacenterUnreachable, DiscoError, InvalidRequest
 
 UNSUPPORTED = ("peer", "sg")  # they would change the answer
 NO_PATH = "No path to datacenter"
+_NO_PATH_CAUSE = (
+    "its `dc` is unknown, or the route is only for the own datacenter; give the client a name that "
+    "`discoctl datacenters` lists"
+)
 DATACENTERS = "/v1/catalog/datacenters"
 
 
 class Consul:
     """The routes."""
 
-    def __init__(self, follower: Follower, registrar: Registrar, remotes: Remotes) -> None:
+    def __init__(
+        self, follower: Follower, registrar: Registrar, remotes: Remotes, refusals: Refusals
+    ) -> None:
+        self._refusals = refusals
         self._follower, self._registrar, self._remotes = follower, registrar, remotes
         nodes, index = Nodes(follower), OwnIndex(follower)
         self._with_dc = Catalog(follower, nodes).routes() | Health(follower, nodes).routes()
@@ -53,7 +61,7 @@ class Consul:
                     else self.remote.read(path, dc, request, query)
                 )
             except DiscoError as error:
-                return _failure(error)
+                return self._refuse(request, error)
             body = answer.body
             if body and answer.content_type == JSON_TYPE and query.flag("pretty"):
                 body = json.dumps(json.loads(body), indent=4, ensure_ascii=False).encode() + b"\n"
@@ -73,10 +81,16 @@ class Consul:
             try:
                 await write(request, self._registrar.requester(request))
             except DiscoError as error:
-                return _failure(error)
+                return self._refuse(request, error)
             return web.Response()
 
         return handle
+
+    def _refuse(self, request: web.Request, error: DiscoError) -> web.Response:
+        response = _failure(error)
+        has_no_path = error.message == NO_PATH or is_unknown(error)
+        self._refusals.report(request, response.status, _NO_PATH_CAUSE if has_no_path else error)
+        return response
 
     async def _datacenters(self, _: web.Request, __: Query) -> Answer:
         known = await self._remotes.datacenters() if self._follower.location.gateway else []

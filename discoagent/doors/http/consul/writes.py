@@ -4,7 +4,6 @@ In Consul an id is unique on its agent. Here that holds for each user, so that n
 registration ends another's.
 """
 
-import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -21,6 +20,7 @@ from discoagent.doors.http.body import body_of
 from discoagent.doors.http.consul import released
 from discoagent.doors.http.consul.checks import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from discoagent.doors.http.consul.own_index import OwnIndex
+from discoagent.doors.http.refusals import without_excerpts
 from discoagent.doors.http.registrations import (
     Change,
     Registrar,
@@ -30,13 +30,12 @@ from discoagent.doors.http.registrations import (
 )
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model.instance import Instance
+from discoagent.system.troubles import NEVER, Troubles
 
 ENABLE = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
 NODE_CHECK = "a check of the node"
 
 Write = Callable[[web.Request, str], Awaitable[None]]
-
-_log = logging.getLogger("discoagent")
 
 
 class Writes:
@@ -47,6 +46,7 @@ class Writes:
         self._disco = follower.disco
         self._registrar = registrar
         self._index = index
+        self._ignored = Troubles("requests", repeats=NEVER)  # clients repeat their registrations
 
     def routes(self) -> dict[str, Write]:
         """Return the routes by their paths. Each is a PUT."""
@@ -75,6 +75,10 @@ class Writes:
             hint = f"the agent has version {version}, older than this door: a newer one may take it"
             raise InvalidRequest(f"{error.message}; {hint}") from None
 
+    def _warn(self, what: str, warnings: Iterable[str]) -> None:
+        for text in (f"{what}: ignored: {without_excerpts(it)}" for it in warnings):
+            self._ignored.report(text, text, "correct it in the client")
+
     # -- services ----------------------------------------------------------------------------------
 
     async def _register(self, request: web.Request, requester: str) -> None:
@@ -88,7 +92,7 @@ class Writes:
                 if not released.is_released((await self._disco.status())["version"]):
                     raise
                 await released.register(self._follower, self._registrar, requester, wanted)
-        _warn(f"service {shorten(wanted.service_id)}", wanted.warnings)
+        self._warn(f"service {shorten(wanted.service_id)}", wanted.warnings)
         key = wanted.service, wanted.id
         for it in self._index.with_service_id(wanted.service_id):
             if (it.service, it.id) != key and is_registered_by(it, requester):
@@ -157,7 +161,7 @@ class Writes:
             key = found.service, found.id
         else:
             raise DiscoError(f"ServiceID {shorten(service_id)} does not exist")
-        _warn(f"check {shorten(check.id)}", warnings)
+        self._warn(f"check {shorten(check.id)}", warnings)
         await self._take_check_id(requester, str(check.id), key)
 
     async def _take_check_id(self, requester: str, check_id: str, key: object) -> None:
@@ -285,8 +289,3 @@ def _maintenance(query: Query) -> tuple[bool, str | None]:
         rules.refuse("enable", "true or false", enable)
     reason = definitions.one_line(query.one("reason") or "", rules.LINE_BYTES_MAX)
     return on, (reason or None) if on else None
-
-
-def _warn(what: str, warnings: Iterable[str]) -> None:
-    for warning in warnings:
-        _log.warning("%s: ignored: %s", what, warning)
