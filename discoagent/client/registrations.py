@@ -665,21 +665,18 @@ class HeldRegistrations:
         outcomes: Iterable[CallOutcome],
         broken: DiscoError | None,
         asked: float,
-    ) -> list[HeldRegistration]:
-        """Process the outcomes of calls that were sent at `asked`; return the lost registrations.
+    ) -> None:
+        """Process the outcomes of calls that were sent at `asked`.
 
         `broken` is the outcome of the calls without an answer, which will be repeated.
         """
-        unanswered, lost = [], []
+        unanswered = []
         for pending, (row, error, _) in zip(calls, outcomes, strict=True):
             if broken is not None and error is broken:
                 unanswered.append(pending)
                 continue
             self.done(pending, row, error, asked)
-            if pending.held.ended is not None:
-                lost.append(pending.held)
         self.undone(unanswered)
-        return lost
 
     def done(self, pending: PendingCall, row: Any, error: DiscoError | None, asked: float) -> None:
         """Process the outcome of a call that was sent at `asked`: the row, or the error.

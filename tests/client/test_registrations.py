@@ -374,9 +374,9 @@ def test_a_broken_connection_leaves_the_unanswered_calls_for_the_next(
     broken, taken = AgentUnavailable("it went away"), Conflict("taken")
     outcomes = [CallOutcome(error=broken), CallOutcome(error=taken), CallOutcome(error=broken)]
 
-    lost = registrations.settle(calls, outcomes, broken, 0.0)
+    registrations.settle(calls, outcomes, broken, 0.0)
 
-    assert [(it.row[1], it.ended) for it in lost] == [("2", taken)]
+    assert [it.held.ended for it in calls] == [None, taken, None]
     assert summary(registrations.pending_calls(SECOND, 0.0)) == [
         ("register", "1"),
         ("register", "3"),

@@ -13,7 +13,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from discoagent.client._async.connection import AsyncConnection, AsyncConnectionPool
 from discoagent.client._sync.connection import ConnectionPool, pause_before
-from discoagent.client._sync.keeper import POLL_SECONDS, Keeper, log_lost, log_refusal
+from discoagent.client._sync.keeper import POLL_SECONDS, Keeper, KeeperReports
 from discoagent.client.registrations import (
     HeldKey,
     HeldRegistration,
@@ -36,6 +36,7 @@ class AsyncKeeper:
     def __init__(self, pool: AsyncConnectionPool) -> None:
         self._pool = pool
         self._held = HeldRegistrations()
+        self._reports = KeeperReports()
         self._task: asyncio.Task[None] | None = None
         self._changes: set[asyncio.Task[Any]] = set()
         self._wake = asyncio.Event()  # there may be a call to make
@@ -63,8 +64,13 @@ class AsyncKeeper:
         """Wake the task, or start it."""
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())
-            self._task.add_done_callback(lambda _: self._move())
+            self._task.add_done_callback(self._task_ended)
         self._wake.set()
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (bug := task.exception()) is not None:
+            self._reports.add_crash(bug)
+        self._move()
 
     @asynccontextmanager
     async def calling_for(self, held: HeldRegistration) -> AsyncIterator[None]:
@@ -195,7 +201,6 @@ class AsyncKeeper:
     # -- the task ----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        failure: DiscoError | None = None
         tries = 0
         while True:
             self._wake.clear()  # before the calls are read, so that none is missed
@@ -203,10 +208,10 @@ class AsyncKeeper:
             try:
                 connection = await self._pool.connect()
                 await self._serve(connection)
-                failure, tries = None, 0
+                self._reports.outage.end()
+                tries = 0
             except DiscoError as error:
-                log_refusal(error, failure)
-                failure = error
+                self._reports.outage.add(error, logs_absence=not (final or self._held.idle))
                 self._helpless = final or isinstance(error, TimeoutExpired)
                 self._move()
                 await self._sleep(pause_before(tries))
@@ -229,9 +234,9 @@ class AsyncKeeper:
         except asyncio.CancelledError:
             self._held.undone(pending)
             raise
-        lost = self._held.settle(pending, outcomes, broken, asked)
+        self._held.settle(pending, outcomes, broken, asked)
         supersede(connection.real_path, newly_made(pending))
-        log_lost(lost)
+        self._reports.add_outcomes(pending, outcomes, broken)
         self._move()
         if broken is not None:
             raise broken

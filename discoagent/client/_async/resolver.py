@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
 from discoagent.api import rules
-from discoagent.client import answers, calls, choice
+from discoagent.client import answers, calls, choice, reports
 from discoagent.client._async.connection import AsyncConnectionPool
 from discoagent.client.answers import Answer, Listing, Recent
 from discoagent.client.session import Call, Session
@@ -40,6 +40,9 @@ class AsyncResolver:
         self._answers: Recent[Key, Answer[Any]] = Recent()
         self._hosts: Recent[Names, _Host] = Recent()
         self._paused_until: float | None = None  # None: the agent answered in time
+        self._outage = reports.Outage(
+            "instances are chosen from earlier answers", reports.new_troubles(once=True)
+        )
 
     async def resolve(
         self,
@@ -124,8 +127,11 @@ class AsyncResolver:
         if last is None:
             return self._keep(key, await self._answer(call))
         if self._may_ask():
-            with suppress(AgentUnavailable):
+            try:
                 value = await self._answer(self._hurried(call))
+            except AgentUnavailable as error:
+                self._outage.add(error, logs_absence=True)
+            else:
                 # An agent that is not ready may lack the instances of other nodes.
                 if not self.pool.quality.partial or last.quality.partial or not last.value:
                     return self._keep(key, value)
@@ -158,4 +164,5 @@ class AsyncResolver:
             self._paused_until = None  # asking an agent that is away takes no time
             raise
         self._paused_until = None
+        self._outage.end()
         return value

@@ -10,6 +10,7 @@ from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
 from discoagent.client._sync.connection import pause_before
 from discoagent.client.calls import Since
+from discoagent.client.reports import watch_outage
 from discoagent.client.rows import Rows
 from discoagent.client.session import Call
 from discoagent.client.view import EventRow, WatchProgress
@@ -45,6 +46,8 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         self._timeout = timeout
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._progress = WatchProgress(self.read, call, from_token, on_link)
+        self._outage = watch_outage()
+        self._logs_absence = on_link is None  # otherwise the application learns of it
         self._reading = asyncio.Lock()
         self._closing = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None  # of the last reader
@@ -165,7 +168,9 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         try:
             async with asyncio.timeout(left):
                 await self._ask()
-        except (AgentUnavailable, TimeoutExpired, TimeoutError):
+        except (AgentUnavailable, TimeoutExpired, TimeoutError) as error:
+            if isinstance(error, DiscoError):
+                self._outage.add(error, logs_absence=self._logs_absence)
             self._began = True
             self._progress.report_link(up=False)
 
@@ -176,6 +181,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
             return
         self._stream = connection.stream(self._progress.begin())
         self._began = True
+        self._outage.end()
         self._progress.report_link(up=True)
 
     async def _reopen(self, deadline: float | None) -> None:
@@ -192,9 +198,10 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         self._progress.tries += 1
         try:
             await self._open()
-        except DiscoError:
+        except DiscoError as error:
             if not self._began:
                 raise
+            self._outage.add(error, logs_absence=self._logs_absence)
 
     def _lose(self) -> None:
         """Drop the stream of an agent that went away."""

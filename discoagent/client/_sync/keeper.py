@@ -5,7 +5,6 @@ that were closed while the agent was away, even after their `Disco` was closed. 
 decides which calls are due; this module has the thread, the clock and the connection.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator
@@ -18,17 +17,17 @@ from discoagent.client.registrations import (
     HeldRegistration,
     HeldRegistrations,
     PendingCall,
+    Purpose,
     newly_made,
     supersede,
 )
-from discoagent.client.session import Call
-from discoagent.errors import DiscoError, Refused, TimeoutExpired
+from discoagent.client.reports import Outage, new_troubles
+from discoagent.client.session import Call, CallOutcome
+from discoagent.errors import DiscoError, NoInstance, TimeoutExpired
 
 T = TypeVar("T")
 
 POLL_SECONDS = 0.002
-
-_logger = logging.getLogger("discoagent.client")
 
 
 class Keeper:
@@ -37,6 +36,7 @@ class Keeper:
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
         self._held = HeldRegistrations()
+        self._reports = KeeperReports()
         # The lock guards all that follows, and `busy`. It is taken itself and not by the condition,
         # whose methods are Python: an exception of a signal handler there would leave it taken.
         self._lock = threading.RLock()
@@ -158,7 +158,6 @@ class Keeper:
 
     def _run(self, waker: Waker) -> None:
         connection: Connection | None = None
-        failure: DiscoError | None = None
         tries = 0
         try:
             while not self._done(waker):
@@ -166,10 +165,11 @@ class Keeper:
                 try:
                     connection = connection or self._connect(waker)
                     self._serve(connection)
-                    failure, tries = None, 0
+                    self._reports.outage.end()
+                    tries = 0
                 except DiscoError as error:
-                    log_refusal(error, failure)
-                    failure = error
+                    is_needed = not (self._closed or self._held.idle)
+                    self._reports.outage.add(error, logs_absence=is_needed)
                     if connection is not None:
                         connection.close()
                     connection = None
@@ -179,6 +179,8 @@ class Keeper:
                         continue
                     waker.wait(pause_before(tries))
                     tries += 1
+        except Exception as bug:  # noqa: BLE001 - the outermost frame
+            self._reports.add_crash(bug)
         finally:
             if connection is not None:
                 connection.close()
@@ -235,22 +237,47 @@ class Keeper:
         asked = time.monotonic()
         outcomes, broken = connection.exchange((it.call for it in pending), self._pool.timeout)
         with self._lock:
-            lost = self._held.settle(pending, outcomes, broken, asked)
+            self._held.settle(pending, outcomes, broken, asked)
             supersede(connection.real_path, newly_made(pending))
             self._changed.notify_all()
-        log_lost(lost)
+        self._reports.add_outcomes(pending, outcomes, broken)
         if broken is not None:
             raise broken
 
 
-def log_lost(lost: Iterable[HeldRegistration]) -> None:
-    """Log why the agent does not have these registrations any more."""
-    for held in lost:
-        state = "is no longer" if held.made else "was not"
-        _logger.warning("%s %s registered: %s", held.name, state, held.ended)
+class KeeperReports:
+    """Logs the failures of a keeper's calls."""
+
+    def __init__(self) -> None:
+        self.outage = Outage("registrations wait for the agent", new_troubles(once=True))
+        self._failures = new_troubles()
+
+    def add_outcomes(
+        self, pending: list[PendingCall], outcomes: list[CallOutcome], broken: DiscoError | None
+    ) -> None:
+        """Log the settled calls that have failed, with one line for each kind of failure."""
+        groups: dict[tuple[str, str, str | None], list[tuple[HeldRegistration, DiscoError]]] = {}
+        for call, (_, error, _) in zip(pending, outcomes, strict=True):
+            if error is not None and error is not broken and (what := _failure(call, error)):
+                groups.setdefault((what, error.kind, error.field), []).append((call.held, error))
+        for (what, *_), ((held, error), *others) in groups.items():
+            more = f" (and {len(others)} more for such a reason)" if others else ""
+            self._failures.report((held.name, what), f"{held.name} {what}: {error}{more}")
+
+    def add_crash(self, bug: BaseException) -> None:
+        """Log that the keeper has ended."""
+        text = "registrations are no longer renewed or restored, because of an internal error"
+        self._failures.report(None, text, "restart this program", bug=bug)
 
 
-def log_refusal(error: DiscoError, former: DiscoError | None) -> None:
-    """Log that the socket has begun to refuse this user, which no call would show."""
-    if isinstance(error, Refused) and not isinstance(former, Refused):
-        _logger.warning("registrations wait for the agent: %s", error)
+def _failure(call: PendingCall, error: DiscoError) -> str | None:
+    """Return what an error has done to a registration; None if it has done no harm."""
+    if call.held.ended is not None:
+        return "is no longer registered" if call.held.made else "was not registered"
+    if call.purpose is Purpose.RENEW:
+        if isinstance(error, NoInstance):
+            return "was renewed too late for its ttl, and is registered again"
+        return "was not renewed"
+    if call.purpose is Purpose.END and not isinstance(error, NoInstance):
+        return "was not deregistered"
+    return None

@@ -16,6 +16,7 @@ from discoagent.client._sync.connection import (
     pause_before,
 )
 from discoagent.client.calls import Since
+from discoagent.client.reports import watch_outage
 from discoagent.client.session import Call, Reply
 from discoagent.client.view import EventRow, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
@@ -51,6 +52,8 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         self._timeout = timeout
         self._deadline = None if timeout is None else time.monotonic() + timeout
         self._progress = WatchProgress(self.read, call, from_token, on_link)
+        self._outage = watch_outage()
+        self._logs_absence = on_link is None  # otherwise the application learns of it
         self._reading = threading.Lock()
         self._waker = Waker()
         self._closed = False
@@ -152,10 +155,11 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
                 self._unanswered(connection)
             else:
                 self._wait(connection, deadline, now)
-        except AgentUnavailable:
+        except AgentUnavailable as error:
             self._drop()
             if not self._began:
                 raise
+            self._outage.add(error, logs_absence=self._logs_absence)
             self._progress.report_link(up=False)
             return False
         return reply is not None
@@ -170,6 +174,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
             self._make_room(connection)
             if not self._progress.receive(reply, now):
                 raise connection.gone()
+            self._outage.end()
 
     def _wait(self, connection: Connection, deadline: float | None, now: float) -> None:
         self._progress.expire(now)
@@ -217,12 +222,15 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         self._progress.tries += 1
         try:
             self._open()
-        except DiscoError:
+        except DiscoError as error:
+            self._outage.add(error, logs_absence=self._logs_absence)
             self._drop()
 
     def _unanswered(self, connection: Connection) -> None:
+        error = connection.silent(self._pool.timeout)
         if not self._began:
-            raise connection.silent(self._pool.timeout)
+            raise error
+        self._outage.add(error, logs_absence=self._logs_absence)
         self._drop()
 
     def _drop(self, *, cancel: bool = False) -> None:
