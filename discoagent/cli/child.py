@@ -367,7 +367,7 @@ class ChildRegistration:
         self._quiet = quiet
         self._rejection: DiscoError | None = None
         self._report_exit: ReportExit | None = None
-        self._warned = False
+        self._warned: set[object] = set()  # the kinds of reasons
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._retry, name="register", daemon=True)
 
@@ -391,7 +391,7 @@ class ChildRegistration:
         if self._thread.is_alive():
             self._thread.join()
         if self._rejection is not None:
-            self._warn(f"the command ran unregistered: {self._rejection.message}")
+            self._warn("the command ran unregistered", self._rejection)
         if self._report_exit is not None:
             with contextlib.suppress(DiscoError):
                 self._report_exit(ending.cause)
@@ -406,18 +406,19 @@ class ChildRegistration:
                     self._rejection = error
                     os.kill(os.getpid(), signal.SIGCHLD)  # wakes `supervise`
                     return
-                self._warn(f"the command runs unregistered: {error.message}")
+                self._warn("the command runs unregistered", error)
             except UNREACHABLE as error:
-                self._warn(f"not registered yet, retrying until the agent answers: {error.message}")
+                self._warn("not registered yet, retrying until the agent answers", error)
             except DiscoError as error:
-                self._warn(f"the command runs unregistered: {error.message}")
+                self._warn("the command runs unregistered", error)
             else:
                 return
             first = False
             self._ended.wait(RETRY_SECONDS)
 
-    def _warn(self, text: str) -> None:
-        """Print the first warning only."""
-        if not self._warned:
-            info(text, quiet=self._quiet)
-        self._warned = True
+    def _warn(self, effect: str, error: DiscoError) -> None:
+        """Print a warning, unless one with this kind of reason has been printed."""
+        reason = error.code, error.kind, error.field
+        if reason not in self._warned:
+            self._warned.add(reason)
+            info(f"{effect}: {error.message}", quiet=self._quiet)

@@ -85,12 +85,17 @@ def _follow(options: GlobalOptions, disco: "Disco", file: Path) -> None:
     target = OutputFile(file)
     found = WatchedInstances()
     members: list[Member] = []
-    written = None
+    written, has_members = None, True
     for batch in reconnecting(options, lambda **how: batches(disco.watch(**how))):
         for event in batch:
             found.apply(event)
-        with suppress(AgentUnavailable, TimeoutExpired):
-            members = disco.members()
+        try:
+            members, has_members = disco.members(), True
+        except (AgentUnavailable, TimeoutExpired) as error:
+            if has_members:
+                remark = f"the labels of nodes may be outdated until the next change: {error}"
+                output.info(remark, quiet=options.quiet)
+            has_members = False
         text = output.dump(prometheus.targets(found.all(), members), indent=2)
         if text != written:
             target.write(f"{text}\n".encode())

@@ -4,7 +4,6 @@
 """
 
 import time
-from contextlib import suppress
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +25,7 @@ from discoagent.cli.command import (
 )
 from discoagent.cli.output import Printer
 from discoagent.cli.views import DRAINS, INSTANCES, NODE_CHECKS
-from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired, shorten
+from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired, shorten
 from discoagent.model.instance import Instance, JsonView
 
 if TYPE_CHECKING:
@@ -477,7 +476,7 @@ def run(
     spec = Spec(name=name, meta=dict(meta), checks=checks, **what)
     with Signals(PASSED_ON) as signals, options.client(WrapperDisco) as disco:
         _may_start(disco, spec, require=require)
-        draining = Draining(disco, drain) if drain else None
+        draining = Draining(disco, drain, quiet=options.quiet) if drain else None
         register = disco.registering(spec, draining.registered if draining else lambda _: None)
         return run_registered(command, signals, register, quiet=options.quiet, delay=draining)
 
@@ -485,9 +484,10 @@ def run(
 class Draining:
     """The drain of an instance before its command is stopped."""
 
-    def __init__(self, disco: "Disco", seconds: float) -> None:
+    def __init__(self, disco: "Disco", seconds: float, *, quiet: bool) -> None:
         self._disco = disco
         self._seconds = seconds
+        self._quiet = quiet
         self._name = ""
         self._registered = Event()
 
@@ -505,8 +505,13 @@ class Draining:
         return self._seconds
 
     def _drain(self, name: str) -> None:
-        with suppress(DiscoError):  # the instance or the agent is gone
+        try:
             self._disco.drain(name)
+        except NoInstance:
+            pass  # it gets no clients either
+        except DiscoError as error:
+            text = f"{name} was not drained, and may get clients until it ends: {error.message}"
+            output.info(text, quiet=self._quiet)
 
 
 def _may_start(disco: "Disco", spec: "Spec", *, require: bool) -> None:

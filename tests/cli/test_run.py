@@ -4,17 +4,18 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import pytest
 
 from discoagent.client import Disco, Watch
+from discoagent.errors import Conflict, Refused
 from discoagent.model.instance import Event
 from tests.agent.harness import scratch_directory
 from tests.cli.agents import Agent, clear
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, ended, line, remark, started
-from tests.client.stub import Stub, silent
+from tests.client.stub import GREETING, Reply, Stub, friendly, silent
 
 SLEEPER = (sys.executable, "-c", "import signal\nwhile True: signal.pause()")
 REFUSES = r"""
@@ -215,6 +216,39 @@ def test_an_agent_that_starts_later(tmp_path: Path) -> None:
             _, err = wrapper.communicate(timeout=ANSWER_SECONDS)
 
         assert (wrapper.returncode, err) == (128 + signal.SIGTERM, "")
+
+
+@pytest.mark.parametrize("command", [("run", "web"), ("track", "room", "alice")])
+def test_each_kind_of_reason_is_printed_once(stub_socket: str, command: tuple[str, ...]) -> None:
+    """A refusal and a conflict that come after the wait for the agent are not hidden."""
+    errors = iter([Refused("not yours")] * 2 + [Conflict("it is taken")] * 100)
+
+    def refusing(operation: str, number: int, _: object) -> list[Reply]:
+        is_hello = operation == "hello"
+        return [(number, 0, GREETING) if is_hello else (number, 1, next(errors).to_json())]
+
+    with started(*command, "--", *SLEEPER) as wrapper:
+        assert "not registered yet" in remark(wrapper)
+        with Stub(stub_socket, refusing):
+            assert remark(wrapper).endswith("the command runs unregistered: not yours")
+            assert remark(wrapper).endswith("the command runs unregistered: it is taken")
+
+
+def test_a_drain_that_is_refused(stub_socket: str) -> None:
+    """CMD still gets clients meanwhile, so that is said."""
+
+    def refusing(operation: str, number: int, arguments: dict[str, object]) -> Iterable[Reply]:
+        if operation == "drain":
+            return [(number, 1, Refused("not now").to_json())]
+        return friendly(operation, number, arguments)
+
+    with (
+        Stub(stub_socket, refusing) as stub,
+        started("run", "web", "--drain", "10m", "--", *SLEEPER) as wrapper,
+    ):
+        stub.wait_for("hello", 2)  # the second is of the keeper, which follows the registration
+        wrapper.send_signal(signal.SIGTERM)
+        assert remark(wrapper).endswith("not drained, and may get clients until it ends: not now")
 
 
 def test_a_required_agent(no_agent: str, ask: Ask, tmp_path: Path) -> None:
