@@ -3,11 +3,15 @@
 import signal
 import socket
 from contextlib import contextmanager
+from itertools import count
 
 import pytest
 
+from discoagent.errors import AgentUnavailable, InvalidRequest
 from discoagent.model.check import USER_AGENT
 from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.client.specimens import SYNCED
+from tests.client.stub import GREETING, Stub
 from tests.doors.door import HttpDoor
 from tests.doors.findings import warnings_of
 from tests.processes import DEADLINE
@@ -151,3 +155,25 @@ def test_the_doctor_warns_despite_a_token_and_after_its_restart(with_token):
             door.signal(signal.SIGTERM)
             assert door.code() == 0
             wait_until(lambda: not warnings_of(restarted, "http"))
+
+
+def test_a_door_whose_watch_is_refused_says_so_also_to_an_agent_without_reports(tmp_path):
+    """It does not pass its copy off as current, and an earlier agent's refusal ends nothing."""
+
+    def agent(operation, number, arguments):
+        answers = {"hello": GREETING, "status": {"node": "a"}, "members": {"members": []}}
+        if operation in answers:
+            return [(number, 0, answers[operation])]
+        full = AgentUnavailable("it is full", kind="limit")
+        if operation != "watch":
+            return [(number, 1, InvalidRequest("unknown", field="operation").to_json())]
+        synced = [(number, 2, [SYNCED])] if next(watches) == 0 else []
+        return [*synced, (number, 1, full.to_json())]
+
+    watches, path = count(), str(tmp_path / "a.sock")
+    with Stub(path, agent) as stub, HttpDoor(path) as door:
+        door.line("the door gets no changes, because the agent refuses its watch: it is full")
+        stub.wait_for("door-troubles")
+        stub.wait_for("members", 2)
+
+        assert "X-Disco-Stale-Ms" in door.ask("/v1/services").headers
