@@ -17,6 +17,9 @@ _IF_EMPTY = frozenset(
     }
 )
 _OBJECTS = ("meta", "weights", "taggedaddresses", "header")
+_PUT_BELOW = "put the definition below `service`, or that of a check below `check`"
+_DURATIONS = ("ttl", "interval", "timeout", "deregistercriticalserviceafter")
+_NANOSECONDS_MIN = 1_000_000  # a smaller number without a unit was meant as seconds or milliseconds
 
 
 class DefinitionError(Exception):
@@ -36,13 +39,45 @@ class Defined(NamedTuple):
     definition: ServiceDefinition | CheckDefinition
 
 
-def read(text: str, *, is_hcl: bool) -> list[Defined]:
+class Doubt(NamedTuple):
+    """A part of a file that probably does not mean what its author wanted."""
+
+    line: int | None
+    text: str
+
+
+def read(text: str, *, is_hcl: bool) -> tuple[list[Defined], list[Doubt]]:
     """Return the definitions of a file, without Consul's settings. Raises DefinitionError."""
     top = _parsed(text, is_hcl=is_hcl)
     if not isinstance(top, dict):
-        return []
-    found = [_defined(it, "service", _service) for it in _blocks(top, "service")]
-    return found + [_defined(it, "check", _check) for it in _blocks(top, "check")]
+        what = "a list" if isinstance(top, list) else "no object"
+        return [], [Doubt(None, f"has {what} at its top, and is skipped: {_PUT_BELOW}")]
+    services, checks = list(_blocks(top, "service")), list(_blocks(top, "check"))
+    doubts = []
+    if _has(top, "name"):  # the body of an HTTP request, whose checks are not those of the node
+        text = f"has `name` at its top, which is skipped with its checks: {_PUT_BELOW}"
+        doubts.append(Doubt(None, text))
+        checks = [it for it in checks if _has(it, "serviceid")]
+    found = [_defined(it, "service", _service) for it in services]
+    found += [_defined(it, "check", _check) for it in checks]
+    inner = [check for it in services if isinstance(it, dict) for check in _blocks(it, "check")]
+    return found, doubts + [doubt for it in (*inner, *checks) for doubt in _tiny_durations(it)]
+
+
+def _has(block: object, name: str) -> bool:
+    return isinstance(block, dict) and any(it for key, it in block.items() if folded(key) == name)
+
+
+def _line(block: object) -> int | None:
+    return block.line if isinstance(block, hcl.Block) else None
+
+
+def _tiny_durations(check: object) -> Iterator[Doubt]:
+    for key, value in check.items() if isinstance(check, dict) else ():
+        is_number = type(value) in (int, float)
+        if folded(key) in _DURATIONS and is_number and 0 < value < _NANOSECONDS_MIN:
+            text = f'{key.strip()}: {value} without a unit means nanoseconds: write "{value}s"'
+            yield Doubt(_line(check), text)
 
 
 def _parsed(text: str, *, is_hcl: bool) -> object:
@@ -72,7 +107,7 @@ def _blocks(block: dict[str, Any], singular: str) -> Iterator[object]:
 def _defined(
     value: object, what: str, reader: Callable[[object], ServiceDefinition | CheckDefinition]
 ) -> Defined:
-    line = value.line if isinstance(value, hcl.Block) else None
+    line = _line(value)
     try:
         return Defined(line, reader(value))
     except InvalidRequest as error:

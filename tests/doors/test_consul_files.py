@@ -120,6 +120,51 @@ def test_check_config(more, said):
     assert (done.returncode != 0, said in done.stderr.decode()) == (bool(said), True)
 
 
+ALIVE = '{"Name": "alive", "TCP": "localhost:80", "Interval": "10s"}'
+MISREAD = {  # the text of each file, and the beginning of its warning
+    "body.json": (f'{{"Name": "a", "Port": 80, "Check": {ALIVE}}}', ": has `name` at its top"),
+    "bare.json": ('{"Name": "b", "Checks": [{"TTL": "1s"}]}', ": has `name` at its top"),
+    "both.hcl": ('name = "c" service { name = "kept" }', ": has `name` at its top"),
+    "list.json": ('[{"service": {"name": "d"}}]', ": has a list at its top"),
+    "ttl.hcl": (
+        'service { name = "brief"\n check { ttl = 30 } }',
+        ':2: ttl: 30 without a unit means nanoseconds: write "30s"',
+    ),
+    "interval.json": (
+        '{"check": {"name": "e", "tcp": "[::1]:1", "Interval": 10}}',
+        ": Interval: 10 ",
+    ),
+    "timeout.hcl": ('check { name = "f" tcp = "[::1]:1" timeout = 5 }', ":1: timeout: 5 "),
+}
+SOUND = {
+    "nanoseconds.hcl": 'service { name = "long" check { ttl = 10000000000 timeout = 0 } }',
+    "own.hcl": 'node_name = "x" check { name = "g" ttl = "1h" }',
+}
+
+
+def test_files_that_are_probably_misread_give_warnings():
+    more = {name: text for name, (text, _) in MISREAD.items()} | SOUND
+    with host(more) as (agent, door), Disco(agent.socket) as disco:
+        reloaded = disco.reload()
+        findings = [it.text for it in disco.examine() if it.state == "warning"]
+        of_node = {key for key, it in checks_at(door.port).items() if not it[0]}
+        argv = [sys.executable, "-m", "discoagent.agent", "--check-config", "--config"]
+        checked = subprocess.run(
+            [*argv, Path(agent.socket).with_name("agent.toml")],
+            capture_output=True,
+            text=True,
+            env=clean_environment(),
+            check=True,
+        )
+
+        assert services_at(door.port).keys() - SERVICES.keys() == {"kept", "brief", "long"}
+        assert (of_node, reloaded["problems"]) == ({"disk", "e", "f", "g"}, [])
+        for said in (reloaded["warnings"], findings, agent.lines, [checked.stderr]):
+            text = "\n".join(said)
+            assert [name for name, (_, it) in MISREAD.items() if name + it not in text] == []
+            assert [name for name in SOUND if name in text] == []
+
+
 @pytest.mark.root
 def test_a_door_with_a_user_of_its_own_reports_for_the_owner_only():
     own = f"[[service]]\nname = 'own'\nuser = {OWNER}\ncheck = {{ ttl = '1h', id = 'own' }}"

@@ -37,10 +37,12 @@ class ConsulFiles:
     def read(self, file: str, text: str) -> None:
         """Add all definitions of a file, or none. Raises WrongFileError."""
         try:
-            found = files.read(text, is_hcl=file.endswith(".hcl"))
+            found, doubts = files.read(text, is_hcl=file.endswith(".hcl"))
         except files.DefinitionError as error:
             raise WrongFileError(file, error.line, error.field, error.message) from None
         made = [(it, _declared(file, line, it)) for line, it in found]
+        for line, doubt in doubts:
+            self._warn(Problem(file, line, None, doubt), doubt)
         for definition, one in made:
             former: Service | FileCheck | None
             if isinstance(definition, ServiceDefinition):
@@ -92,11 +94,11 @@ class ConsulFiles:
             call=call, sources=(*service.sources, one.file)
         )
 
-    def _warn(self, about: Service | FileCheck, text: str) -> None:
+    def _warn(self, about: Problem | Service | FileCheck, text: str) -> None:
         if self._may_report(about, "warning"):
             self._warnings.append(f"{place(about)}: {clipped(text)}")
 
-    def _may_report(self, about: Service | FileCheck, kind: str) -> bool:
+    def _may_report(self, about: Problem | Service | FileCheck, kind: str) -> bool:
         self._reports[about.file, kind] += 1
         return self._reports[about.file, kind] <= REPORTS_MAX
 
