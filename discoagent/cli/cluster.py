@@ -130,7 +130,8 @@ def _ready(options: GlobalOptions, disco: "Disco", patience: float) -> "tuple[St
 def converged(options: GlobalOptions, wait: float | None) -> int:
     """Check that all nodes have the registrations of this one.
 
-    More exactly: each change that this agent knows of when it is asked, from any node.
+    More exactly: each change that this agent knows of when it is asked, from any node. Nodes that
+    are down are not asked, and do not count for the exit code; they are named on stderr.
     """
     printer = options.printer()
     bound = options.timeout if wait is not None else None
@@ -139,6 +140,8 @@ def converged(options: GlobalOptions, wait: float | None) -> int:
         if bound is not None and wait is not None and bound < wait and not found["converged"]:
             raise TimeoutExpired(f"the nodes had not converged within {bound:g} s")
         printer.report(found, found["nodes"], STANDINGS)
+        if down := [it.node for it in disco.members() if it.state == "down"]:
+            printer.info(f"not asked, because they are down: {views.words(down)}")
         return finish(printer, disco, _standing([it["state"] for it in found["nodes"]]))
 
 
