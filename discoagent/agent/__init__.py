@@ -1,6 +1,8 @@
 """The agent: the process that runs on each host.
 
 command         the program `discoagent`: options, signals, exit codes
+check_config    `--check-config`, for the agent and the installed doors
+next_start      whether the agent would start now, for that and for `doctor`
 door_processes  the doors of `--http` and `--dns`, as children of the agent
 supervisor      one incarnation after another, for as long as the process runs
 incarnation     the parts of one incarnation, connected to each other

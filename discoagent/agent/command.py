@@ -17,7 +17,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,6 @@ from discoagent.config import config
 from discoagent.config.config import Config, ConfigError, DoorPlace
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
-from discoagent.model.cluster_key import ClusterKey
 from discoagent.system import logs, streams
 from discoagent.system.systemd import Manager
 
@@ -125,7 +124,12 @@ class Daemon(click.Command):
     metavar="FORMAT",
     help="text, json or journal. [default: journal under systemd, else text]",
 )
-@click.option("--check-config", is_flag=True, help="Print all configuration errors and exit.")
+@click.option(
+    "--check-config",
+    is_flag=True,
+    help="Print all that would make a start or a reload fail, and exit. Run by root for "
+    "/etc/discoagent, it checks the agent and each installed door with the rights of its unit.",
+)
 @click.version_option(__version__, prog_name="discoagent", message="%(prog)s %(version)s")
 def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
     """Run the discoagent of this host: service discovery without a master.
@@ -155,20 +159,23 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
     def load() -> Config:
         return replace(config.load(config_file, flags, os.environ), doors=places)
 
+    def load_with_doors(problems: list[str]) -> Config | None:
+        loaded = _tried(load, problems)
+        places.extend(_doors(config_file, flags["set"], doors, problems, of_all=check_config))
+        return loaded
+
+    children = DoorStart(doors, config_file, flags["set"])
+    if check_config:
+        from discoagent.agent.check_config import check_config as check
+
+        has_own_paths = any(flags[it] for it in ("key_file", "socket", "state_dir"))
+        check(load_with_doors, children, has_own_paths=has_own_paths).exit()
     problems: list[str] = []
-    loaded = _tried(load, problems)
-    for table in DOORS:
-        listen = {f"{table}.listen": doors.get(table), "set": flags["set"]}
-        read = partial(config.load_door, table, config_file, listen, os.environ)
-        # The agent starts in spite of the problems of a door that it does not run.
-        found = _tried(read, problems if check_config or table in doors else [])
-        places += [found.place(table, child=table in doors)] if found else []
+    loaded = load_with_doors(problems)
     for problem in dict.fromkeys(problems):
         click.echo(f"discoagent: {problem}", err=True)
     if loaded is None or problems:
         sys.exit(CONFIGURATION)
-    if check_config:
-        sys.exit(_check_files(loaded))
     logs.set_up(loaded.log_level, loaded.log_format)
     for warning in (*config.unknown_names(os.environ), *loaded.warnings):
         _log.warning("%s", warning)
@@ -177,7 +184,24 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
             "insecure: every host that can connect to %s can read and change the cluster",
             loaded.bind,
         )
-    sys.exit(run(loaded, load, DoorStart(doors, config_file, flags["set"])))
+    sys.exit(run(loaded, load, children))
+
+
+def _doors(
+    config_file: Path | None,
+    sets: Sequence[str],
+    children: Mapping[str, str],
+    problems: list[str],
+    *,
+    of_all: bool,
+) -> Iterator[DoorPlace]:
+    """Yield the address of each door. Add the problems of the `children`, or those `of_all`."""
+    for table in DOORS:
+        flags = {f"{table}.listen": children.get(table), "set": sets}
+        read = partial(config.load_door, table, config_file, flags, os.environ)
+        # The agent starts in spite of the problems of a door that it does not run.
+        if found := _tried(read, problems if of_all or table in children else []):
+            yield found.place(table, child=table in children)
 
 
 def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
@@ -187,53 +211,6 @@ def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
     except ConfigError as error:
         problems += error.problems
         return None
-
-
-def _check_files(loaded: Config) -> int:
-    """Print all errors in the key files and the service files; return the exit code."""
-    from discoagent.agent.registry.declarations import Problem
-    from discoagent.agent.registry.service_reader import read_all
-
-    warnings = [*config.unknown_names(os.environ), *loaded.warnings]
-    services, problems = read_all(loaded.services_dir, warnings)
-    for service in services.values():
-        try:
-            service.uid(os.geteuid())
-        except DiscoError as error:
-            problems.append(Problem(service.file, service.line, error.field, error.message))
-    refusals = _check_keys(loaded, warnings)
-    for warning in warnings:
-        click.echo(f"warning: {warning}", err=True)
-    code = OK
-    for refusal in refusals:
-        click.echo(f"discoagent: {refusal}", err=True)
-        code = code or refusal.code
-    for problem in problems:
-        click.echo(f"discoagent: {problem}", err=True)
-        code = code or CONFIGURATION
-    if code == OK:
-        click.echo("the configuration is valid")
-    return code
-
-
-def _check_keys(loaded: Config, warnings: list[str]) -> list[DiscoError]:
-    """Return the errors in the key files of the cluster and of the WAN, and add to `warnings`."""
-    from discoagent.agent.keyring import read_key_file
-
-    refusals: list[DiscoError] = []
-    keys: list[ClusterKey] = []
-    try:
-        keys += read_key_file(loaded)
-    except DiscoError as error:
-        refusals.append(error)
-    if loaded.gateway is not None:
-        from discoagent.agent.remote.wan import check_keys
-
-        try:
-            warnings += check_keys(loaded.gateway, keys)
-        except DiscoError as error:
-            refusals.append(error)
-    return refusals
 
 
 def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:

@@ -48,7 +48,7 @@ class DoorStart(NamedTuple):
         reaper.begin()
         path = daemon_path(socket)
         tasks = [
-            asyncio.create_task(_run(reaper, table, self._arguments(table, path), self._environ()))
+            asyncio.create_task(_run(reaper, table, self.arguments(table, path), self.environ()))
             for table in self.wanted
         ]
         try:
@@ -59,12 +59,14 @@ class DoorStart(NamedTuple):
             await asyncio.gather(*tasks, return_exceptions=True)
             reaper.close()
 
-    def _arguments(self, table: str, socket: str) -> list[str]:
-        argv = [sys.executable, "-m", f"discoagent.doors.{table}", "--socket", socket]
-        argv += ["--listen", self.wanted[table]]
+    def arguments(self, table: str, socket: str | None) -> list[str]:
+        """Return the command line of a door."""
+        argv = [sys.executable, "-m", f"discoagent.doors.{table}", "--listen", self.wanted[table]]
+        argv += [] if socket is None else ["--socket", socket]
         return argv if self.config_file is None else [*argv, "--config", str(self.config_file)]
 
-    def _environ(self) -> dict[str, str]:
+    def environ(self) -> dict[str, str]:
+        """Return the environment of the doors."""
         found = dict(os.environ)
         for text in self.sets:
             key, _, value = text.partition("=")

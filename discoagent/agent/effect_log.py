@@ -42,8 +42,8 @@ PROBLEM_SECONDS = 600.0  # for which a refusal is a problem, unless the peer wel
 REMEDIES = {
     "cluster": "set the same `cluster` for both, or remove the address from `join`",
     "version": "upgrade the older agent",
-    "key": "put the same key into the `key_file` of both hosts; if that host is unknown, block it "
-    "in the firewall",
+    "key": "put the same key into the `key_file` of both hosts, and after a rotation the one in "
+    "use (`discoctl keys status` on a member); if that host is unknown, block it in the firewall",
     "name": "set another `node` for one of the agents, or stop it",
 }
 _SUBJECTS = {RefusalKind.CLUSTER: "cluster", RefusalKind.WIRE: "version"}  # the others: "name"

@@ -6,7 +6,7 @@
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
@@ -26,6 +26,7 @@ from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.rows import RowFormat
+from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
@@ -92,6 +93,7 @@ class Incarnation:
         store: Store,
         former: Recalled,
         reload: Reloads,
+        next_start: Callable[[], Awaitable[Collection[Finding]]],
         keyring: Keyring,
         may_rise: Callable[[], bool],
         moved_for: Collection[str],
@@ -99,8 +101,8 @@ class Incarnation:
         """Open the local socket and the ports; `host` is the address at which peers reach us.
 
         `former` has the data of the previous incarnation. `may_rise` returns whether peers may make
-        this agent begin another one now. `moved_for`: see `Reachability`. Raises DiscoError if
-        something is not available.
+        this agent begin another one now. `moved_for`: see `Reachability`. `next_start` judges the
+        files for `doctor`. Raises DiscoError if something is not available.
         """
         self._config, self._store, self._former = config, store, former
         self._keyring, self._may_rise = keyring, may_rise
@@ -191,6 +193,7 @@ class Incarnation:
             warnings=lambda: self._config.warnings,
             datacenters=self._datacenters.examine,
             bad_paths=self._stalls.behind_bad_path,
+            next_start=next_start,
         )
         self._replication = ReplicationWait(loop=self._loop, driver=self._driver)
         self._cluster_keys = ClusterKeys(

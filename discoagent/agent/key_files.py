@@ -1,19 +1,26 @@
-"""Reading a key file, of the cluster or of the WAN, which no other user may know or change."""
+"""Reading the key files, of the cluster and of the WAN, which no other user may know or change."""
 
 import errno
+import grp
 import os
 import stat
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 
+from discoagent.config.config import Config
+from discoagent.config.datacenters import GatewaySettings
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, parse_keys
-from discoagent.system.text_files import TextFileError, read_text
+from discoagent.system import file_rights
+from discoagent.system.text_files import TextFileError, printable, read_text
 from discoagent.system.toml_files import clipped
+from discoagent.system.unit_files import AGENT
+
+Keys = tuple[ClusterKey, ...]
 
 
-def read_keys(
-    path: str, field: str, tried: str | None = None, sharers: str = ""
-) -> tuple[ClusterKey, ...]:
+def read_keys(path: str, field: str, tried: str | None = None, sharers: str = "") -> Keys:
     """Read the keys of the file that the setting `field` names, the one to listen with first.
 
     `tried` is where a missing file was sought first. `sharers` are those that need the same key,
@@ -27,23 +34,69 @@ def read_keys(
         text = str(error)
         if error.errno is not None:
             text = f"{path} cannot be read by uid {os.geteuid()}: {error.cause}"
-        if error.errno == errno.ENOENT and tried:
+        if error.errno == errno.EACCES:
+            text += f"; {file_rights.secret_remedy(path)}"
+        elif error.errno == errno.ENOENT and tried:
             text += f"; nor is there {tried}"
         elif error.errno == errno.ENOENT and sharers and not os.path.islink(path):
-            text += f"; `discoctl keygen {path}` makes a key, and all {sharers} need the same one"
+            make = f"`discoctl keygen {path}` makes a key, and all {sharers} need the same one"
+            text += f"; {file_rights.hidden_remedy(path) or make}"
         raise Refused(f"{field}: {clipped(text)}", kind="key", field=field) from None
     return parse_keys(text, path, field)
+
+
+def read_wan_keys(settings: GatewaySettings | None) -> dict[str, Keys]:
+    """Return the keys of each file of a gateway. Raises as `read_keys`."""
+    if settings is None:
+        return {}
+    own = settings.key_file
+    files = {own: read_keys(own, "gateway.key_file", settings.key_file_tried, "gateways")}
+    for remote in settings.remote:
+        if remote.key_file is not None and remote.key_file not in files:
+            field = f"gateway.remote.{remote.name}.key_file"
+            files[remote.key_file] = read_keys(remote.key_file, field, remote.key_file_tried)
+    return files
+
+
+def exposed_keys(
+    config: Config, cluster: Collection[ClusterKey], wan: Mapping[str, Keys]
+) -> Iterator[str]:
+    """Yield a warning for each key that local applications or other datacenters can get."""
+    groups = (_group_of_socket(config), AGENT)
+    for path in dict.fromkeys(filter(None, (config.key_file, *wan))):
+        if readers := file_rights.exposure(path, groups):
+            yield printable(
+                f"{path} may be read by {readers}, so every application of this host can get the "
+                f"key; {file_rights.secret_remedy(path)}, and replace the key if you do not trust "
+                "them all"
+            )
+    for path, keys in wan.items():
+        if any(key in cluster for key in keys):
+            yield (
+                f"gateway: {path} has a cluster key, with which other datacenters could join this "
+                "cluster and change it; `discoctl keygen` makes another key for the WAN"
+            )
+
+
+def _group_of_socket(config: Config) -> str:
+    """Return the configured group if it exists; else the socket keeps the agent's own."""
+    with suppress(KeyError):
+        return grp.getgrnam(config.socket_group).gr_name
+    with suppress(KeyError):
+        return grp.getgrgid(os.getegid()).gr_name
+    return AGENT
 
 
 def _check(field: str, path: str, found: os.stat_result) -> None:
     """Refuse a file whose secret other users may know, or may have planted."""
     mode = stat.S_IMODE(found.st_mode)
     if found.st_uid not in (0, os.geteuid()):
-        problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user: chown it"
+        problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user"
     elif mode & 0o007 or (mode & 0o040 and found.st_gid != os.getegid()):
-        problem = f"may be read by other users (mode {mode:04o}): chmod 600 it"
+        problem = f"may be read by other users (mode {mode:04o})"
     elif mode & 0o020:
-        problem = f"may be written by its group (mode {mode:04o}): chmod g-w it"
+        problem = f"may be written by its group (mode {mode:04o})"
     else:
         return
-    raise Refused(f"{field}: {path} {problem}", kind="key", field=field)
+    remedy = file_rights.secret_remedy(path)
+    raise Refused(f"{field}: {path} {problem}: {remedy}", kind="key", field=field)

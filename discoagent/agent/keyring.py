@@ -12,13 +12,13 @@ longer is `insecure`, so the key is on all hosts, and this agent listens with it
 import json
 import logging
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from discoagent import durable
-from discoagent.agent.key_files import read_keys
+from discoagent.agent.key_files import exposed_keys, read_keys
 from discoagent.config.config import Config
 from discoagent.core.limits import KEY_BYTES
 from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
@@ -90,11 +90,32 @@ class Keyring:
         self._insecure = insecure or not keys
         if self._file and self._file[0].fingerprint != self._first_of_file:
             self._chosen = self._first_of_file = self._file[0].fingerprint
-        for key in self._file:
-            if key.fingerprint in self.ring.removed:
-                text = "key_file: key %s was removed from the cluster, and is ignored"
-                _log.warning(text, key.fingerprint)
         self._update()
+
+    @property
+    def of_file(self) -> tuple[ClusterKey, ...]:
+        """The keys that the key file had when it was last applied."""
+        return self._file
+
+    def warnings(
+        self,
+        config: Config,
+        keys: tuple[ClusterKey, ...],
+        wan: Mapping[str, tuple[ClusterKey, ...]],
+    ) -> list[str]:
+        """Return the warnings about the key file with these keys, and about those of the WAN."""
+        found = list(exposed_keys(config, {*keys, *self._cluster}, wan))
+        if keys and self._cluster and self._cluster[0] not in keys:
+            found.append(
+                f"key_file: {config.key_file} lacks the key in use, so a new host that copies it "
+                f"is refused; put the key {self._cluster[0].fingerprint} into it"
+            )
+        return found + [
+            f"key_file: key {key.fingerprint} was removed from the cluster, and is ignored; take "
+            f"it out of {config.key_file}"
+            for key in keys
+            if key.fingerprint in self.ring.removed
+        ]
 
     @property
     def node_key(self) -> str:

@@ -21,7 +21,9 @@ from discoagent.agent.driver import Clock
 from discoagent.agent.host import capabilities
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
+from discoagent.agent.key_files import Keys, read_wan_keys
 from discoagent.agent.keyring import Keyring
+from discoagent.agent.operator.findings import Finding
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.reachability import AddressChanged
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
@@ -30,7 +32,6 @@ from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
 from discoagent.errors import Conflict, DiscoError
-from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
 from discoagent.store.rows import Identity, KnownPeer
@@ -64,6 +65,7 @@ class Supervisor:
         self._manager = manager or Manager({})
         self._incarnation: Incarnation | None = None
         self._keyring: Keyring
+        self._wan_keys: dict[str, Keys] = {}  # by file, as they were last applied
         self._stop: Parting | None = None
         self._rises: deque[float] = deque(maxlen=RISES_MAX)
         self._terminating: asyncio.Task[None] | None = None
@@ -83,7 +85,10 @@ class Supervisor:
         try:
             check_release(directory.path)  # before any file is written
             self._keyring = Keyring(self.config, directory.path, self._clock.wall_ms)
-            for warning in self._check_gateway(self.config, ()):
+            self._wan_keys = self._check_gateway(self.config)
+            for warning in self._keyring.warnings(
+                self.config, self._keyring.of_file, self._wan_keys
+            ):
                 _log.warning("%s", warning)
             store = self._open_store(directory)
             try:
@@ -132,6 +137,7 @@ class Supervisor:
                 store=store,
                 former=former,
                 reload=self._reload,
+                next_start=self._judge_next_start,
                 keyring=self._keyring,
                 may_rise=self._may_rise,
                 moved_for=moved_for,
@@ -252,19 +258,19 @@ class Supervisor:
         The configuration is read as a whole before it changes, so an error leaves it as it was.
         """
         self._reload_waits = False
-        new, keys, problems = await self._read_again()
+        new, keys, wan_keys, problems = await self._read_again()
         differ = differences(self.config, new)
-        changed = [key for key in differ if key in LIVE]
+        changed = self._changed_live(differ, keys, wan_keys)
         restart = [key for key in differ if key not in LIVE]
         services: Json = {"services": [], "problems": []}
-        warnings = [] if problems else list(new.warnings)
         if not dry_run:
             self._manager.reloading()
-            problems = problems or self._apply(incarnation, reloaded(self.config, new))
+            problems = problems or self._apply(incarnation, new, keys, wan_keys)
+        warnings = [] if problems else [*new.warnings, *self._keyring.warnings(new, keys, wan_keys)]
+        if not dry_run:
             _log_reload(problems, warnings, changed, restart)
         if not problems:
             if not dry_run:
-                self._keyring.use_file(keys, insecure=self.config.insecure)
                 logs.set_level(self.config.log_level)
             files = incarnation.registry.services
             outcome = await files.apply_in_turns(dry_run=dry_run, actor=actor)
@@ -281,42 +287,55 @@ class Supervisor:
             "warnings": warnings,
         }
 
-    def _apply(self, incarnation: Incarnation, config: Config) -> list[str]:
+    def _changed_live(self, differ: list[str], keys: Keys, wan_keys: dict[str, Keys]) -> list[str]:
+        """Return the settings that a reload changes. A key file counts if its keys differ."""
+        changed = {key for key in differ if key in LIVE}
+        if keys != self._keyring.of_file:
+            changed.add("key_file")
+        if wan_keys != self._wan_keys:
+            changed.add("gateway")
+        return sorted(changed)
+
+    def _apply(
+        self, incarnation: Incarnation, new: Config, keys: Keys, wan_keys: dict[str, Keys]
+    ) -> list[str]:
         """Put a checked configuration in force, or return the problem that has arisen since."""
+        config = reloaded(self.config, new)
         try:
             incarnation.reconfigure(config)
         except DiscoError as error:  # a key file of the WAN has changed again, or its port is taken
             return [error.message]
-        self.config = config
+        self.config, self._wan_keys = config, wan_keys
+        self._keyring.use_file(keys, insecure=config.insecure)
         return []
 
-    def _check_gateway(self, config: Config, keys: Collection[ClusterKey]) -> list[str]:
-        """Raise DiscoError if the gateway could not start or change; else return warnings.
+    def _check_gateway(self, config: Config) -> dict[str, Keys]:
+        """Return the WAN keys. Raises DiscoError if the gateway could not start or change."""
+        if config.gateway is not None and self.config.gateway is None:
+            from discoagent.agent.remote import wan  # only a gateway needs its memory
 
-        `keys` are cluster keys that are about to be used.
-        """
-        if config.gateway is None:
-            return []
-        from discoagent.agent.remote import wan  # only a gateway needs its memory
-
-        if self.config.gateway is None:
             wan.check_listen(config.gateway)
-        return wan.check_keys(config.gateway, {*keys, *filter(None, self._keyring.keys.cluster)})
+        return read_wan_keys(config.gateway)
 
-    async def _read_again(self) -> tuple[Config, tuple[ClusterKey, ...], list[str]]:
-        """Return the configuration, the keys of its key file, and the problems.
+    async def _read_again(self) -> tuple[Config, Keys, dict[str, Keys], list[str]]:
+        """Return the configuration, the keys of the cluster and of the WAN, and the problems.
 
-        If there are any, the configuration is the current one.
+        If there are any, the rest is what the agent has now.
         """
         try:
             new = await asyncio.to_thread(self._load)  # large files must not delay heartbeats
             keys = self._keyring.read_file(new)
-            warnings = await asyncio.to_thread(self._check_gateway, new, keys)
-            return replace(new, warnings=(*new.warnings, *warnings)), keys, []
+            return new, keys, await asyncio.to_thread(self._check_gateway, new), []
         except ConfigError as error:
-            return self.config, (), error.problems
+            problems = error.problems
         except DiscoError as error:
-            return self.config, (), [error.message]
+            problems = [error.message]
+        return self.config, self._keyring.of_file, self._wan_keys, problems
+
+    async def _judge_next_start(self) -> list[Finding]:
+        from discoagent.agent import next_start  # only `doctor` needs its memory
+
+        return await next_start.examine(self._load, next_start.Running(self.config, self._keyring))
 
     async def _addresses(self, peers: Collection[KnownPeer]) -> tuple[endpoints.Endpoint, str]:
         """Return where to listen, and the address at which peers reach this host.

@@ -8,13 +8,20 @@ import sys
 import tarfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import click
 
 from discoagent import __version__
-from discoagent.api.socket_path import candidate_paths, client_paths, listening_path
-from discoagent.cli import output
+from discoagent.api.socket_path import (
+    SOCKET_NAME,
+    SYSTEM_DIRECTORY,
+    candidate_paths,
+    client_paths,
+    listening_path,
+)
+from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, subcommand
 from discoagent.cli.views import Column, TableView
 from discoagent.client import Diagnosis, Disco
@@ -22,6 +29,8 @@ from discoagent.client.versions import versions
 from discoagent.errors import AgentUnavailable, DiscoError, Refused, TimeoutExpired
 from discoagent.model.instance import Instance, Json
 from discoagent.system import output_files
+from discoagent.system.unit_files import AGENT, Unit
+from discoagent.system.verdicts import Verdict, run_check, split_remedy
 
 CONNECT_SECONDS = 1.0
 GROUP_MAY, ALL_MAY = 0o060, 0o006  # connecting takes the right to write; clients also read
@@ -51,7 +60,8 @@ def doctor(options: GlobalOptions) -> int:
     """Find problems in the setup of the agent on this host.
 
     Checks its socket, address, key, limits, state directory, disk, service files, version and
-    clock, and the connections to and from each peer. Each problem comes with a solution.
+    clock, the connections to and from each peer, and whether the agent would start again. Run by
+    root, it checks the next start of the installed doors, too. Each problem comes with a solution.
     """
     printer = options.printer()
     found = _diagnoses(options)
@@ -62,14 +72,52 @@ def doctor(options: GlobalOptions) -> int:
 def _diagnoses(options: GlobalOptions) -> list[Diagnosis]:
     found, path = _socket(options)
     found += _second_agent(path)
-    if path is None:
-        return found
+    with ThreadPoolExecutor(1) as thread:  # beside the examination, which waits for peers
+        is_of_unit = (
+            path or client_paths(options.socket)[0]
+        ) == f"{SYSTEM_DIRECTORY}/{SOCKET_NAME}"
+        verdict = thread.submit(_check_units) if is_of_unit and os.geteuid() == 0 else None
+        found += [] if path is None else _examined(options)
+    return found if verdict is None else _with_verdict(found, verdict.result())
+
+
+def _examined(options: GlobalOptions) -> list[Diagnosis]:
     with options.disco() as disco:
         try:
-            return [*found, *_own_version(disco), *disco.examine()]
+            return [*_own_version(disco), *disco.examine()]
         except DiscoError as error:
             advice = "see `systemctl status discoagent`, and its log: `journalctl -u discoagent`"
-            return [*found, Diagnosis("agent", "problem", error.message, advice)]
+            return [Diagnosis("agent", "problem", error.message, advice)]
+
+
+def _check_units() -> Verdict:
+    """Run `discoagent --check-config` if the host has the unit.
+
+    The agent judges its own files. This adds the doors, changed units, and a new installation.
+    """
+    verdict = Verdict(AGENT)
+    if Unit(AGENT).installed:
+        verdict.take(AGENT, run_check([str(programs.directory() / AGENT), "--check-config"]))
+    return verdict
+
+
+def _with_verdict(found: list[Diagnosis], verdict: Verdict) -> list[Diagnosis]:
+    """Add what the agent has not reported itself."""
+    said = "\n".join(f"{it.text}; {it.advice}" for it in found)
+    problems = [
+        Diagnosis("restart", "problem", f"the next start of {program} would meet: {text}", remedy)
+        for error, program in verdict.errors.items()
+        for text, remedy in [split_remedy(error)]
+        if text not in said
+    ]
+    warnings = [
+        Diagnosis("files", "warning", text, remedy)
+        for text, remedy in map(split_remedy, dict.fromkeys(verdict.warnings))
+        if text not in said
+    ]
+    if problems:
+        found = [it for it in found if (it.subject, it.state) != ("restart", "ok")]
+    return [*found, *warnings, *problems]
 
 
 def _socket(options: GlobalOptions) -> tuple[list[Diagnosis], str | None]:
@@ -186,7 +234,7 @@ def bundle(options: GlobalOptions, file: str | None) -> int:
     if path == "-":
         sys.stdout.buffer.write(packed)
         return 0
-    output_files.create(path, packed)
+    output_files.create(path, packed, mode=0o600)  # only operators may see the settings
     printer.value({"file": path, "bytes": len(packed)}, [("", path)])
     return 0
 

@@ -34,6 +34,7 @@ NODE_KEYS: TableView[JsonView] = TableView(
     to_json=dict,
     none="no nodes",
 )
+WHERE_TO = "copy a cluster key to each host, and a WAN key to the gateways only"
 DONE = {
     "install": "is installed on all reachable nodes",
     "use": "is in use",
@@ -48,10 +49,11 @@ DONE = {
 )
 @click.argument("file", required=False, metavar="[FILE]", shell_complete=files)
 def keygen(options: GlobalOptions, file: str | None) -> int:
-    """Make a cluster key.
+    """Make a key for a cluster, or for the WAN.
 
     All agents of a cluster have the same key, named by `key_file` in their configuration. An agent
-    accepts only peers that have it, and the traffic between them is encrypted.
+    accepts only peers that have it, and the traffic between them is encrypted. A WAN key
+    belongs on the gateways only.
 
     Writes to FILE, which must not exist yet, readable by its owner only. Without FILE: to stdout.
     """
@@ -64,7 +66,7 @@ def keygen(options: GlobalOptions, file: str | None) -> int:
         write_new(Path(file), key)
     printer.value(
         {"file": file, "key": key.fingerprint},
-        [("", f"{file}: cluster key {key.fingerprint}; copy the file to each host of the cluster")],
+        [("", f"{file}: key {key.fingerprint}; {WHERE_TO}")],
     )
     return 0
 
@@ -99,7 +101,8 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
 
     Run them in this order, on any node. The first digits of a fingerprint are enough. A node that
     was down in between gets the new key when it is back, until the old one is removed. Afterwards
-    copy the new key to the `key_file` of each host.
+    copy the new key to the `key_file` of each host, and let the agent read it: `discoctl manual
+    operating` has the commands.
 
     `install` sends the key to every node of the cluster. If a host was lost or stolen, copy the new
     key to the other hosts instead: see `discoctl manual operating`.

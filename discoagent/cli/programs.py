@@ -13,8 +13,8 @@ from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 
-AGENT = "discoagent"  # the distribution, its program, and the group of the units
-HIDDEN = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108 - from the units
+from discoagent.system.unit_files import AGENT, HIDDEN
+
 LIBRARIES = ("discoagent", "click", "msgpack", "zmq", "aiohttp", "dns")
 MOVE = "install the package into /opt/discoagent, with a Python outside the home directories"
 SPECIAL = re.compile(r"""[\s"'`\\$%;&|<>()*?]""")  # in ExecStart=, or to the shell that it runs

@@ -18,7 +18,6 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -36,8 +35,9 @@ from discoagent.cli.command import Completer, GlobalOptions, files, subcommand, 
 from discoagent.cli.views import Column, TableView
 from discoagent.errors import Conflict, DiscoError, Refused
 from discoagent.model.cluster_key import ClusterKey, write_new
-from discoagent.system import network, output_files, toml_files
+from discoagent.system import extras, file_rights, network, output_files, toml_files, unit_checks
 from discoagent.system.text_files import TextFileError, read_text
+from discoagent.system.unit_files import AGENT, BOOTED, Unit
 
 BESIDE, CHECKOUT = "units", "systemd"  # in the installed package, and next to it in a checkout
 MAN_PAGES = "manual/man"
@@ -55,9 +55,8 @@ KEY, KEY_SETTING = CONFIG.with_name("cluster.key"), Path("etc/discoagent/agent.d
 PORT = 7800
 EVERY_ADDRESS, WITH_IPV6 = f"0.0.0.0:{PORT}", f"[::]:{PORT}"
 UNITS_OF_DROP_INS = {"10-port-53.conf": "discoagent-dns"}  # the other ones are for the agent's unit
-AGENT, DOOR_USER = "discoagent", "discoagent-door"
+DOOR_USER = "discoagent-door"
 DOOR = re.compile(r"discoagent-([a-z]+)[.]service")
-BOOTED = Path("/run/systemd/system")  # exists where systemd runs: sd_booted(3)
 
 
 class InstallStep(NamedTuple):
@@ -144,7 +143,7 @@ def init(
     steps = [_key_step(key)] if keygen else []
     printer.many(_taken([*steps, _writing(path, text)], dry_run=False), STEPS)
     if key.exists():
-        _give_access(key)
+        _give_to_agent(key, path)
     if endpoints.is_localhost_name(name := socket.gethostname()):
         printer.info(
             f"warning: this host is named {name}, like every host without a name of its own, and "
@@ -319,21 +318,61 @@ def install_units(
     _check("door", doors, shipped_doors())
     chosen = [*drop_ins, *(f"{AGENT}-{door}.service" for door in doors)]
     steps = [*_key_steps(root)] if keygen else []
-    printer.many(_taken([*steps, *installation(root, chosen)], dry_run=dry_run), STEPS)
-    unprivileged = [door for door in doors if door != "containers"]
-    if obstacle := programs.obstacle(root, AGENT):
-        printer.info(f"the agent would not start: its unit {obstacle}")
-    elif unprivileged and (obstacle := programs.obstacle(root, DOOR_USER)):
-        printer.info(f"{AGENT}-{unprivileged[0]} would not start: its unit {obstacle}")
-    elif not dry_run:
-        commands = _starting([AGENT, *(f"{AGENT}-{door}" for door in doors)])
-        with contextlib.suppress(TextFileError):  # the agent reports that
-            if is_unset(read_text(root / CONFIG)):
-                first = "discoctl init" if (root / KEY).exists() else "discoctl init --keygen"
-                text = "on the first host; on each other host: --join HOST"
-                commands = [(first, text), *commands]
-        output.next_steps("next:", commands, quiet=options.quiet)
+    steps = _taken([*steps, *installation(root, chosen)], dry_run=dry_run)
+    printer.many(steps, STEPS)
+    obstacles = list(_obstacles(root, doors))
+    for obstacle in obstacles:
+        printer.info(obstacle)
+    if not (obstacles or dry_run):
+        output.next_steps("next:", _after_installation(root, doors, steps), quiet=options.quiet)
     return 0
+
+
+def _obstacles(root: Path, chosen: Collection[str]) -> Iterator[str]:
+    """Yield why the agent, or a door that is chosen or installed, would not start."""
+    if obstacle := programs.obstacle(root, AGENT):
+        yield f"the agent would not start: its unit {obstacle}"
+        return
+    for door in shipped_doors():
+        name = f"{AGENT}-{door}"
+        if door not in chosen and not Unit(name, root).installed:
+            continue
+        if problem := extras.missing(extras.OF_DOORS[door]):
+            yield f"{name} would not start: {problem}"
+        elif door != "containers" and (obstacle := programs.obstacle(root, DOOR_USER)):
+            yield f"{name} would not start: its unit {obstacle}"
+
+
+def _after_installation(
+    root: Path, doors: Iterable[str], steps: Iterable[InstallStep]
+) -> list[tuple[str, str]]:
+    """Return the commands that put an installation in force."""
+    commands = _starting([AGENT, *(f"{AGENT}-{door}" for door in doors)])
+    if outdated := _running_with_changes(root, steps):
+        commands = [
+            ("discoagent --check-config", "says whether a restart will succeed"),
+            (f"systemctl restart {' '.join(outdated)}", "the units have changed"),
+            *commands,
+        ]
+    with contextlib.suppress(TextFileError):  # the agent reports that
+        if is_unset(read_text(root / CONFIG)):
+            first = "discoctl init" if (root / KEY).exists() else "discoctl init --keygen"
+            commands = [(first, "on the first host; on each other host: --join HOST"), *commands]
+    return commands
+
+
+def _running_with_changes(root: Path, steps: Iterable[InstallStep]) -> list[str]:
+    """Return the units that run, and whose file or drop-ins these steps have written."""
+    if not (_is_this_host(root) and BOOTED.is_dir()):
+        return []
+    written = [Path(it.target) for it in steps if it.action in ("create", "update")]
+    names = {name for path in written for name in (path.name, path.parent.stem)}
+    return [
+        unit
+        for unit in (AGENT, *(f"{AGENT}-{door}" for door in shipped_doors()))
+        if f"{unit}.service" in names
+        and subprocess.run(["systemctl", "is-active", "--quiet", unit], check=False).returncode == 0
+    ]
 
 
 def _check(option: str, chosen: Iterable[str], known: Collection[str]) -> None:
@@ -397,16 +436,27 @@ def installation(root: Path, chosen: Iterable[str]) -> Iterator[InstallStep]:
             yield _unchanged(place)
             continue
         text = path.read_text(encoding="utf-8").replace(PROGRAMS, f"{scripts}/")
+        if path.suffix == ".tmpfiles":
+            text = file_rights.tmpfiles_for(text, _user_of_agent(root))
         written.append(place)
         yield _writing(place, text)
     if _is_this_host(root):
         yield from map(_running, _announcements(written))
 
 
+def _user_of_agent(root: Path) -> str | None:
+    """Return the user of the agent's unit after this installation; None if it has no account."""
+    (unit_file,) = (path for path in shipped() if path.name == f"{AGENT}.service")
+    stays = _leads_away(place_of(root, unit_file), root)
+    unit = Unit(AGENT, root, None if stays else unit_file.read_text(encoding="utf-8"))
+    lacks_account = unit.is_dynamic or (_is_this_host(root) and unit.account is None)
+    return None if lacks_account and unit.user != AGENT else unit.user
+
+
 def _key_steps(root: Path) -> Iterator[InstallStep]:
     """Plan to make the cluster's key, unless there is one, and to name it in the configuration.
 
-    `systemd-tmpfiles` gives the agent's group access to it, also if it was copied from elsewhere.
+    `systemd-tmpfiles` gives it to the agent's user, also if it was copied from elsewhere.
     """
     yield _key_step(root / KEY)
     yield _writing(root / KEY_SETTING, f'key_file = "/{KEY}"\n')
@@ -425,11 +475,13 @@ def _make_key(path: Path) -> None:
         write_new(path, ClusterKey.new())
 
 
-def _give_access(key: Path) -> None:
-    """Permit the agent's group to read the key, if `install-units` has created the group."""
-    with contextlib.suppress(LookupError, PermissionError):
-        shutil.chown(key, group=AGENT)
-        key.chmod(0o640)
+def _give_to_agent(key: Path, config: Path) -> None:
+    """Make the key the file of the unit's user, if the unit has this configuration."""
+    unit = unit_checks.unit_of(AGENT, config)
+    if unit is not None and unit.account is not None:
+        with contextlib.suppress(PermissionError):
+            os.chown(key, unit.account.pw_uid, -1)
+            key.chmod(0o400)
 
 
 def removal(root: Path) -> Iterator[InstallStep]:

@@ -29,7 +29,7 @@ from discoagent.core.timing import Timing
 from discoagent.errors import shorten
 from discoagent.model.instance import DEFAULT_DATACENTER
 from discoagent.store.rows import BOUNDS, Bounds
-from discoagent.system import safe_paths, toml_files
+from discoagent.system import file_rights, safe_paths, toml_files
 from discoagent.system.text_files import TextFileError, printable, read_text
 from discoagent.system.toml_files import REPORTS_MAX, clipped
 
@@ -325,17 +325,21 @@ def _files(config_file: Path | None, problems: list[str], warnings: list[str]) -
     try:
         drop_ins = toml_files.listed(main.parent / "agent.d", warnings)
     except TextFileError as error:
-        problems.append(str(error))
+        problems.append(_described(error))
         return found
     for path in drop_ins:
         try:
             safe_paths.check(path)
             found.append(path)
         except safe_paths.ExposedError as error:
-            problems.append(printable(str(error.strerror)))
+            problems.append(printable(file_rights.untrusted(error)))
         except OSError as error:
-            problems.append(str(TextFileError.of(path, error)))
+            problems.append(_described(TextFileError.of(path, error)))
     return found
+
+
+def _described(error: TextFileError) -> str:
+    return str(TextFileError(error.file, error.line, file_rights.with_remedy(error)))
 
 
 def _from_file(
@@ -345,7 +349,7 @@ def _from_file(
         text = read_text(path)
         table = toml_files.parse(text, path)
     except TextFileError as error:
-        problems.append(str(error))
+        problems.append(_described(error))
         return {}
     name, lines = printable(str(path)), toml_files.key_lines(text)
     given: dict[str, Given] = {}

@@ -1,6 +1,7 @@
 """The doors: programs beside the agent for clients that do not speak its local API.
 
 command      the command line and the configuration of a door
+check_config `--check-config` of a door
 follower     what the agent shows, held in the memory of a door by one watch
 instances    the follower's instances: packed, and unpacked for the services last asked for
 location     the names of the own datacenter

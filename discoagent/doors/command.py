@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Never
@@ -15,31 +16,35 @@ from discoagent.config.config import SHARED, ConfigError, DoorConfig
 from discoagent.config.settings import DOORS
 from discoagent.errors import InvalidRequest
 from discoagent.system import logs, streams
-from discoagent.system.extras import missing
+from discoagent.system.extras import OF_DOORS, missing
 
 
 def command(
     table: str,
-    needs: str,
     text: str,
     own_options: Sequence[Callable[[Any], Any]] = (),
     run: Callable[[DoorConfig], int] | None = None,
 ) -> click.Command:
     """Return the program `discoagent-TABLE`, which runs `serve` of `doors/TABLE/server.py`.
 
-    `table` is the door's table of the configuration and its extra, `needs` the module that the
-    extra installs, and `text` the help. `own_options` set keys of the table. `run` is for a door
-    without a follower; it returns the exit code.
+    `table` is the door's table of the configuration and its extra, and `text` the help.
+    `own_options` set keys of the table. `run` is for a door without a follower; it returns the exit
+    code.
     """
     name = f"discoagent-{table}"
 
-    def main(*, config_file: Path | None, **flags: str | None) -> None:
+    def main(*, config_file: Path | None, check_config: bool, **flags: str | None) -> None:
         streams.have_all()
-        if problem := missing(needs):
-            _end(name, [problem])
         named = {key if key in SHARED else f"{table}.{key}": it for key, it in flags.items()}
+        load = partial(config.load_door, table, config_file, named, os.environ)
+        if check_config:
+            from discoagent.doors.check_config import check_config as check
+
+            check(table, config_file, load).exit()
+        if problem := missing(OF_DOORS[table]):
+            _end(name, [problem])
         try:
-            loaded = config.load_door(table, config_file, named, os.environ)
+            loaded = load()
         except ConfigError as error:
             _end(name, error.problems)
         logs.set_up(loaded.log_level, loaded.log_format)
@@ -67,6 +72,9 @@ def command(
             help=f"Address to listen on.  [default: {DOORS[table]().listen}]",
         ),
         click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error."),
+        click.option(
+            "--check-config", is_flag=True, help="Print all that would make a start fail, and exit."
+        ),
         click.version_option(__version__, prog_name=name, message="%(prog)s %(version)s"),
     )
     decorated: Any = main

@@ -80,16 +80,20 @@ def run_work(loaded: DoorConfig, work: Work) -> int:
         _log.error("%s", error)
         return error.code if isinstance(error, InvalidRequest | Refused) else INTERNAL
     except OSError as error:
-        code = _BY_ERRNO.get(error.errno or 0, INTERNAL)
-        reason = os.strerror(error.errno or 0) if code != INTERNAL else error
-        text = "cannot listen on %s: %s%s"
-        advice = _ADVICE.get(code, "")
-        _log.log(logging.ERROR, text, loaded.door.listen, reason, advice, exc_info=code == INTERNAL)
+        text, code = listen_failure(loaded.door.listen, error)
+        _log.log(logging.ERROR, "%s", text, exc_info=code == INTERNAL)
         return code
     except Exception:  # noqa: BLE001 - the outermost frame
         _log.exception("internal error")
         return INTERNAL
     return 0
+
+
+def listen_failure(listen: str, error: OSError) -> tuple[str, int]:
+    """Return the message and the exit code for an address that the system refuses."""
+    code = _BY_ERRNO.get(error.errno or 0, INTERNAL)
+    reason = os.strerror(error.errno or 0) if code != INTERNAL else error
+    return f"cannot listen on {listen}: {reason}{_ADVICE.get(code, '')}", code
 
 
 async def _with_signals(work: Work, manager: Manager) -> None:

@@ -91,9 +91,7 @@ class StateDirectory:
         try:
             self._lock = safe_paths.open_file(lock, os.O_RDWR | os.O_CREAT)
         except ExposedError as error:
-            raise Refused(
-                f"state_dir: {error.strerror}", kind="permission", field="state_dir"
-            ) from None
+            raise _refusal(error) from None
         except OSError:
             try:
                 self._lock = safe_paths.open_file(lock, os.O_RDONLY)
@@ -133,6 +131,28 @@ class StateDirectory:
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
+
+
+def check_directory(said: str | None) -> Path | None:
+    """Return the directory that a start would use, if it exists. Neither creates nor locks it.
+
+    Raises Refused as `StateDirectory`.
+    """
+    for path in default_paths(os.environ) if said is None else [Path(said)]:
+        try:
+            safe_paths.check_writable(path / LOCK_NAME)
+        except ExposedError as error:
+            if said is not None:
+                raise _refusal(error) from None
+        except OSError:
+            continue
+        else:
+            return path
+    return None if said is None else Path(said)
+
+
+def _refusal(error: ExposedError) -> Refused:
+    return Refused(f"state_dir: {error.strerror}", kind="permission", field="state_dir")
 
 
 def default_paths(environ: Mapping[str, str]) -> list[Path]:

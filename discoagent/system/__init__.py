@@ -1,13 +1,18 @@
 """What the programs of this package need from the system that they run on.
 
 extras       whether an optional library is installed, and the command that installs it
+file_rights  who may read settings and secrets, and the commands that correct it
 logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel
 output_files the files that a user names: replaced as a whole, with their owner and mode
+ports        whether a program could listen on a port at its next start
 safe_paths   files and directories that no other user can replace
 streams      standard streams that are closed, or cannot be written
 systemd      readiness, status and the watchdog of the service manager
 text_files   the files that people write: encodings, line ends and a limit of size
 toml_files   the TOML files of a directory, parsed within limits
 troubles     bounded warnings about what is refused, dropped or stuck, which `doctor` also shows
+unit_checks  `--check-config` with the rights of the unit that will start the program
+unit_files   the settings of our installed units, with their drop-ins
+verdicts     the errors and warnings of `--check-config`
 """

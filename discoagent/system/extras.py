@@ -15,6 +15,8 @@ OPTIONAL = {
     "requests": "requests>=2.32.3",
 }
 """The requirements of the extras, by the module that is imported."""
+OF_DOORS = {"containers": "aiohttp", "dns": "dns", "http": "aiohttp"}
+"""The module that each door needs."""
 
 
 def missing(module: str) -> str | None:

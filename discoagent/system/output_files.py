@@ -165,10 +165,10 @@ def creating(name: str | Path, what: str) -> Iterator[None]:
             raise Conflict(message, kind="file", field="file") from None
 
 
-def create(name: str | Path, data: bytes) -> None:
+def create(name: str | Path, data: bytes, mode: int = 0o666) -> None:
     """Write a file that must not exist yet, not even as a link."""
     with creating(name, "a file"):
-        durable.create(Path(name), data, 0o666)
+        durable.create(Path(name), data, mode)
 
 
 @contextmanager

@@ -30,13 +30,14 @@ _KINDS = {
 class ExposedError(PermissionError):
     """A path is not safe to use, usually because other users may write to it.
 
-    `problem` describes why, `fix` what to do.
+    `problem` describes why, `fix` what to do. `foreign` is a path with the wrong owner, if any.
     """
 
-    def __init__(self, problem: str, fix: str) -> None:
+    def __init__(self, problem: str, fix: str, foreign: str | None = None) -> None:
         super().__init__(errno.EPERM, f"{problem}: {fix}")
         self.problem = problem
         self.fix = fix
+        self.foreign = foreign
 
 
 def check(path: str | Path) -> None:
@@ -69,9 +70,23 @@ def open_file(path: str | Path, flags: int) -> int:
     Raises ExposedError if other users may write to its directory, or if it is not a file, else
     OSError like `os.open`.
     """
+    _check_place(path)
+    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
+
+
+def check_writable(path: str | Path) -> None:
+    """Raise what `open_file` would raise for a file to write, without creating it."""
+    _check_place(path)
+    directory = os.path.dirname(path)
+    for place in (directory, *([path] if os.path.lexists(path) else [])):
+        if not os.access(place, os.W_OK):
+            code = errno.EROFS if os.statvfs(directory).f_flag & os.ST_RDONLY else errno.EACCES
+            raise OSError(code, os.strerror(code), str(place))
+
+
+def _check_place(path: str | Path) -> None:
     check(os.path.dirname(path))
     check_kind(path, "remove it", follow=False)
-    return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
 
 
 def opener(path: str, flags: int) -> int:
@@ -103,6 +118,7 @@ def _check_owner(path: str, trusted: set[int]) -> os.stat_result:
             f"{path} belongs to uid {found.st_uid}, neither root nor this agent's user "
             f"(uid {os.geteuid()})",
             "chown it, or name another directory",
+            path,
         )
     return found
 

@@ -52,7 +52,8 @@ def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
     assert ran.out.splitlines()[0].split() == ["STATE", "SUBJECT", "FINDING"]
     assert all(line.startswith("ok ") for line in ran.out.splitlines()[1:])
     assert subjects == [
-        *("socket", "ready", "advertise", "key", "limits", "state", "disk", "services", "version")
+        *("socket", "ready", "advertise", "key", "limits", "state", "disk", "services", "version"),
+        "restart",
     ]
 
 

@@ -33,9 +33,9 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("datacenters",),
     ("api_server", "door_processes"),
     ("keyring",),
-    ("key_rotation",),
+    ("key_rotation", "next_start"),
     ("incarnation",),
-    ("supervisor",),
+    ("check_config", "supervisor"),
     ("command",),
 )
 KNOWS_ZMQ = {"client", "mesh"}

@@ -17,8 +17,8 @@ from typing import Any
 
 import msgpack
 
-from discoagent.cli.programs import HIDDEN
 from discoagent.cli.units import DROP_IN, place_of
+from discoagent.system.unit_files import HIDDEN
 from tests.house.project import ROOT
 from tests.lab.booted import Booted
 

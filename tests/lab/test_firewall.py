@@ -11,12 +11,12 @@ from tests.lab.waiting import until
 
 OPERATING = (ROOT / "discoagent/manual/operating.md").read_text(encoding="utf-8")
 CONNECT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), 2)"
-SERVE = "import socket; s = socket.create_server(('', 8080)); print(s.accept(), s.accept())"
+SERVE = "import socket, time; s = socket.create_server(('', 22)); time.sleep(600)"
 
 
 @pytest.mark.lab
-def test_the_two_ports_are_all_that_agents_need() -> None:
-    """They find each other through it, and nothing else comes in."""
+def test_the_two_ports_are_restricted_and_no_other() -> None:
+    """Agents find each other through it. The third host is outside the permitted network."""
     (rules,) = re.findall(r"^```nft\n(.*?)^```", OPERATING, re.MULTILINE | re.DOTALL)
     assert "10.0.0.0/24" in rules
     with Cluster(3) as cluster:
@@ -26,14 +26,14 @@ def test_the_two_ports_are_all_that_agents_need() -> None:
         cluster.start()
         cluster.start_apps("web")
 
-        server = lab.popen(2, ["python3", "-c", SERVE])
-        probe = ["python3", "-c", CONNECT]
-        until(lambda: _succeeds(cluster, 2, [*probe, "127.0.0.1", "8080"]), "the server to listen")
-        assert not _succeeds(cluster, 1, [*probe, NetLab.ipv4(2), "8080"])
         lab.run(2, ["nft", "flush", "ruleset"])
-        assert _succeeds(cluster, 1, [*probe, NetLab.ipv4(2), "8080"])
-        assert server.wait(10) == 0
+        lab.run(2, ["nft", "-f", "-"], rules.replace("10.0.0.0/24", NetLab.ipv4(1)))
+        lab.popen(2, ["python3", "-c", SERVE])
+        until(lambda: _connects(cluster, 3, 22), "another service to be reachable")
+        assert [_connects(cluster, 1, port) for port in (7800, 7801)] == [True, True]
+        assert [_connects(cluster, 3, port) for port in (7800, 7801)] == [False, False]
 
 
-def _succeeds(cluster: Cluster, host: int, argv: list[str]) -> bool:
+def _connects(cluster: Cluster, host: int, port: int) -> bool:
+    argv = ["python3", "-c", CONNECT, NetLab.ipv4(2), str(port)]
     return cluster.lab.popen(host, argv, stderr=-3).wait(30) == 0

@@ -13,6 +13,7 @@ import os
 import socket
 import stat
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from discoagent.agent.host.credentials import ClientCredentials
@@ -40,18 +41,8 @@ class SocketLock:
         """
         self._path = f"{path}.lock"
         while True:
-            try:
+            with _explained(self._path):
                 self._fd = safe_paths.open_file(self._path, os.O_RDWR | os.O_CREAT)
-            except ExposedError as error:
-                raise Refused(
-                    f"socket: {error.strerror}", kind="permission", field="socket"
-                ) from None
-            except OSError as error:
-                raise Refused(
-                    f"socket: cannot create {self._path}: {error.strerror}",
-                    kind="permission",
-                    field="socket",
-                ) from None
             try:
                 fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
@@ -184,6 +175,25 @@ class Listener:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.path)
         self._lock.release()
+
+
+def check_place(path: str) -> None:
+    """Raise what `Listener` would raise for this path, but for Conflict. Changes nothing."""
+    lock = f"{_check_free(check_path(path))}.lock"
+    with _explained(lock):
+        safe_paths.check_writable(lock)
+
+
+@contextlib.contextmanager
+def _explained(lock: str) -> Iterator[None]:
+    """Raise Refused for an error at the lock file."""
+    try:
+        yield
+    except OSError as error:
+        cause = "" if isinstance(error, ExposedError) else f"cannot create {lock}: "
+        raise Refused(
+            f"socket: {cause}{error.strerror}", kind="permission", field="socket"
+        ) from None
 
 
 def _check_free(path: str) -> str:

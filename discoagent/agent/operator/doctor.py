@@ -56,11 +56,13 @@ class Doctor:
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
         bad_paths: Callable[[], Collection[str]],
+        next_start: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
         """`store` has the state directory; `services` have the errors of service files.
 
         `doors`: those that this host may run. `warnings` returns those of the configuration.
         `datacenters` examines the gateways. `bad_paths` returns the peers behind a wrong MTU.
+        `next_start` examines whether the agent would start again.
         """
         self._driver = driver
         self._replica = driver.replica
@@ -72,6 +74,7 @@ class Doctor:
         self._warnings = warnings
         self._datacenters = datacenters
         self._bad_paths = bad_paths
+        self._next_start = next_start
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
 
     def probed(self, effect: Probed) -> None:
@@ -93,11 +96,12 @@ class Doctor:
         # First, or these connections would look like those of a peer at an unknown address.
         advertised, publisher = await _both_ports(self._replica.endpoint, limit)
         alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
-        peers, missed, doors, gateways = await asyncio.gather(
+        peers, missed, doors, gateways, restart = await asyncio.gather(
             asyncio.gather(*(self._peer(view, limit) for view in views[:PEERS_MAX])),
             never_connected(alive, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
             self._datacenters(),
+            self._next_start(),
         )
         found = diagnose(
             Facts(
@@ -132,7 +136,7 @@ class Doctor:
                 troubles=tuple(troubles.current()),
             )
         )
-        return [*found, *gateways, *doors]
+        return [*found, *restart, *gateways, *doors]
 
     async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
         answer, (router, publisher) = await asyncio.gather(

@@ -143,7 +143,8 @@ class Nodes:
         if view.state is NodeState.ALIVE:
             raise Refused(
                 f"node {node} is alive, last seen {view.heard:.1f} s ago: "
-                "run `discoctl leave` there, or stop its agent first",
+                "run `discoctl leave` there, or stop its agent first; if its key was removed, wait "
+                "until it is down",
                 field="node",
             )
         cause = Cause(

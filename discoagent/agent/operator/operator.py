@@ -41,6 +41,7 @@ class Operator:
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
         bad_paths: Callable[[], Collection[str]],
+        next_start: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
         """`privileges` decide which users may use them; `send_here` answers on the local socket."""
         self._privileges = privileges
@@ -59,6 +60,7 @@ class Operator:
             warnings=warnings,
             datacenters=datacenters,
             bad_paths=bad_paths,
+            next_start=next_start,
         )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:

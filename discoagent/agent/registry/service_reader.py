@@ -15,7 +15,7 @@ A `[[check]]` at the top is a check of the node. Consul's files are in `consul_f
 import errno
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -34,7 +34,8 @@ from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest, shorten
-from discoagent.system import safe_paths, toml_files
+from discoagent.model.check import Check
+from discoagent.system import file_rights, safe_paths, toml_files
 from discoagent.system.text_files import TextFileError, printable, read_text
 from discoagent.system.toml_files import REPORTS_MAX
 
@@ -42,6 +43,7 @@ CONSUL_SUFFIXES = (".json", ".hcl")
 LIKELY_MILLISECONDS = 1_000  # an interval without a unit, from here on
 T = TypeVar("T")
 _is_header = re.compile(r"\s*\[\[\s*service\s*\]\]").match
+_names_a_secret = re.compile(r"(?i)auth|cookie|token|key|secret|password").search
 _is_check_header = re.compile(r"\s*\[\[\s*check\s*\]\]").match
 
 
@@ -223,7 +225,27 @@ def read_all(
         for path in of_consul:
             _read_file(path, consul.read, problems)
         consul.add_to(wanted, checks)
+    warnings += islice(_exposed_secrets(wanted.values(), checks), REPORTS_MAX)
     return wanted, problems
+
+
+def _exposed_secrets(services: Iterable[Service], checks: Iterable[FileCheck]) -> Iterator[str]:
+    """Yield a warning for each file that has the password of a check, and that others may read."""
+    files = [it.file for it in checks if _has_secret(it.check)]
+    for service in services:
+        if any(map(_has_secret, service.call.checks)):
+            files += service.sources or [service.file]
+    for file in dict.fromkeys(files):
+        if readers := file_rights.exposure(file):
+            yield (
+                f"{file}: has a password or token for a check, and may be read by {readers}; "
+                f"{file_rights.secret_remedy(file)}"
+            )
+
+
+def _has_secret(check: Check) -> bool:
+    """Return whether a check sends credentials. Those of a URL have become a header."""
+    return any(map(_names_a_secret, (check.body, *(name for name, _ in check.header))))
 
 
 def _drop_repeated(checks: list[FileCheck]) -> list[Problem]:
@@ -247,7 +269,7 @@ def _paths(directory: str | None, problems: list[Problem], warnings: list[str]) 
         return toml_files.listed(Path(directory), warnings, also=CONSUL_SUFFIXES)
     except TextFileError as error:
         if error.errno != errno.ENOENT or Path(directory).is_symlink():
-            problems.append(Problem(directory, None, None, error.cause))
+            problems.append(Problem(directory, None, None, file_rights.with_remedy(error)))
         return []
 
 
@@ -258,7 +280,8 @@ def _read_file(path: Path, reader: Callable[[str, str], T], problems: list[Probl
         _check_writers(path)
         return reader(name, read_text(path))
     except TextFileError as error:
-        wrong = WrongFileError(name, error.line, None, error.cause)
+        cause = file_rights.with_remedy(error, may_be_secret=True)
+        wrong = WrongFileError(name, error.line, None, cause)
     except WrongFileError as error:
         wrong = error
     except Exception as error:  # noqa: BLE001 - whatever one file has, the agent goes on
@@ -271,6 +294,6 @@ def _check_writers(path: Path) -> None:
     try:
         safe_paths.check(path)
     except safe_paths.ExposedError as error:
-        raise TextFileError(path, None, str(error.strerror)) from None
+        raise TextFileError(path, None, file_rights.untrusted(error)) from None
     except OSError as error:
         raise TextFileError.of(path, error) from None

@@ -1,15 +1,12 @@
 """The WAN of a gateway: its sockets, as the table `[gateway]` and its key files describe them."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from discoagent import endpoints
-from discoagent.agent.key_files import read_keys
+from discoagent.agent.key_files import Keys, read_wan_keys
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.mesh.listeners import listen_alone
 from discoagent.mesh.wan import Remote, WanSockets
-from discoagent.model.cluster_key import ClusterKey
-
-Keys = tuple[ClusterKey, ...]
 
 
 class Wan(WanSockets):
@@ -24,7 +21,7 @@ class Wan(WanSockets):
         on_link: Callable[[str, str], None],
     ) -> None:
         """Read the key files, listen and connect. Needs the running loop. Raises DiscoError."""
-        files = _read(settings)
+        files = read_wan_keys(settings)
         key = files[settings.key_file][0]
         super().__init__(_listen(settings), key, on_ask=on_ask, on_tell=on_tell, on_link=on_link)
         self.use(key, _remotes(settings, files))
@@ -34,18 +31,8 @@ class Wan(WanSockets):
 
         Raises DiscoError, and then changes nothing.
         """
-        files = _read(settings)
+        files = read_wan_keys(settings)
         self.use(files[settings.key_file][0], _remotes(settings, files))
-
-
-def check_keys(settings: GatewaySettings, cluster: Collection[ClusterKey] = ()) -> list[str]:
-    """Raise DiscoError if a key file cannot be used; warn of each that has a `cluster` key."""
-    return [
-        f"gateway: {path} has a cluster key, with which other datacenters could join this cluster "
-        "and change it; `discoctl keygen` makes another key for the WAN"
-        for path, keys in _read(settings).items()
-        if any(key in cluster for key in keys)
-    ]
 
 
 def check_listen(settings: GatewaySettings) -> None:
@@ -58,17 +45,6 @@ def _listen(settings: GatewaySettings) -> endpoints.Endpoint | None:
     if settings.listen is None:
         return None
     return endpoints.parse(settings.listen, any_port=True, port_max=65_535)
-
-
-def _read(settings: GatewaySettings) -> dict[str, Keys]:
-    """Return the keys of each file."""
-    own = settings.key_file
-    files = {own: read_keys(own, "gateway.key_file", settings.key_file_tried, "gateways")}
-    for remote in settings.remote:
-        if remote.key_file is not None and remote.key_file not in files:
-            field = f"gateway.remote.{remote.name}.key_file"
-            files[remote.key_file] = read_keys(remote.key_file, field, remote.key_file_tried)
-    return files
 
 
 def _remotes(settings: GatewaySettings, files: dict[str, Keys]) -> dict[Remote, Keys]:

@@ -14,7 +14,6 @@ def _run(loaded: DoorConfig) -> int:
 
 main = command(
     "containers",
-    needs="aiohttp",
     text="""Register the containers of Docker or podman with the agent on this host.
 
     Run it on the host, as root. A container with the label or variable SERVICE_NAME is registered

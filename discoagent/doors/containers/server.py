@@ -30,6 +30,12 @@ _log = logging.getLogger("discoagent")
 _no_port = Troubles("metrics", lasts=UNTIL_ENDED)
 
 
+def check_start(settings: ContainersSettings) -> list[str]:
+    """Raise DiscoError if `run` would refuse the address of the engine; there are no warnings."""
+    _sockets(settings)
+    return []
+
+
 def run(loaded: DoorConfig) -> int:
     """Run the door until SIGTERM or SIGINT; return the exit code."""
     return program.run_work(loaded, partial(_work, loaded))

@@ -4,7 +4,6 @@ from discoagent.doors.command import command
 
 main = command(
     "dns",
-    needs="dns",
     text="""Answer DNS queries for the services that the agent on this host knows.
 
     Services are names such as web.service.disco.internal. To try it:

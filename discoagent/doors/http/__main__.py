@@ -4,7 +4,6 @@ from discoagent.doors.command import command
 
 main = command(
     "http",
-    needs="aiohttp",
     text="""Answer HTTP requests for the services that the agent on this host knows.
 
     Serves an API of its own, the part of Consul's API that most tools use, targets for Prometheus,

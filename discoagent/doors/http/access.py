@@ -12,6 +12,7 @@ A POST without an `Origin` is not from a browser, so any `Host` is accepted: Env
 its cluster.
 """
 
+import errno
 import hmac
 import re
 from collections.abc import Callable, Collection
@@ -23,8 +24,10 @@ from discoagent import endpoints
 from discoagent.channels.frames import bearer_token
 from discoagent.config.settings import DnsSettings
 from discoagent.errors import InvalidRequest, Refused
+from discoagent.system import file_rights
 from discoagent.system.text_files import TextFileError, read_text
 
+UNIT = "discoagent-http"
 TOKEN_BYTES_MAX = 4_096
 OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
 
@@ -41,9 +44,12 @@ def read_token(path: str) -> str | None:
     try:
         raw = read_text(path).encode().strip()
     except TextFileError as error:
-        raise InvalidRequest(
-            f"http.token_file: cannot read {error}", field="http.token_file"
-        ) from None
+        text = f"http.token_file: cannot read {error}"
+        if error.errno == errno.EACCES:
+            text += f"; {file_rights.secret_remedy(path, UNIT)}"
+        elif remedy := file_rights.hidden_remedy(path):
+            text += f"; {remedy}"
+        raise InvalidRequest(text, field="http.token_file") from None
     if not raw or len(raw) > TOKEN_BYTES_MAX or not raw.isascii() or len(raw.split()) != 1:
         raise InvalidRequest(
             f"http.token_file: {path} must contain a token: one word of at most "
@@ -51,6 +57,14 @@ def read_token(path: str) -> str | None:
             field="http.token_file",
         )
     return raw.decode()
+
+
+def exposed_token(path: str) -> list[str]:
+    """Return a warning if other users of this host may read the token."""
+    if not path or not (readers := file_rights.exposure(path)):
+        return []
+    remedy = file_rights.secret_remedy(path, UNIT)
+    return [f"http.token_file: {path} may be read by {readers}; {remedy}"]
 
 
 class Access:

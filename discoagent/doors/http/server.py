@@ -13,7 +13,7 @@ from discoagent import endpoints
 from discoagent.config.settings import HttpSettings
 from discoagent.doors import page
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.access import OPEN, Access, read_token
+from discoagent.doors.http.access import OPEN, Access, exposed_token, read_token
 from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
 from discoagent.doors.http.api import (
     WATCH,
@@ -48,12 +48,20 @@ HEADERS = {
 LEAD_TO_PAGE = ("/", "/ui/")
 
 
+def check_start(settings: HttpSettings) -> list[str]:
+    """Raise DiscoError if `serve` would refuse its files; else return warnings."""
+    read_token(settings.token_file)
+    return exposed_token(settings.token_file)
+
+
 @asynccontextmanager
 async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str]:
     """Answer HTTP requests from a follower until the block ends; the value is the address."""
-    access = Access(read_token(settings.token_file), settings.hosts, lambda: follower.node)
+    access = Access(_token(settings), settings.hosts, lambda: follower.node)
     refusals = Refusals(access.token, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
+    # aiohttp would log each malformed request, which gets the status 400.
+    logging.getLogger("aiohttp.server").setLevel(logging.CRITICAL)
     remotes = Remotes(follower.socket)
     streams = EventStreams(follower, refusals)
     metrics = Metrics(follower)
@@ -93,6 +101,12 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     finally:
         await runner.cleanup()
         await remotes.close()
+
+
+def _token(settings: HttpSettings) -> str | None:
+    for warning in exposed_token(settings.token_file):
+        logging.getLogger("discoagent").warning("%s", warning)
+    return read_token(settings.token_file)
 
 
 async def _listen(accept: Callable[[], asyncio.BaseProtocol], listen: str) -> asyncio.Server:

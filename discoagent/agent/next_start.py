@@ -1,0 +1,96 @@
+"""Whether the agent would start now, for `--check-config` and `doctor`.
+
+This module has no rules of its own. It calls what a start calls, as far as that changes nothing
+and takes nothing from an agent that runs.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from discoagent import endpoints
+from discoagent.agent.host.processes import require_pidfds
+from discoagent.agent.key_files import Keys, read_wan_keys
+from discoagent.agent.keyring import Keyring
+from discoagent.agent.local_api.socket import check_place
+from discoagent.agent.operator.findings import Finding, State
+from discoagent.config.config import Config, ConfigError
+from discoagent.mesh.listeners import bind_error
+from discoagent.store.files import check_directory, check_release
+from discoagent.system import network, ports
+from discoagent.system.verdicts import Verdict, split_remedy
+
+LOOKUP_SECONDS = 1.0  # for the names in `bind` and `gateway.listen`
+
+
+class Running(NamedTuple):
+    """The agent in this process."""
+
+    config: Config
+    keyring: Keyring
+
+
+async def examine(load: Callable[[], Config], running: Running) -> list[Finding]:
+    """Return the findings of `doctor` on the next start of the agent that runs in this process."""
+    verdict = Verdict("discoagent")
+    try:
+        config = await asyncio.to_thread(load)
+    except ConfigError as error:
+        for problem in error.problems:
+            verdict.fail(problem)
+    else:
+        await asyncio.to_thread(check_files, config, verdict, running)
+        await check_addresses(config, verdict)
+    found = [Finding("key", State.WARNING, *split_remedy(it)) for it in verdict.warnings]
+    found += [
+        Finding("restart", State.PROBLEM, f"the agent would not start again: {text}", remedy)
+        for text, remedy in map(split_remedy, verdict.errors)
+    ]
+    if not verdict.errors:
+        found.append(Finding("restart", State.OK, "the agent would start again with its files"))
+    return found
+
+
+def check_files(config: Config, verdict: Verdict, running: Running | None = None) -> None:
+    """Check the state directory, the key files and the socket's place."""
+    with verdict.catching():
+        require_pidfds()
+    directory: Path | None = None
+    # `doctor` examines the directory in use. To open its database would release SQLite's locks.
+    if running is None or running.config.state_dir != config.state_dir:
+        with verdict.catching():
+            directory = check_directory(config.state_dir)
+            check_release(None if running else directory)
+    wan: dict[str, Keys] = {}
+    keyring, keys = None, Keys()
+    with verdict.catching():
+        found = running.keyring if running else Keyring(config, directory, lambda: 0)
+        keyring, keys = found, found.read_file(config)
+    with verdict.catching():
+        wan = read_wan_keys(config.gateway)
+    if keyring is not None:
+        verdict.warnings += keyring.warnings(config, keys, wan)
+    if config.socket is not None:
+        with verdict.catching():
+            check_place(config.socket)
+
+
+async def check_addresses(config: Config, verdict: Verdict) -> None:
+    """Check that this host has the addresses to listen on, and that the ports are to be had."""
+    wanted = [("bind", config.bind, ("ROUTER", "PUB"))]
+    gateway = config.gateway and config.gateway.listen
+    for field, text, roles in [*wanted, ("gateway.listen", gateway, ("ROUTER",))]:
+        if not text:
+            continue
+        at = endpoints.parse(text, any_port=True, port_max=65_535)
+        try:
+            with suppress(TimeoutError), verdict.catching():  # a slow name server is no verdict
+                async with asyncio.timeout(LOOKUP_SECONDS):
+                    host, first = await network.listenable(at, field)
+                for port, role in enumerate(roles if first else (), first):
+                    if code := ports.refusal(endpoints.Endpoint(host, port)):
+                        raise bind_error(endpoints.Endpoint(host, port), role, code, field)
+        except network.NoAddressError as error:
+            verdict.fail(f"{error}; the agent would wait for it")

@@ -1,0 +1,154 @@
+"""Who may read the files of the configuration, and the commands that correct it.
+
+Settings are for all to read, because the doors run as another user than the agent. A file with a
+secret belongs to the one user that needs it. The group `discoagent` must not read it: every
+application is a member, to use the socket.
+"""
+
+import errno
+import grp
+import os
+import pwd
+import re
+import shlex
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from discoagent.system.safe_paths import ExposedError
+from discoagent.system.text_files import TextFileError
+from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, HIDDEN, Unit
+
+TMPFILES = Path("/etc/tmpfiles.d/discoagent.conf")
+KEY_NAMES = ("cluster.key", "wan*.key")  # in CONFIG_DIRECTORY; `systemd-tmpfiles` sets their rights
+_KEY_RIGHTS = re.compile(r"(?m)^(z /etc/discoagent/\S+[.]key) (\d+) (\S+)")
+
+
+def tmpfiles_for(text: str, user: str | None) -> str:
+    """Return the rules for `systemd-tmpfiles` with the keys given to this user.
+
+    None stands for a user that exists only while the agent runs. It can read them by the group.
+    """
+    rights = "0640 root" if user is None else f"0400 {user}"
+    return _KEY_RIGHTS.sub(lambda it: f"{it[1]} {rights}", text)
+
+
+def owner_at_boot() -> str | None:
+    """Return the user to whom alone `systemd-tmpfiles` gives the keys, if there is one."""
+    with suppress(OSError):
+        rule = _KEY_RIGHTS.search(TMPFILES.read_text(encoding="utf-8", errors="replace"))
+        if rule and rule[2] == "0400":
+            return rule[3]
+    return None
+
+
+def exposure(path: str | Path, groups: Collection[str] = (AGENT,)) -> str | None:
+    """Return "all users", or one of these groups, if they can read a file; else None."""
+    try:
+        real = Path(path).resolve()
+        file, above = real.stat(), [parent.stat() for parent in real.parents]
+    except OSError:
+        return None
+    if file.st_mode & stat.S_IROTH and all(it.st_mode & stat.S_IXOTH for it in above):
+        return "all users"
+    for group in groups:
+        with suppress(KeyError):
+            gid = grp.getgrnam(group).gr_gid
+            if _permits(file, gid, os.R_OK) and all(_permits(it, gid, os.X_OK) for it in above):
+                return f"the group {group}"
+    return None
+
+
+def secret_remedy(path: str | Path, unit_name: str = AGENT) -> str:
+    """Return how to make a file readable for the user that needs it, and for no other.
+
+    In /etc/discoagent that is the user of the unit, whoever asks: other advice would break it.
+    """
+    path, own, unit = Path(path).absolute(), _own_name(), Unit(unit_name)
+    is_of_unit = unit.installed and path.is_relative_to(CONFIG_DIRECTORY)
+    account = unit.account if is_of_unit else None
+    user = own if account is None else account.pw_name
+    if user == own and (remedy := _way_remedy(path)):
+        return remedy
+    if account is not None and _is_key_of_host(path):
+        current = owner_at_boot() == unit.user
+        command = (
+            f"systemd-tmpfiles --create {TMPFILES.name}" if current else "discoctl install-units"
+        )
+    elif user == own and _is_ours(path) and os.access(path, os.R_OK):
+        return "chmod 600 it"
+    else:
+        command = f"chown {user} {_quoted(path)} && chmod 400 {_quoted(path)}"
+    if user != own:
+        return f"it is for the user {user} of {unit_name}.service alone, as `{command}` makes it"
+    return f"run `{command}`"
+
+
+def with_remedy(error: TextFileError, *, may_be_secret: bool = False) -> str:
+    """Return the cause why a file of the configuration cannot be used, with a remedy for rights."""
+    if error.errno != errno.EACCES:
+        return error.cause
+    is_secret = may_be_secret and not os.path.isdir(error.file)
+    remedy = secret_remedy(error.file) if is_secret else _settings_remedy(error.file)
+    return f"cannot be read by uid {os.geteuid()}: {error.cause}; {remedy}"
+
+
+def untrusted(error: ExposedError) -> str:
+    """Return the error for a file of the configuration that another user could change."""
+    if error.foreign is None or not Path(error.foreign).is_relative_to(CONFIG_DIRECTORY):
+        return str(error.strerror)
+    # Root is the only owner that the agent and the doors all trust.
+    return f"{error.problem}; run `chown -h root {_quoted(Path(error.foreign))}`"
+
+
+def _settings_remedy(path: str | Path) -> str:
+    """Return how to make a file or directory without secrets readable."""
+    path = Path(path).absolute()
+    mode = "a+rx" if os.path.isdir(path) else "a+r"
+    return _way_remedy(path) or f"run `chmod {mode} {_quoted(path)}`"
+
+
+def hidden_remedy(path: str | Path) -> str | None:
+    """Return the remedy if this process is a unit, from which the file may be hidden."""
+    if "INVOCATION_ID" in os.environ and os.path.realpath(path).startswith(HIDDEN):
+        return f"the units cannot see home directories or /tmp: move it to {CONFIG_DIRECTORY}"
+    return None
+
+
+def _way_remedy(path: Path) -> str | None:
+    """Return the remedy if this process cannot pass a directory on the way to a file."""
+    parents = (*reversed(path.parents), *reversed(Path(os.path.realpath(path)).parents))
+    closed = next((it for it in parents if os.path.isdir(it) and not os.access(it, os.X_OK)), None)
+    if closed is None:
+        return None
+    if closed.is_relative_to(CONFIG_DIRECTORY):
+        return f"run `chmod a+rx {_quoted(closed)}`"
+    elsewhere = f"{closed} is closed to the user {_own_name()}: move the file to {CONFIG_DIRECTORY}"
+    return hidden_remedy(path) or elsewhere
+
+
+def _is_key_of_host(path: Path) -> bool:
+    named = any(fnmatchcase(path.name, pattern) for pattern in KEY_NAMES)
+    return named and path.parent == CONFIG_DIRECTORY and not os.path.islink(path)
+
+
+def _permits(found: os.stat_result, gid: int, access: int) -> bool:
+    return bool(found.st_mode >> (3 if found.st_gid == gid else 0) & access)
+
+
+def _is_ours(path: Path) -> bool:
+    with suppress(OSError):
+        return path.stat().st_uid == os.geteuid()
+    return False
+
+
+def _own_name() -> str:
+    with suppress(KeyError):
+        return pwd.getpwuid(os.geteuid()).pw_name
+    return str(os.geteuid())
+
+
+def _quoted(path: Path) -> str:
+    return shlex.quote(str(path))
