@@ -29,8 +29,11 @@ from discoagent.system import file_rights, unit_checks
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
 
-# The checks import these on demand. The unit's user may be unable to read this installation.
-_ON_DEMAND = ("difflib", "encodings.idna", "discoagent.agent.registry.consul_files")
+# What a start imports, and the checks on demand. The unit's user may be unable to read it later.
+_MODULES = (
+    *("discoagent.agent.supervisor", "discoagent.agent.registry.consul_files"),
+    *("difflib", "encodings.idna"),
+)
 
 
 def check_config(
@@ -50,7 +53,7 @@ def check_config(
     if unit is None:
         _check_agent(load, doors, verdict, starts_here=False)
     elif not unit_checks.check_under_systemd(unit, doors.config_file, verdict):
-        for module in _ON_DEMAND:
+        for module in _MODULES:
             import_module(module)
         if not unit_checks.take_on_user(unit):
             text = f"the unit runs as {unit.user}; only root can check with the rights of that user"
@@ -100,7 +103,7 @@ async def _register_services(loaded: Config) -> ReloadOutcome:
     loop, clock, uid = asyncio.get_running_loop(), Clock(), os.geteuid()
     replica = Replica(
         node=loaded.node,
-        incarnation=1,
+        incarnation=clock.wall_us(),  # of the real size, which counts for that of an entry
         cluster=loaded.cluster,
         record=MemberRecord(loaded.advertise or "127.0.0.1:7800", __version__, settled=True),
         timing=loaded.timing,

@@ -105,7 +105,7 @@ def _with_verdict(found: list[Diagnosis], verdict: Verdict) -> list[Diagnosis]:
     """Add what the agent has not reported itself."""
     said = "\n".join(f"{it.text}; {it.advice}" for it in found)
     problems = [
-        Diagnosis("restart", "problem", f"the next start of {program} would meet: {text}", remedy)
+        Diagnosis("restart", "problem", f"`{program} --check-config` fails: {text}", remedy)
         for error, program in verdict.errors.items()
         for text, remedy in [split_remedy(error)]
         if text not in said

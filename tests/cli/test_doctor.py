@@ -233,6 +233,7 @@ def test_everything_but_what_is_secret(ask: Ask, agent: Agent, tmp_path: Path) -
             Path(member.name).name: (tar.extractfile(member) or io.BytesIO()).read().decode()
             for member in tar.getmembers()
         }
+    assert file.stat().st_mode & 0o777 == 0o600
     assert not any(SECRET in text for text in parts.values())
     found = {name: json.loads(text) for name, text in parts.items() if name.endswith(".json")}
     assert found["status.json"]["node"] == "a"

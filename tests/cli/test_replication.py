@@ -119,6 +119,20 @@ def test_a_stopped_node_is_missing(cluster: Cluster, at_a: Disco, ask: Ask) -> N
     assert at_a.converged(wait=ANSWER_SECONDS)["converged"]
 
 
+def test_converged_names_the_nodes_that_are_down(ask: Ask) -> None:
+    """During a split they are the other side. The exit code is that of the nodes that it asked."""
+    with Cluster("a", "b", settings={"timing.restart_grace": "0s"}) as pair:
+        converged = ("converged", "--socket", pair["a"].socket)
+        assert ask(*converged).err == ""
+        pair["b"].stop()
+        with pair["a"].raw() as asker:
+            wait_until(lambda: asker.states()["b"] == "down")
+        ran = ask(*converged)
+
+    assert ran.code == 0
+    assert "discoctl: not asked, because they are down: b\n" in ran.err
+
+
 def test_a_suspended_node_is_waited_for(cluster: Cluster) -> None:
     """Without --timeout there is no limit."""
     words = ("register", "late", "--static", "--wait-seen", "all", "-o", "jsonl")

@@ -19,6 +19,7 @@ from discoagent.config.datacenters import GatewaySettings
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import parse_keys
+from discoagent.system import extras
 from tests.agent.harness import scratch_directory
 from tests.agent.users import as_user
 from tests.cli.ctl import Ask
@@ -332,3 +333,31 @@ def test_the_door_for_containers(tmp_path, ask) -> None:
     assert ask("install-units", "--root", str(tmp_path), "--door", "containers").code == 0
     assert "/discoagent-containers\n" in unit.read_text()
     assert (tmp_path / "usr/local/share/man/man8/discoagent-containers.8").exists()
+
+
+@pytest.mark.parametrize(
+    ("drop_in", "rights"),
+    [("", "0400 discoagent"), ("User=mesh", "0400 mesh"), ("User=x\nDynamicUser=yes", "0640 root")],
+)
+def test_the_keys_are_for_the_user_of_the_unit(ask, tmp_path, drop_in, rights):
+    """An upgrade must not lock out an agent that a drop-in runs as another user."""
+    (tmp_path / DROP_INS).mkdir(parents=True)
+    (tmp_path / DROP_INS / "user.conf").write_text(f"[Service]\n{drop_in}\n")
+
+    ask("install-units", "--root", str(tmp_path))
+
+    rules = (tmp_path / "etc/tmpfiles.d/discoagent.conf").read_text()
+    assert re.findall(r"(?m)^z \S+[.]key (\S+ \S+)", rules) == [rights, rights]
+
+
+@pytest.mark.parametrize("door", ["containers", "dns", "http"])
+def test_the_missing_extra_of_a_door_is_named(ask, tmp_path, monkeypatch, door):
+    """Also at an upgrade, which does not name the door again."""
+    put(monkeypatch, "/opt/discoagent/bin")
+    monkeypatch.setitem(extras.OF_DOORS, door, "absent")
+    monkeypatch.setitem(extras.OPTIONAL, "absent", "absent>=1")
+    assert "would not start" not in ask("install-units", "--root", str(tmp_path)).err
+
+    for words in (["--door", door], []):
+        said = ask("install-units", "--root", str(tmp_path), *words).err
+        assert f"discoagent-{door} would not start: absent is missing: run " in said

@@ -176,12 +176,14 @@ def test_a_unit_that_could_not_start_is_announced(tmp_path: Path) -> None:
         )
 
 
-# There is neither a container nor another key.
+# There is neither a container, nor another host, nor another key.
 STAND_INS = """
 set -eu
 PATH=/usr/local/bin:$PATH
 cd "$(mktemp -d)"
 docker() { test -e /run/discoagent/agent.sock; }
+scp() { cp -p "$2" "${3#*:}"; }
+ssh() { sh -c "$2"; }
 used() { discoctl keys status --no-headers | awk '{ print $3 }'; }
 installed() { discoctl keys status --no-headers | awk '{ print $4 }' | tr , ' '; }
 unused() { for key in $(installed); do [ "$key" = "$(used)" ] || echo "$key"; done; }
