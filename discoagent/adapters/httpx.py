@@ -6,6 +6,7 @@ import urllib.request
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
+import httpcore
 import httpx
 
 from discoagent.adapters.attempts import Attempts, Failure, ServiceHost, service_host
@@ -13,12 +14,15 @@ from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance
+from discoagent.system.extras import install_command, numbers
 
 __all__ = ["AsyncTransport", "Transport"]
 
 T = TypeVar("T", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
 
 TLS_NAMES_MAX = 256  # that get a pool; connections for further ones serve one request each
+# An older httpcore ignores `sni_hostname`, and would verify the address of the instance instead.
+TAKES_TLS_NAMES = numbers(httpcore.__version__) >= [0, 17, 3]
 
 
 class Transport(httpx.BaseTransport):
@@ -135,7 +139,10 @@ class _Pools(Generic[T]):
         """`place` returns where a request is made; connections of other places are left alone."""
         trust_env = options.get("trust_env", True)
         context = httpx.create_ssl_context(  # once: it takes milliseconds
-            options.pop("verify", True), options.pop("cert", None), trust_env
+            # By name: before httpx 0.28, `cert` is the first parameter.
+            verify=options.pop("verify", True),
+            cert=options.pop("cert", None),
+            trust_env=trust_env,
         )
         self._kind: type[T] = kind
         self._options: dict[str, Any] = options | {"verify": context}
@@ -152,7 +159,8 @@ class _Pools(Generic[T]):
         exempt = urllib.request.proxy_bypass_environment  # type: ignore[attr-defined]
         if not proxy or any(exempt(it, self._proxies) for it in (url.netloc.decode(), url.host)):
             return self._pool(("other", ""))
-        return self._pool(("other", proxy), proxy=proxy if "://" in proxy else f"http://{proxy}")
+        address = proxy if "://" in proxy else f"http://{proxy}"
+        return self._pool(("other", proxy), proxy=httpx.Proxy(address))  # no text before httpx 0.26
 
     def route(
         self, request: httpx.Request, host: ServiceHost, instance: Instance
@@ -171,6 +179,11 @@ class _Pools(Generic[T]):
         )
         name = ""
         if url.scheme == "https":
+            if not TAKES_TLS_NAMES and self._options["verify"].check_hostname:
+                raise DiscoError(
+                    f"httpx {httpx.__version__} cannot verify the name of a service, "
+                    f"0.25 or later is needed: run {install_command('httpx')}"
+                )
             name = request.extensions.get("sni_hostname") or host.host
             routed.extensions["sni_hostname"] = name
             pools = self._here()

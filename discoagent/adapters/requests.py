@@ -16,6 +16,7 @@ from discoagent.adapters.attempts import Attempts, Failure, ServiceHost, service
 from discoagent.client import Disco
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance
+from discoagent.system.extras import too_old
 
 __all__ = ["Adapter"]
 
@@ -31,6 +32,9 @@ class Adapter(HTTPAdapter):
         disco: the client that asks the agent; None: one of its own.
         options: those of `requests.adapters.HTTPAdapter`, such as `pool_maxsize`.
 
+    Raises:
+        DiscoError: requests is older than 2.32.3.
+
     Example:
         with requests.Session() as session:
             session.mount("http://", Adapter())
@@ -40,6 +44,8 @@ class Adapter(HTTPAdapter):
     __attrs__ = [*HTTPAdapter.__attrs__, "_given"]  # noqa: RUF012 - what is pickled
 
     def __init__(self, disco: Disco | None = None, **options: Any) -> None:
+        if problem := too_old("requests", requests.__version__):  # type: ignore[attr-defined]
+            raise DiscoError(problem)
         self._given = disco
         self._begin()
         options.setdefault("pool_connections", POOLS)

@@ -1,6 +1,6 @@
 """What the programs of this package need from the system that they run on.
 
-extras       whether an optional library is installed, and the command that installs it
+extras       whether an optional library is usable, and the command that installs it
 file_rights  who may read settings and secrets, and the commands that correct it
 logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel

@@ -1,8 +1,11 @@
 """The optional libraries, which the extras of this package install."""
 
 import importlib
+import os
+import re
 import shlex
 import sys
+from contextlib import suppress
 from importlib.util import find_spec
 
 OPTIONAL = {
@@ -18,17 +21,64 @@ OPTIONAL = {
 OF_DOORS = {"containers": "aiohttp", "dns": "dns", "http": "aiohttp"}
 """The module that each door needs."""
 
+OLDEST = {
+    "aiohttp": "3.9",  # before it, the doors accept a connection and drop it
+    "dns": "2.0",
+    "grpclib": "0.4.1",
+    "requests": "2.32.3",  # before it, the hooks of the adapter are never called
+}
+"""The oldest versions that work. They matter where a library was not installed by its extra."""
+
 
 def missing(module: str) -> str | None:
-    """Return None if an optional library is installed, else a sentence with the command for it.
+    """Return None if an optional library is usable, else a sentence with the command for it.
 
-    The command installs the library for this interpreter.
+    It is not usable if it is not installed, or too old. The command installs the library for this
+    interpreter. The library is not imported.
     """
     importlib.invalidate_caches()  # it may have been installed since
-    if find_spec(module) is not None:
+    spec = find_spec(module)
+    if spec is None:
+        return f"{_name(module)} is missing: run {install_command(module)}"
+    if module in OLDEST and spec.origin and (version := _installed(_name(module), spec.origin)):
+        return too_old(module, version)
+    return None
+
+
+def too_old(module: str, version: str) -> str | None:
+    """Return None if this version of a library works, else a sentence with the command for it."""
+    needed = OLDEST[module]
+    if numbers(version) >= numbers(needed):
         return None
+    advice = f"run {install_command(module)}"
+    return f"{_name(module)} {version} is too old, {needed} or later is needed: {advice}"
+
+
+def install_command(module: str) -> str:
+    """Return the command that installs or upgrades an optional library for this interpreter."""
     tool = [sys.executable, "-m", "pip", "install"]
     if find_spec("pip") is None:
         tool = ["uv", "pip", "install", "--python", sys.executable]
-    requirement = OPTIONAL[module]
-    return f"{requirement.partition('>')[0]} is missing: run {shlex.join([*tool, requirement])}"
+    return shlex.join([*tool, OPTIONAL[module]])
+
+
+def numbers(version: str) -> list[int]:
+    """Return a version in a form that can be compared."""
+    return [int(it) for it in re.findall(r"\d+", version)]
+
+
+def _name(module: str) -> str:
+    return OPTIONAL[module].partition(">")[0]
+
+
+def _installed(name: str, origin: str) -> str | None:
+    """Return the version in the name of the metadata beside a package's `__init__.py`, if any.
+
+    `importlib.metadata` would cost the agent and the doors megabytes. An interrupted upgrade can
+    leave the metadata of the former version behind, so the highest one counts.
+    """
+    pattern = re.compile(rf"{name}-(\d[\d.]*\d).*[.](dist|egg)-info", re.IGNORECASE)
+    with suppress(OSError):
+        found = map(pattern.fullmatch, os.listdir(os.path.dirname(os.path.dirname(origin))))
+        return max((it[1] for it in found if it), key=numbers, default=None)
+    return None

@@ -19,14 +19,14 @@ import httpx
 import pytest
 import requests
 
-from discoagent import Disco
+from discoagent import Disco, DiscoError
 from discoagent.adapters import httpx as httpx_adapter
 from discoagent.adapters.requests import Adapter
 from discoagent.client import choice
 from discoagent.client._async import resolver as async_resolver
 from discoagent.client._sync import resolver
 from discoagent.testing import Agent
-from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_requests
+from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_httpx, with_requests
 from tests.agent.harness import Raw, wait_until
 from tests.processes import judge_logs
 
@@ -307,6 +307,57 @@ def test_tls_verifies_each_name_also_with_an_open_connection(call, serve, monkey
     assert server.names[0] == "api.service.disco.internal"
     assert len(server.seen) == 2
     assert not pools or server.seen[0].peer == server.seen[1].peer
+
+
+@pytest.mark.parametrize("kind", ["Transport", "AsyncTransport"])
+@pytest.mark.parametrize("given", ["nothing", "context", "no environment"])
+def test_an_unknown_certificate_is_refused(serve, kind, given):
+    """`.ci/versions` also runs this with old versions of httpx."""
+    server = serve(tls=True)
+    options = {
+        "nothing": {},
+        "context": {"verify": ssl.create_default_context()},
+        "no environment": {"trust_env": False},
+    }[given]
+
+    async def get_in_a_loop(url):
+        async with httpx.AsyncClient(transport=httpx_adapter.AsyncTransport(**options)) as client:
+            await client.get(url)
+
+    def get(url):
+        if kind == "AsyncTransport":
+            return asyncio.run(get_in_a_loop(url))
+        with httpx.Client(transport=httpx_adapter.Transport(**options)) as client:
+            return client.get(url)
+
+    for url in (SECURE, f"https://127.0.0.1:{server.port}"):
+        can_verify = url != SECURE or httpx_adapter.TAKES_TLS_NAMES
+        reason = "CERTIFICATE_VERIFY_FAILED" if can_verify else "0.25 or later is needed"
+        # Before httpx 0.24, the asynchronous transport passes the error of `ssl` on.
+        with pytest.raises((httpx.ConnectError, ssl.SSLError), match=reason):
+            get(url)
+    assert server.seen == []
+
+
+def test_an_httpx_that_cannot_verify_a_name_sends_nothing_unless_told_not_to(serve, monkeypatch):
+    monkeypatch.setattr(httpx_adapter, "TAKES_TLS_NAMES", False)
+    server = serve(tls=True)
+
+    with (
+        with_httpx(authority=PEM) as call,
+        pytest.raises(httpx.ConnectError, match=r"0.25 or later"),
+    ):
+        call("GET", SECURE)
+    assert server.names == []
+    with with_httpx() as call:
+        assert call("GET", SECURE).status_code == 200
+
+
+def test_an_old_requests_is_refused(monkeypatch):
+    monkeypatch.setattr(requests, "__version__", "2.32.2")
+
+    with pytest.raises(DiscoError, match=r"requests 2.32.2 is too old, 2.32.3 or later is needed"):
+        Adapter()
 
 
 def test_a_proxy_of_the_environment_is_for_other_urls_only(caller, serve, monkeypatch):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.system.extras import OPTIONAL, missing
+from discoagent.system.extras import OLDEST, OPTIONAL, install_command, missing
 from tests.house.project import PACKAGE
 
 
@@ -22,6 +22,28 @@ def test_a_missing_library(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert problem.endswith(" 'newcomer>=1'")
     (tmp_path / "newcomer.py").touch()
     assert missing("newcomer") is None
+
+
+@pytest.mark.parametrize(
+    ("metadata", "refused"),
+    [
+        (["Newcomer-3.8.4.dist-info"], True),
+        (["newcomer-3.8.4-py3.11.egg-info", "newcomer_tools-4.0.dist-info"], True),
+        (["newcomer-3.9.0.dist-info"], False),
+        (["newcomer-3.10.0rc1.dist-info", "newcomer-3.8.4.dist-info"], False),
+        ([], False),
+    ],
+)
+def test_an_old_library(tmp_path, monkeypatch, metadata, refused):
+    monkeypatch.setitem(OPTIONAL, "novice", "newcomer>=3.12")
+    monkeypatch.setitem(OLDEST, "novice", "3.9")
+    monkeypatch.syspath_prepend(tmp_path)
+    for name in ("novice", *metadata):
+        (tmp_path / name).mkdir()
+    (tmp_path / "novice" / "__init__.py").write_text("raise AssertionError('imported')")
+
+    sentence = f"newcomer 3.8.4 is too old, 3.9 or later is needed: run {install_command('novice')}"
+    assert missing("novice") == (sentence if refused else None)
 
 
 def test_the_requirements_are_those_of_the_extras() -> None:
