@@ -9,10 +9,13 @@ from discoagent.client import choice
 from discoagent.client.answers import Listing
 from discoagent.errors import DiscoError, NoInstance
 from discoagent.model.instance import Instance
+from discoagent.system.troubles import Troubles
 
 SUFFIX = ".service.disco.internal"
 INSTANCES_MAX = 3  # that one request tries
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
+
+_retries = Troubles(None)
 
 
 class Failure(enum.Enum):
@@ -70,8 +73,19 @@ class Attempts:
             best = choice.best(it for it in usable if (it.address, it.port) not in failed)
         if not best:
             raise NoInstance("no usable instance with a port")
+        if self.failure is not None:
+            self._report(self._tried[-1], self.failure)
         self._tried.append(choice.any_of(best))
         return self._tried[-1]
+
+    def _report(self, failed: Instance, error: Exception) -> None:
+        """Warn of a failed attempt, for the caller will not see it if the next one succeeds."""
+        _retries.report(
+            (failed.address, failed.port),
+            f"{self._host.host}: trying another instance, because {failed.name} at "
+            f"{failed.address} port {failed.port} failed: {type(error).__name__}: {error}",
+            "if this lasts, repair it, and give it a health check that notices the fault",
+        )
 
     def may_retry(self, error: Exception, failure: Failure, rewind: Callable[[], bool]) -> bool:
         """Return whether to try another instance after an error, which gets a note.

@@ -8,15 +8,16 @@ app.mount("/socket", PresenceApp(authorize))
 """
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
+from discoagent.adapters.refusals import Refusals
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
 from discoagent.channels import frames
+from discoagent.channels.faults import Faults
 from discoagent.channels.hub import Hub, close_client, patient_client
 from discoagent.channels.metas import Presence
 from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_event
@@ -36,8 +37,6 @@ Send = Callable[[Message], Awaitable[None]]
 Authorize = Callable[
     [Any, str, dict[str, Any]], Awaitable[tuple[object, Mapping[str, Any]] | bool | None]
 ]
-
-_log = logging.getLogger("discoagent")
 
 
 def auth_token(scope: Mapping[str, Any]) -> str | None:
@@ -75,6 +74,7 @@ class PresenceApp:
         self._idle = idle
         self._hubs: dict[asyncio.AbstractEventLoop, Hub] = {}  # test clients run a loop per socket
         self._sockets = Counter[Hub]()
+        self._refusals, self._faults = Refusals(), Faults()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one connection."""
@@ -85,6 +85,7 @@ class PresenceApp:
                 await receive()
                 await send({"type": f"lifespan.{phase}.complete"})
         else:
+            self._refusals.no_websocket()
             headers = [(b"content-type", b"text/plain"), (b"upgrade", b"websocket")]
             await send({"type": "http.response.start", "status": 426, "headers": headers})
             await send({"type": "http.response.body", "body": b"this needs a WebSocket\n"})
@@ -101,26 +102,34 @@ class PresenceApp:
         )
         socket = _Socket(receive, send)
         async with self._hub() as hub:
+            browser = _Browser(self._authorize, scope, self._refusals)
+            session = Session(hub, socket, browser, self._idle)
             try:
-                await Session(hub, socket, _Browser(self._authorize, scope), self._idle).run()
+                await session.run()
             except frames.SocketError as error:
+                # It is usual that a browser falls silent, as when its computer goes to sleep.
+                if error.code != frames.GOING_AWAY or not session.had_heartbeat:
+                    self._refusals.closed(error)
                 await socket.close(error)
 
     def _permits(self, scope: Scope) -> bool:
-        """Return whether the handshake is from no page, or from one that may connect."""
+        """Return whether a handshake is from no page or a permitted one; report it if not."""
         headers = {name: value.decode("latin-1") for name, value in scope.get("headers", ())}
         if b"origin" not in headers:
             return True
-        origin = _origin(headers[b"origin"])
-        own = _origin(f"{origin.partition('://')[0]}://{headers.get(b'host', '')}")
-        return origin in self._origins or ("://" in origin and origin == own)
+        origin, host = _origin(headers[b"origin"]), headers.get(b"host", "")
+        own = _origin(f"{origin.partition('://')[0]}://{host}")
+        if origin in self._origins or ("://" in origin and origin == own):
+            return True
+        self._refusals.origin(headers[b"origin"], host)
+        return False
 
     @asynccontextmanager
     async def _hub(self) -> AsyncIterator[Hub]:
         """Lend this loop's hub. It ends with its last socket: a mounted app has no lifespan."""
         loop = asyncio.get_running_loop()
         if loop not in self._hubs:
-            self._hubs[loop] = Hub(self._disco or patient_client())
+            self._hubs[loop] = Hub(self._disco or patient_client(), self._faults)
         hub = self._hubs[loop]
         self._sockets[hub] += 1
         try:
@@ -172,10 +181,11 @@ class _Socket:
 class _Browser:
     """The policy for a browser: `authorize` decides, and a channel has at most one meta."""
 
-    def __init__(self, authorize: Authorize, scope: Scope) -> None:
+    def __init__(self, authorize: Authorize, scope: Scope, refusals: Refusals) -> None:
         self.channels_max = self.metas_max = BROWSER_CHANNELS_MAX
         self._authorize = authorize
         self._scope = scope
+        self._refusals = refusals
 
     async def join(self, topic: str, payload: dict[str, Any]) -> Change:
         verdict = await self._verdict(topic, payload)
@@ -193,9 +203,14 @@ class _Browser:
     async def _verdict(self, topic: str, payload: dict[str, Any]) -> object:
         task = asyncio.current_task()
         assert task is not None
+        limit = asyncio.timeout(AUTHORIZE_SECONDS_MAX)
         try:
-            async with asyncio.timeout(AUTHORIZE_SECONDS_MAX):
+            async with limit:
                 return await self._authorize(self._scope, topic, payload)
+        except TimeoutError as error:
+            if limit.expired():
+                error.add_note(f"authorize must return within {AUTHORIZE_SECONDS_MAX:g} s")
+            raise
         except (DiscoError, asyncio.CancelledError) as error:  # as any other of the application
             raise RuntimeError("authorize failed") from error
         finally:
@@ -209,7 +224,7 @@ class _Browser:
 
     def reason(self, error: DiscoError) -> str:
         """Return a browser's own mistake; other messages name paths and users of the host."""
-        if error.kind == UNAUTHORIZED or (isinstance(error, InvalidRequest) and error.field):
+        if error.kind == UNAUTHORIZED:  # the application's own decision
             return error.message
-        _log.warning("a request for presence failed: %s", error.message)
-        return error.kind
+        self._refusals.request(error)
+        return error.message if isinstance(error, InvalidRequest) and error.field else error.kind

@@ -3,6 +3,7 @@
 `manual/http.md` specifies the protocol. `adapters.phoenix` and the HTTP door serve it.
 
 frames    reads requests, and writes replies and pushes
+faults    bounded warnings about what fails on the server's side
 topics    one watch for each topic, with its state and diffs, shared by all sockets
 metas     tracks the metas of a channel
 hub       what all sockets of a server share

@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from discoagent.aio import AsyncDisco, AsyncTrack
-from discoagent.channels.topics import Topic
+from discoagent.channels.faults import Faults
+from discoagent.channels.topics import CLOSED, Topic
 from discoagent.errors import AgentUnavailable, DiscoError
 
 AGENT_WAIT_SECONDS = 10.0  # of a request, for an agent that is away
@@ -47,8 +48,10 @@ async def waiting_for_agent() -> AsyncIterator[None]:
 class Hub:
     """The topics that have channels, and the work that must outlast a socket."""
 
-    def __init__(self, disco: AsyncDisco) -> None:
+    def __init__(self, disco: AsyncDisco, faults: Faults | None = None) -> None:
+        """`faults`: for a server that has several hubs, at once or in turn."""
         self.disco = disco
+        self.faults = faults or Faults()
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
         self.waiting: set[object] = set()  # the sessions that have requests without a reply
         self._topics: dict[str, Topic] = {}
@@ -61,7 +64,7 @@ class Hub:
         topic = self._topics.get(name)
         if topic is None or topic.error is not None:
             topic = self._topics[name] = Topic(self.disco, name)
-            self._watching[topic] = self._start(topic.run())
+            self._watching[topic] = self._start(topic.run(self.faults))
         self._users[topic] += 1
         return topic
 
@@ -84,8 +87,11 @@ class Hub:
         async def work() -> None:
             for track in waiting:
                 async with self.calls:
-                    with suppress(DiscoError):  # if the agent is away, the client does it later
-                        await track.close()
+                    try:
+                        await track.close()  # if the agent is away, the client does it later
+                    except DiscoError as error:
+                        if error.kind != CLOSED:  # a closed client removes all its metas
+                            self.faults.meta_left(error)
 
         await asyncio.gather(*(work() for _ in range(min(len(tracks), CALLS_AT_ONCE))))
 

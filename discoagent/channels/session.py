@@ -5,7 +5,6 @@ waits delays neither the heartbeats nor the other topics.
 """
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,8 +25,6 @@ CROWD_SOCKETS = 32  # that wait for replies; from then on, each gets one request
 CROWD_SECONDS = 4.0  # after STUCK_SECONDS; then a socket no longer waits for its turn
 CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
-
-_log = logging.getLogger("discoagent")
 
 
 class Transport(Protocol):
@@ -109,6 +106,7 @@ class Session:
     """The server's side of one socket. `idle`: the seconds for which its client may be silent."""
 
     def __init__(self, hub: Hub, transport: Transport, policy: Policy, idle: float) -> None:
+        self.had_heartbeat = False
         self._hub = hub
         self._transport = transport
         self._policy = policy
@@ -151,10 +149,12 @@ class Session:
                 raise SocketError(frames.GOING_AWAY, f"no message for {self._idle:g} s") from None
             request = frames.read_request(message)
             if (request.topic, request.event) == ("phoenix", "heartbeat"):
+                self.had_heartbeat = True
                 self._reply(request)
             elif await self._has_room():
                 self._queue(request)
             else:
+                self._hub.faults.stuck(self._open)
                 self._reply(request, "too many requests are waiting")
             await asyncio.sleep(0)  # `receive` does not pause while messages are buffered
 
@@ -197,8 +197,8 @@ class Session:
                 await self._answer(request)
             except DiscoError as error:
                 self._reply(request, self._policy.reason(error))
-            except Exception:  # noqa: BLE001 - its text is not for the client
-                _log.exception("%s of %s failed", shorten(request.event), shorten(topic))
+            except Exception as error:  # noqa: BLE001 - its text is not for the client
+                self._hub.faults.bug(request.event, topic, error)
                 self._reply(request, INTERNAL)
             self._begun -= 1
             self._open -= 1

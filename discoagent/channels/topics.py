@@ -10,12 +10,14 @@ from typing import Protocol
 
 from discoagent.aio import AsyncDisco, AsyncPresenceWatch
 from discoagent.channels import frames
+from discoagent.channels.faults import Faults
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Json
 from discoagent.model.presence import TopicEvent
 
 DIFF_EVENTS_MAX = 200  # in one diff; then other tasks get their turn
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that is away
+CLOSED = "closed"  # the kind of error of a client that was closed
 
 Shown = dict[str, tuple[str, str]]  # by its ref, the key and the JSON of each meta
 
@@ -64,16 +66,21 @@ class Topic:
             self._state = frames.presences(self._metas.values())
         return self._state
 
-    async def run(self) -> None:
+    async def run(self, faults: Faults) -> None:
         """Follow the topic until this is cancelled, or the agent refuses the watch."""
         try:
             async with await self._watch() as watch:
                 async for event in watch:
                     self.apply(await _burst(event, watch))
                     await asyncio.sleep(0)
-            self.error = DiscoError("the client of the agent was closed", kind="closed")
+            self.error = DiscoError("the client of the agent was closed", kind=CLOSED)
         except DiscoError as error:
             self.error = error
+            if self.subscribers and error.kind != CLOSED:  # a join that waits reports it itself
+                faults.watch_ended(self.name, error)
+        except Exception as error:  # noqa: BLE001 - or its channels would silently get no diffs
+            self.error = DiscoError("internal error")
+            faults.bug("watch", self.name, error)
         self._current.set()
         for subscriber in list(self.subscribers):
             subscriber.fail()

@@ -7,11 +7,13 @@ import subprocess
 import sys
 import threading
 import time
+from pathlib import Path
 from typing import Self
 
 from discoagent.api.socket_path import CLIENT_VARIABLE, SOCKET_NAME
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.system.troubles import Troubles
 from discoagent.testing.scratch import Scratch
 
 START_SECONDS = 30.0  # far more than a start takes
@@ -23,6 +25,7 @@ NOT_INHERITED = ("DISCOAGENT_", "NOTIFY_SOCKET", "WATCHDOG_")  # the host's sett
 # in the reverse order of their beginnings.
 _named: list[str | None] = []
 _naming = threading.Lock()
+_crashes = Troubles(None)  # the log of an agent is removed with its directory
 
 
 class Agent:
@@ -41,6 +44,7 @@ class Agent:
         self._scratch: Scratch | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._socket: str | None = None
+        self._log = Path(os.devnull)
         self._cluster = f"test-{secrets.token_hex(4)}"
         self._pid = os.getpid()
 
@@ -88,12 +92,13 @@ class Agent:
             raise _outside()
         if self._process is not None and self._process.poll() is None:
             return
-        config, log = self._scratch.path / "agent.toml", self._scratch.path / "agent.log"
+        self.stop()  # it may have ended by itself
+        config, self._log = self._scratch.path / "agent.toml", self._scratch.path / "agent.log"
         config.touch(0o600)
         argv = [sys.executable, "-P", "-m", "discoagent.testing.process", str(os.getpid())]
         argv += ["--config", str(config), "--state-dir", str(self._scratch.path / "state")]
         argv += ["--node", "test", "--cluster", self._cluster, "--bind", "127.0.0.1:0"]
-        with log.open("ab") as output:
+        with self._log.open("ab") as output:
             self._process = subprocess.Popen(
                 [*argv, "--socket", self.socket],
                 env={k: v for k, v in os.environ.items() if not k.startswith(NOT_INHERITED)},
@@ -103,21 +108,37 @@ class Agent:
                 start_new_session=True,  # after Ctrl-C the tests still clean up with it
             )
         if not self._gets_ready(self._process):
-            *_, last = ["its log is empty", *log.read_text(errors="replace").splitlines()]
-            self.stop()
+            last = self._last_line()
+            self._end()
             raise DiscoError(f"the agent did not start: {last}")
 
     def stop(self) -> None:
         """Stop the agent as for a restart, and return when it has ended."""
+        if code := self._end():
+            _crashes.report(
+                self._cluster,
+                f"the agent for tests has ended with code {code}: {self._last_line()}",
+                "errors of its clients may be due to that; `start()` starts it again",
+            )
+
+    def _end(self) -> int:
+        """End the process if there is one, and return its exit code."""
         process, self._process = self._process, None
-        if process is not None:
-            try:
-                process.terminate()
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    process.wait(STOP_SECONDS)
-            finally:
-                process.kill()
-                process.wait()
+        if process is None:
+            return 0
+        try:
+            process.terminate()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(STOP_SECONDS)
+        finally:
+            process.kill()
+            process.wait()
+        return process.returncode
+
+    def _last_line(self) -> str:
+        with contextlib.suppress(OSError, IndexError):
+            return self._log.read_text(errors="replace").splitlines()[-1]
+        return "its log is empty"
 
     def _gets_ready(self, process: subprocess.Popen[bytes]) -> bool:
         deadline = time.monotonic() + START_SECONDS

@@ -20,11 +20,13 @@ import pytest
 import requests
 
 from discoagent import Disco, DiscoError
+from discoagent.adapters import attempts
 from discoagent.adapters import httpx as httpx_adapter
 from discoagent.adapters.requests import Adapter
 from discoagent.client import choice
 from discoagent.client._async import resolver as async_resolver
 from discoagent.client._sync import resolver
+from discoagent.system.troubles import Troubles
 from discoagent.testing import Agent
 from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_httpx, with_requests
 from tests.agent.harness import Raw, wait_until
@@ -209,6 +211,16 @@ class TestRetries:
 
         call("POST", API, iter([b"one ", b"stream"]))
         assert [it.body for it in good.seen] == [b"one stream"]
+
+    def test_a_failure_that_the_caller_does_not_see_is_logged_once(
+        self, call, serve, caplog, monkeypatch
+    ):
+        monkeypatch.setattr(attempts, "_retries", Troubles(None))
+        bad, _ = serve("refuse"), serve()
+
+        assert [call("GET", API).status_code for _ in range(3)] == [200] * 3
+        (line,) = caplog.messages
+        assert f"api/i00@test at 127.0.0.1 port {bad.port} failed: Connect" in line
 
     def test_also_if_connecting_times_out(self, call, serve):
         full, good = serve("refuse"), serve()

@@ -1,6 +1,8 @@
 """npm's unmodified `phoenix` at both places, and `PresenceApp` under a real server."""
 
 import json
+import re
+import shutil
 import signal
 import sys
 from contextlib import contextmanager
@@ -10,11 +12,28 @@ import pytest
 
 from tests.agent.harness import wait_until
 from tests.doors.door import HttpDoor
-from tests.processes import Running
+from tests.house.project import PACKAGE
+from tests.processes import Running, free_port
 
 pytestmark = pytest.mark.doors
 
 CLIENT = str(Path(__file__).with_name("presence_client.js"))
+NGINX_PROGRAM = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+NGINX = """
+daemon off;
+master_process off;
+pid {directory}/nginx.pid;
+events {{}}
+http {{
+    access_log off;
+    client_body_temp_path {directory}/temp;
+    fastcgi_temp_path {directory}/temp;
+    proxy_temp_path {directory}/temp;
+    scgi_temp_path {directory}/temp;
+    uwsgi_temp_path {directory}/temp;
+    server {{ listen 127.0.0.1:{port}; {places} }}
+}}
+"""
 
 
 @contextmanager
@@ -52,6 +71,48 @@ def test_the_door(host, node_environment, tmp_path, token):
     )
     with HttpDoor(host.agent.socket, "--config", str(tmp_path / "agent.toml")) as door:
         meet(host, node_environment, f"ws://127.0.0.1:{door.port}/v1/socket", "door", token)
+
+
+@pytest.mark.skipif(not NGINX_PROGRAM, reason="missing: nginx")
+def test_behind_nginx_the_log_names_the_header_that_is_missing(host, tmp_path):
+    websockets = pytest.importorskip("websockets")
+    from websockets.sync.client import connect
+
+    manual = (PACKAGE / "manual" / "services.md").read_text(encoding="utf-8")
+    advised = re.search(r"```nginx\n(proxy_http_version[^`]*)```", manual)[1]
+    settings = {
+        "advised": advised,
+        "default": advised.replace("proxy_set_header Host $http_host;", ""),
+        "portless": advised.replace("$http_host", "$host"),
+        "plain": "",
+    }
+    port, config = free_port(), tmp_path / "nginx.conf"
+    argv = [sys.executable, "-m", "uvicorn", "tests.doors.presence_server:alone", "--port", "0"]
+
+    def status(path):
+        try:
+            with connect(f"ws://127.0.0.1:{port}/{path}", origin=f"http://127.0.0.1:{port}"):
+                return 101
+        except websockets.InvalidStatus as refusal:
+            return refusal.response.status_code
+        except ConnectionRefusedError:
+            return None
+
+    with Running(argv, {"DISCO_SOCKET": host.agent.socket, "TOKEN": ""}) as server:
+        behind = server.line(r"running on http://(127.0.0.1:[0-9]+)")[1]
+        places = [
+            f"location /{k} {{ proxy_pass http://{behind}; {v} }}" for k, v in settings.items()
+        ]
+        config.write_text(NGINX.format(directory=tmp_path, port=port, places="\n".join(places)))
+        with Running([NGINX_PROGRAM, "-e", "stderr", "-c", str(config)]):
+            wait_until(lambda: status("advised"))
+            assert [status(it) for it in settings] == [101, 403, 403, 426]
+
+        for seen in (behind, "127.0.0.1"):
+            server.line(
+                f"Origin 'http://127.0.0.1:{port}' does not match Host '{seen}'; .*http_host"
+            )
+        server.line("pass the headers Upgrade and Connection on")
 
 
 def test_bad_sockets_under_uvicorn_cost_only_themselves(host):

@@ -2,6 +2,7 @@
 
 import os
 import select
+import signal
 import subprocess
 import sys
 import threading
@@ -41,6 +42,23 @@ def test_stop_and_start_are_an_outage_also_from_a_thread_that_ends():
         agent.start()
 
         assert disco.resolve("db").port == 5432
+
+
+@pytest.mark.parametrize("then", ["start", "end"])
+def test_a_crash_is_logged_and_a_stop_is_not(caplog, then):
+    with Agent() as agent:
+        agent.stop()
+        agent.start()
+        with Disco() as disco:
+            pid = disco.status()["pid"]
+        assert caplog.messages == []
+        os.kill(pid, signal.SIGKILL)
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        if then == "start":
+            agent.start()
+
+    (line,) = caplog.messages
+    assert line.startswith("the agent for tests has ended with code -9: ")
 
 
 def test_several_are_apart_and_may_end_in_any_order(monkeypatch):

@@ -1,0 +1,50 @@
+"""Warnings about faults on the server's side, of which only a socket's client would learn.
+
+What a client may do differs between servers, so each server reports its own refusals.
+"""
+
+import traceback
+
+from discoagent.errors import DiscoError, shorten
+from discoagent.system.troubles import Troubles
+
+
+class Faults:
+    """The faults of one server. Clients can repeat them at will, so the lines are bounded."""
+
+    def __init__(self) -> None:
+        self._bugs = Troubles("presence")  # apart, so that a crowd does not use up their lines
+        self._others = Troubles("presence")
+
+    def bug(self, event: str, topic: str, error: BaseException) -> None:
+        """Report an unexpected exception. The place where it was raised tells bugs apart."""
+        cause = error.__cause__ or error
+        places = [
+            (it.f_code.co_filename, line) for it, line in traceback.walk_tb(cause.__traceback__)
+        ]
+        text = f"{shorten(event)} of {shorten(topic)} failed"
+        self._bugs.report((type(cause), *places[-1:]), text, bug=error)
+
+    def stuck(self, waiting: int) -> None:
+        """Report a request that was refused because the earlier ones get no reply."""
+        self._others.report(
+            "stuck",
+            f"refused a request for presence: {waiting} earlier ones of its socket have no reply",
+            "check that the agent answers (`discoctl doctor`), and that `authorize` is quick",
+        )
+
+    def watch_ended(self, topic: str, error: DiscoError) -> None:
+        """Report a topic whose channels get no more diffs."""
+        self._others.report(
+            ("watch", error.kind),
+            f"the agent ended the watch of the topic {shorten(topic)}: {error.message}",
+            "its clients were told to join again; `discoctl doctor` may say more",
+        )
+
+    def meta_left(self, error: DiscoError) -> None:
+        """Report a meta that stays although its channel has ended."""
+        self._others.report(
+            ("untrack", error.kind),
+            f"cannot remove a meta whose channel has ended: {error.message}",
+            "it stays until this process ends, unless `discoctl untrack` removes it",
+        )
