@@ -100,11 +100,14 @@ def test_on_the_wan_the_mtu_is_named_instead_of_the_key():
         lab.drop_large(1)
         west.disco.register("large", tags=TAGS, static=True)
 
-        until(lambda: lines(east, "MTU"), "a warning", NAMED_WITHIN)
-        found = not_ok(cluster, 2)
-        (problem,) = (it for it in found if it["state"] == "problem")
-        assert (problem["subject"], "MTU" in problem["advice"]) == ("datacenter west", True)
-        assert "WAN key" not in f"{found} {east.agent.lines}"
+        def named():
+            found = not_ok(cluster, 2)
+            assert "WAN key" not in f"{found} {east.agent.lines}"
+            return [it for it in found if it["state"] == "problem" and "MTU" in it["advice"]]
+
+        (problem,) = until(named, "doctor to name the MTU", NAMED_WITHIN)
+        assert problem["subject"] == "datacenter west"
+        assert len(lines(east, "MTU")) == 1
 
         lab.heal()
         until(lambda: len(listed() or ()) == 2, "the large instance")
