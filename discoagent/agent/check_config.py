@@ -13,6 +13,7 @@ from discoagent import __version__
 from discoagent.agent import next_start
 from discoagent.agent.door_processes import DoorStart
 from discoagent.agent.driver import Clock, Driver
+from discoagent.agent.host import capabilities
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import UserNames
@@ -76,6 +77,7 @@ def _check_agent(
 
     Addresses count only if it `starts_here`, because people also check files for other hosts.
     """
+    capabilities.keep_to_ourselves()  # as a start does, or checks of other users are refused
     problems: list[str] = []
     loaded = load(problems)
     for problem in problems:

@@ -5,6 +5,7 @@ and takes nothing from an agent that runs.
 """
 
 import asyncio
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from discoagent.agent.key_files import Keys, read_wan_keys
 from discoagent.agent.keyring import Keyring
 from discoagent.agent.local_api.socket import check_place
 from discoagent.agent.operator.findings import Finding, State
+from discoagent.api.socket_path import candidate_paths
 from discoagent.config.config import Config, ConfigError
 from discoagent.mesh.listeners import bind_error
 from discoagent.store.files import check_directory, check_release
@@ -90,7 +92,14 @@ async def check_addresses(config: Config, verdict: Verdict) -> None:
                 async with asyncio.timeout(LOOKUP_SECONDS):
                     host, first = await network.listenable(at, field)
                 for port, role in enumerate(roles if first else (), first):
-                    if code := ports.refusal(endpoints.Endpoint(host, port)):
+                    if code := ports.refusal(endpoints.Endpoint(host, port), _running_as(config)):
                         raise bind_error(endpoints.Endpoint(host, port), role, code, field)
         except network.NoAddressError as error:
             verdict.fail(f"{error}; the agent would wait for it")
+
+
+def _running_as(config: Config) -> list[int]:
+    """Return the user of the agent that has the socket now; a drop-in may name another."""
+    with suppress(OSError):
+        return [os.stat(config.socket or candidate_paths()[0]).st_uid]
+    return []

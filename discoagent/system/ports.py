@@ -3,6 +3,7 @@
 import errno
 import os
 import socket
+from collections.abc import Collection
 from contextlib import suppress
 
 from discoagent.endpoints import Endpoint
@@ -10,11 +11,11 @@ from discoagent.endpoints import Endpoint
 _LISTENING = "0A"  # the state in /proc/net/tcp
 
 
-def refusal(at: Endpoint) -> int | None:
+def refusal(at: Endpoint, former_users: Collection[int] = ()) -> int | None:
     """Return the errno that listening on this address of the host would give, or None.
 
-    A port on which this user listens counts as free: that is taken for the program itself. The
-    probe only binds, so it cannot take the port from a program that starts at the same time.
+    A port on which this user or one of `former_users` listens counts as free: that is taken for the
+    program itself. The probe only binds, so it cannot take the port from a program that starts.
     """
     family = socket.AF_INET6 if ":" in at.host else socket.AF_INET
     try:
@@ -22,7 +23,8 @@ def refusal(at: Endpoint) -> int | None:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(socket.getaddrinfo(at.host, at.port, family, socket.SOCK_STREAM)[0][4])
     except OSError as error:
-        if error.errno != errno.EADDRINUSE or os.geteuid() not in _listeners(at.port):
+        ours = {os.geteuid(), *former_users}
+        if error.errno != errno.EADDRINUSE or ours.isdisjoint(_listeners(at.port)):
             return error.errno
     return None
 

@@ -13,6 +13,7 @@ import pytest
 from tests.lab import booted, netlab
 from tests.lab.documented import CLONES, bare_host, block
 from tests.lab.local_users import KEYS, readable_secrets
+from tests.lab.waiting import until
 from tests.manual.documents import README
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
@@ -126,7 +127,8 @@ def host(tmp_path_factory):
 def restored(host):
     yield host
     host.do(RESTORE)
-    if host.sh(f"systemctl is-active {AGENT} {HTTP} {DNS} | grep -v '^active'").stdout:
+    runs = f"systemctl is-active {AGENT} {HTTP} {DNS} | uniq; discoctl reload > /dev/null; echo ok"
+    if host.sh(runs).stdout != "active\nok\n":
         assert what_fails(host) is None
 
 
@@ -170,10 +172,12 @@ def test_a_local_user_cannot_read_a_key_through_a_check(restored):
     said = host.do("discoctl install-units --drop-in 10-owners.conf")
     (restart,) = re.findall(r"^ +(systemctl restart [^#]*?) +#", said, re.MULTILINE)
     assert restart == "systemctl restart discoagent"
-    host.do(f"{restart}; {register}; discoctl wait spy --all --filter 'state == critical'")
+    host.do(f"{restart}; {register}")
 
-    (spy,) = json.loads(host.do("discoctl get spy -o json"))
-    assert "Permission denied" in spy["checks"][0]["output"]
+    def output():
+        return json.loads(host.do("discoctl get spy -o json"))["checks"][0]["output"]
+
+    assert until(output, "the check to run").endswith("cluster.key: Permission denied")
     assert "systemctl restart" not in host.do("discoctl install-units")
     host.do("discoctl deregister spy")
 

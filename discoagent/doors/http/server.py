@@ -60,8 +60,6 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     access = Access(_token(settings), settings.hosts, lambda: follower.node)
     refusals = Refusals(access.token, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
-    # aiohttp would log each malformed request, which gets the status 400.
-    logging.getLogger("aiohttp.server").setLevel(logging.CRITICAL)
     remotes = Remotes(follower.socket)
     streams = EventStreams(follower, refusals)
     metrics = Metrics(follower)
