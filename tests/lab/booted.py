@@ -133,9 +133,8 @@ class Booted:
         assert not any(map(ABORTED.search, own)), "\n".join(told[-200:])
         if not self.expects_internal_error:
             assert not first_traceback(told), first_traceback(told)
-            assert not any(f"code=exited, status={INTERNAL_ERROR}/" in it for it in told), told[
-                -200:
-            ]
+            ended = [it for it in told if f"code=exited, status={INTERNAL_ERROR}/" in it]
+            assert not ended, "\n".join(told[-200:])
 
     def _boot(self, group: Path, root: Path, tree: Path) -> "subprocess.Popen[bytes]":
         join = 'echo $$ > "$0/cgroup.procs" && exec "$@"'
