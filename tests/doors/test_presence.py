@@ -107,6 +107,15 @@ async def test_a_bad_frame_costs_only_its_socket(host, text, code):
 
 
 @in_loop
+async def test_a_frame_that_aiohttp_refuses_is_logged(host):
+    with HttpDoor(host.agent.socket) as door:
+        async with connected(door) as client:
+            await client.send_text("x" * 70_000)
+            await client.close_code()
+        door.line("closed a presence socket .* 70000 ")
+
+
+@in_loop
 async def test_metas_end_with_a_connection_that_breaks_amid_requests(host):
     async with connected(host.door) as other:
         await other.join("broken")

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
-from aiohttp import WSMsgType, web
+from aiohttp import WebSocketError, WSMsgType, web
 
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
@@ -115,6 +115,8 @@ class _Socket:
 
     async def receive(self) -> str | bytes:
         message = await self._response.receive()
+        if isinstance(message.data, WebSocketError):  # such as a frame that is too large
+            raise frames.SocketError(message.data.code, str(message.data))
         if message.type not in (WSMsgType.TEXT, WSMsgType.BINARY):
             raise ConnectionResetError
         data: str | bytes = message.data
