@@ -11,6 +11,10 @@ from tests.lab.waiting import DEADLINE
 pytestmark = pytest.mark.lab
 
 
+def advice_on_mtu(mesh):
+    return [line for agent in mesh.agents.values() for line in agent.lines if "MTU" in line]
+
+
 def test_a_wave_of_restarts_on_a_busy_core_ends():
     with shared_core(10) as mesh:
         wave = ["n7", "n8", "n9"]
@@ -19,6 +23,7 @@ def test_a_wave_of_restarts_on_a_busy_core_ends():
             wait_until(mesh.agree, 2 * DEADLINE)
 
         assert [pair for pair in mesh.downs() if not {*pair} & {*wave}] == []
+        assert advice_on_mtu(mesh) == []
 
 
 def test_a_slow_agent_is_back_after_its_release_and_costs_no_other():
@@ -30,3 +35,4 @@ def test_a_slow_agent_is_back_after_its_release_and_costs_no_other():
         wait_until(mesh.agree)
 
         assert [pair for pair in mesh.downs() if "n5" not in pair] == []
+        assert advice_on_mtu(mesh) == []
