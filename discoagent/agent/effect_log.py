@@ -33,7 +33,7 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.messages import RefusalKind
-from discoagent.system.troubles import CURRENT_SECONDS, Troubles
+from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
 
 PROBLEM_SECONDS = 600.0  # for which a refusal is a problem, unless the peer welcomes this agent
@@ -64,11 +64,11 @@ class EffectLog:
     def __init__(self, now: Callable[[], float], lately_overloaded: Callable[[], bool]) -> None:
         self.states = StateLog(now)
         self._lately_overloaded = lately_overloaded
-        # By subject, and by whether it is a problem. What any host can cause by connecting is none.
+        # By subject, and by whether this agent has connected: strangers get lines of their own.
         self._refusals = {
-            (subject, is_problem): Troubles(subject, is_problem=is_problem, lasts=lasts, now=now)
+            (subject, outbound): Troubles(subject, is_problem=True, lasts=PROBLEM_SECONDS, now=now)
             for subject in REMEDIES
-            for is_problem, lasts in ((False, CURRENT_SECONDS), (True, PROBLEM_SECONDS))
+            for outbound in (False, True)
         }
         self._dropped = Troubles("mesh", now=now)
         self._reports = Troubles(None, now=now)  # `doctor` has the finding `advertise`

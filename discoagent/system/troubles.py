@@ -71,7 +71,7 @@ class Troubles:
     ) -> None:
         """`subject` is that of the findings; None if `doctor` has its own finding, or needs none.
 
-        `is_problem` makes `doctor` fail, so it is not for what a stranger or any user can cause.
+        `is_problem` makes `doctor` fail, so it is not for the mistake of a local user or client.
         A trouble is current for `lasts` seconds after its last report, or until `end`.
         Its line is repeated after `repeats` seconds at the earliest, or NEVER; None: a minute.
         """

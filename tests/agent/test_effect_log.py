@@ -75,9 +75,9 @@ def test_strangers_cannot_push_other_lines_out_of_the_log(log, caplog):
 @pytest.mark.parametrize(
     ("kind", "by_us", "finding"),
     [
-        (RefusalKind.CLUSTER, True, ("cluster", False)),
+        (RefusalKind.CLUSTER, True, ("cluster", True)),
         (RefusalKind.CLUSTER, False, ("cluster", True)),
-        (RefusalKind.WIRE, True, ("version", False)),
+        (RefusalKind.WIRE, True, ("version", True)),
         (RefusalKind.WIRE, False, ("version", True)),
         (RefusalKind.NAME, True, ("name", True)),
         (RefusalKind.COPY, True, ("name", True)),

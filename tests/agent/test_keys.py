@@ -70,8 +70,8 @@ def test_agents_with_and_without_the_key(directory: Path) -> None:
         assert len(set(keys.values()) - {None}) == 2
         assert lists(at_x)
         assert at_x.ask("join", addresses=[a.bind], wait_ms=5_000)["results"][0][3] == 4
-        # Any host can connect with a wrong key, so that is a problem only where it is configured.
-        assert {it[:2] for it in a.findings()} == {("key", "warning")}
+        found = {row[0]: row for row in at_a.ask("examine")["diagnoses"] if row[1] == "problem"}
+        assert found.keys() == {"key"}
         assert ("key", "problem") in {it[:2] for it in x.findings()}
 
 

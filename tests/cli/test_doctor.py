@@ -57,13 +57,14 @@ def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
     ]
 
 
-def test_a_healthy_pair(ask: Ask, pair: tuple[Agent, Agent]) -> None:
-    """Both agents reach each other, and their clocks agree."""
-    for here, there in (pair, pair[::-1]):
-        ran = ask("doctor", "-o", "json", "--socket", here.socket)
-        rows = json.loads(ran.out)
-        assert (ran.code, {row["state"] for row in rows}) == (0, {"ok"})
-        assert {f"peer {there.node}", "clock"} <= {row["subject"] for row in rows}
+def test_a_healthy_pair(ask: Ask) -> None:
+    """Both reach each other, and their clocks agree. Shared agents have refused other tests."""
+    with Cluster("a", "b") as pair:
+        for here, there in ("ab", "ba"):
+            ran = ask("doctor", "-o", "json", "--socket", pair[here].socket)
+            rows = json.loads(ran.out)
+            assert (ran.code, {row["state"] for row in rows}) == (0, {"ok"})
+            assert {f"peer {there}", "clock"} <= {row["subject"] for row in rows}
 
 
 def test_without_an_agent(ask: Ask, no_agent: str) -> None:
@@ -166,20 +167,17 @@ def test_an_agent_of_another_cluster(ask: Ask, directory: Path) -> None:
     "program", ["tests.agent.programs.next_hello", "tests.agent.programs.next_frames"]
 )
 def test_an_agent_of_another_version(ask: Ask, directory: Path, program: str) -> None:
-    """Both agents report it, whether the greeting or only the encoding differs.
-
-    Any host can connect with another version, so that is a problem only for the agent that joins.
-    """
+    """Both agents report it, whether the greeting or only the encoding differs."""
     with (
         start_agent(directory, "x", program=program) as x,
         start_agent(directory, "a", join=[x.bind]) as a,
     ):
-        for agent, state, code in ((a, "problem", 1), (x, "warning", 0)):
-            found = wait_until(lambda at=agent: [it for it in at.findings() if it[0] == "version"])
-            ((_, found_state, text, advice),) = found
-            assert (found_state, advice) == (state, "upgrade the older agent")
-            assert "version" in text
-            assert ask("doctor", "--socket", agent.socket).code == code
+        for agent, others in ((a, {"ready"}), (x, set[str]())):
+            wait_until(lambda agent=agent: "version" in problems(ask, agent.socket))  # type: ignore[misc]
+            found = problems(ask, agent.socket)
+            assert found.keys() == {"version"} | others
+            assert "version" in found["version"][0]
+            assert "upgrade the older agent" in found["version"][1]
 
 
 @pytest.mark.root
