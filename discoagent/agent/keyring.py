@@ -28,9 +28,11 @@ from discoagent.model.cluster_key import ClusterKey
 from discoagent.store.files import NODE_KEY, check_node_key
 from discoagent.store.versions import LaterReleaseError
 from discoagent.system import safe_paths
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 KEY_RING = "keyring"
 KEY_RING_VERSION = 1  # of a file that names none
+_MAKE_WRITABLE = "make the state directory writable for the agent's user, and free space there"
 
 _log = logging.getLogger("discoagent")
 
@@ -52,7 +54,7 @@ class Keyring:
         self.keys = Keys((None,), NodeKey.new())
         self._insecure = True  # peers without a key have access
         self._accepted = False  # by a peer, so all hosts have the key
-        self._stores = True  # the key ring could be written the last time
+        self._unstored = Troubles("key", lasts=UNTIL_ENDED)
         self.on_change: Callable[[Keys], None] = lambda _: None
         self._file = self.read_file(config)
         self.use_file(self._file, insecure=config.insecure)
@@ -63,7 +65,7 @@ class Keyring:
         Call it after the store is opened, which sets the key of another node name aside.
         """
         if self._file:
-            self.keys = self.keys._replace(node=_node_key(self._directory))
+            self.keys = self.keys._replace(node=_node_key(self._directory, self._unstored))
 
     def read_file(self, config: Config) -> tuple[ClusterKey, ...]:
         """Return the keys of the key file, and change nothing. Raises as the constructor."""
@@ -204,15 +206,10 @@ class Keyring:
             new.replace(path)
             durable.sync_directory(self._directory)
         except OSError as error:
-            if self._stores:  # peers send the keys again every few seconds
-                _log.warning(
-                    "cannot write %s (%s): installed keys cannot be used until it is written",
-                    path,
-                    error,
-                )
-            self._stores = False
+            text = f"cannot write {path} ({error}): installed keys cannot be used"
+            self._unstored.report(KEY_RING, text, _MAKE_WRITABLE)
             return False
-        self._stores = True
+        self._unstored.end(KEY_RING)
         return True
 
 
@@ -250,7 +247,7 @@ def read_key_file(config: Config) -> tuple[ClusterKey, ...]:
     return read_keys(config.key_file, "key_file", config.key_file_tried, "hosts")
 
 
-def _node_key(directory: Path | None) -> NodeKey:
+def _node_key(directory: Path | None, unstored: Troubles) -> NodeKey:
     """Return the key pair of this node, which is made at the first start under its name."""
     new = NodeKey.new()
     if directory is None:
@@ -269,10 +266,10 @@ def _node_key(directory: Path | None) -> NodeKey:
             durable.sync_file(file)
         durable.sync_directory(directory)
     except OSError as error:
-        _log.warning(
-            "cannot store the node key in %s (%s): the agent gets another node key at its next "
-            "start",
-            path,
-            error,
+        unstored.report(
+            NODE_KEY,
+            f"cannot store the node key in {path} ({error}): the agent gets another node key at "
+            "its next start",
+            _MAKE_WRITABLE,
         )
     return new

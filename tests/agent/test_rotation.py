@@ -244,8 +244,13 @@ def test_a_key_that_cannot_be_stored() -> None:
         refused = at_a.ask("change-keys", action="use", key=NEW.fingerprint)
         assert refused["lagging"] == ["b"]
 
+        def is_reported():
+            return any("installed keys cannot be used" in it[2] for it in cluster["b"].findings())
+
+        assert is_reported()
         full.rmdir()
         replace_key(at_a)
+        assert not is_reported()
         assert cluster["b"].status()["key"] == NEW.fingerprint
 
 
