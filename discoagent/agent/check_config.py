@@ -4,8 +4,9 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
 
@@ -44,7 +45,6 @@ def check_config(
 
     `has_own_paths`: flags name a key, socket or state directory, so the caller means to start it.
     """
-    logging.disable()  # the verdict has all that the parts would log
     verdict = Verdict(AGENT)
     unit = None if has_own_paths else unit_checks.unit_of(AGENT, doors.config_file)
     of_host = Verdict(AGENT)
@@ -66,6 +66,17 @@ def check_config(
     return verdict
 
 
+@contextmanager
+def _without_log() -> Iterator[None]:
+    """Silence the parts of the agent, for the verdict has all that they would log."""
+    logging.disable()
+    try:
+        yield
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+@_without_log()
 def _check_agent(
     load: Callable[[list[str]], Config | None],
     doors: DoorStart,

@@ -68,7 +68,10 @@ def test_files_without_services(tmp_path):
     texts = {"a.json": "", "b.json": "[1]", "c.json": '{"service": null, "name": "x"}'}
     texts |= {"d.hcl": 'acl { enabled = true } server = "x"', ".e.json": "{", "f.json.bak": "{"}
 
-    assert read(tmp_path, texts) == ([], [], [], [])
+    services, problems, warnings, checks = read(tmp_path, texts)
+
+    assert (services, problems, checks) == ([], [], [])
+    assert [it.partition(":")[0] for it in warnings] == ["b.json", "c.json"]
 
 
 def test_json_in_a_file_named_hcl(tmp_path):
