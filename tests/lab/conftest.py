@@ -9,6 +9,7 @@ from tests.lab import booted, netlab
 from tests.lab.waiting import DEADLINE
 
 HERE = Path(__file__).parent
+LONGEST = ("test_service_healthy.py", "test_service_verdicts.py")
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +22,8 @@ def lab_can_be_made(request: pytest.FixtureRequest) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let a test of the lab take longer than any of its deadlines."""
+    """Let a lab test take longer than any of its deadlines; begin with the longest."""
+    items.sort(key=lambda item: item.path.name not in LONGEST)
     for item in items:
         if item.path.parent == HERE and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(3 * DEADLINE))

@@ -143,6 +143,7 @@ def test_a_unit_that_could_not_start_is_announced(tmp_path: Path) -> None:
         return done.stderr if warned else ""
 
     with prepared(tmp_path, *libraries()) as host:
+        host.expects_internal_error = True  # Python cannot import what it may not read
         host.check(
             "sh", "-c", f'umask 027; exec {BIN}/pip "$@"', "-", "install", *FROM_WHEELS, NAME
         )

@@ -213,7 +213,7 @@ def test_a_container_ends_with_what_it_runs() -> None:
         host.check("systemctl", "start", "discoagent")
         setting = [f"--setenv=PATH={BIN}:/usr/bin:/bin", "--setenv=SERVICE=web"]
         setting += ["--setenv=LEASE=600"]
-        ends = "trap 'exit 7' TERM; sleep infinity & wait"
+        ends = "trap 'exit 9' TERM; sleep infinity & wait"
         inside = ["unshare", "--pid", "--fork", "--mount-proc"]
         command = [*inside, "/opt/container/entrypoint.sh", "sh", "-c", ends]
         host.check("systemd-run", "-q", "--unit=box", *setting, *command)
@@ -222,7 +222,7 @@ def test_a_container_ends_with_what_it_runs() -> None:
         box = main_pid(host, "box")
         host.check("sh", "-c", f"kill -TERM $(cat /proc/{box}/task/{box}/children)")
         until(lambda: states(host) == [], "web to be gone")
-        until(lambda: host.property("ExecMainStatus", "box") == "7", "the code of its command")
+        until(lambda: host.property("ExecMainStatus", "box") == "9", "the code of its command")
 
 
 def states(host: Installed) -> list[str]:

@@ -127,6 +127,7 @@ def host(tmp_path_factory):
 def restored(host):
     yield host
     host.do(RESTORE)
+    host.do("test -d /opt/discoagent/lib/*/*/dns || /opt/discoagent/bin/pip install dnspython")
     runs = f"systemctl is-active {AGENT} {HTTP} {DNS} | uniq; discoctl reload > /dev/null; echo ok"
     if host.sh(runs).stdout != "active\nok\n":
         assert what_fails(host) is None
@@ -198,7 +199,8 @@ def test_a_local_user_can_neither_change_services_of_others_nor_operate(host, us
 
     assert codes == dict.fromkeys(commands, 4)
     assert host.do("discoctl list --all -o json; discoctl keys status") == before
-    host.do("discoctl deregister one")
+    assert "requests" in {it["subject"] for it in findings(host)}
+    host.do("discoctl deregister one; systemctl restart discoagent")  # that ends the findings
 
 
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
