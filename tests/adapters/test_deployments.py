@@ -41,7 +41,7 @@ class Deployment:
         environ["DISCO_SOCKET"] = str(self.cluster["servers"].socket)
         server = Running([*argv, "--host", "127.0.0.1", "--port", port], environ)
         self._stack.enter_context(server)
-        server._sent.add(signal.SIGKILL)  # by itself
+        server.expect_end(-signal.SIGKILL)  # by itself
         self.started.append(server)
         return server
 
