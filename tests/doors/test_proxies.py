@@ -2,6 +2,7 @@
 
 import os
 import re
+import socket
 import sys
 import threading
 import time
@@ -83,6 +84,31 @@ def test_haproxy_by_dns(host: ProgramHost) -> None:
     """Instances come and go without a reload."""
     with host.running("haproxy", "-db", "-f", str(EXAMPLES / "haproxy" / "haproxy-dns.cfg")):
         changes_arrive(host, 8003)
+
+
+@pytest.mark.parametrize("domain", ["disco.internal", "consul"])
+def test_haproxy_uses_sixty_instances_by_udp(host: ProgramHost, domain: str) -> None:
+    """It does not ask again by TCP, so one datagram must have them all."""
+    main, admin = host.directory / "sixty.cfg", host.directory / "admin.sock"
+    example = (EXAMPLES / "haproxy" / "haproxy-dns.cfg").read_text()
+    assert "nameserver agent 127.0.0.1:8600" in example
+    main.write_text(
+        f"global\n    stats socket {admin}\n{example.replace('disco.internal', domain)}"
+    )
+    addresses = {f"127.0.1.{number}" for number in range(1, 61)}
+
+    def servers() -> set[str]:
+        with socket.socket(socket.AF_UNIX) as asking, asking.makefile() as answer:
+            if asking.connect_ex(str(admin)):
+                return set()
+            asking.sendall(b"show servers state web\n")
+            return set(re.findall(r"127[.]0[.]1[.]\d+", answer.read()))
+
+    with ExitStack() as stack:
+        for it in addresses:
+            stack.enter_context(host.disco.register("web", port=8080, address=it, id=it, ttl="1h"))
+        with host.running("haproxy", "-db", "-f", str(main)):
+            wait_until(lambda: servers() == addresses)
 
 
 def test_nginx_by_dns(host: ProgramHost) -> None:

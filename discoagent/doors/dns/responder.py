@@ -27,6 +27,7 @@ from discoagent.doors.dns.zone import FAILED, NAMES_MAX, NO_HOSTS, Hosts, Zone, 
 QUERY_BYTES_MAX = 1_232
 UDP_BYTES = 512  # of an answer to a client without EDNS
 EDNS_BYTES = 1_232  # longer ones may arrive in fragments, or not at all (DNS Flag Day 2020)
+LOOPBACK_BYTES = 65_507  # the longest datagram; loopback needs no fragments
 TCP_BYTES = 65_535
 RECORD_BYTES_LEAST = 16
 POINTER_MAX = 0x3FFF
@@ -49,6 +50,7 @@ _ADDRESSES = frozenset({RdataType.A, RdataType.AAAA, RdataType.ANY})
 _FAMILIES = {4: RdataType.A, 16: RdataType.AAAA}  # by the bytes of an address
 
 T = TypeVar("T")
+Asked = tuple[bytes, bool]  # a query without its id, and whether it came by loopback
 Fetched = Mapping[Elsewhere, Hosts | None]
 """The hosts behind the names of other datacenters, for one answer."""
 NOTHING: Fetched = MappingProxyType({})
@@ -64,7 +66,7 @@ class Question(NamedTuple):
     wire: bytes = b""
     """The question with its letters as they were sent, which resolvers compare (`0x20`)."""
     limit: int = UDP_BYTES
-    """The bytes that an answer by UDP may have."""
+    """The bytes of an answer by UDP that the client accepts."""
     opt: bytes = b""
     """The OPT record of the answer; empty for a client without EDNS."""
 
@@ -155,23 +157,27 @@ class Responder:
         query: bytes,
         *,
         tcp: bool = False,
+        loopback: bool = False,
         allowed: bool = True,
         final: bool = False,
         fetched: Fetched = NOTHING,
     ) -> bytes | None:
         """Return the answer to a query, or None if there must be none.
 
-        Unless `final` is set, raises ElsewhereError if more names must be `fetched` first, and
-        UnresolvedError if host names must be looked up.
+        `loopback`: the client has such an address. Unless `final` is set, raises ElsewhereError if
+        more names must be `fetched` first, and UnresolvedError if host names must be looked up.
         """
         if len(query) < _HEADER.size or query[2] & QR >> 8:
             return None  # an answer to an answer could cause a loop
         serial = self._serial()
-        cached = None if tcp or not allowed or serial is None else self._cache.get(query[2:])
+        key = query[2:], loopback
+        cached = None if tcp or not allowed or serial is None else self._cache.get(key)
         if cached is not None:
             return query[:2] + cached
         self._zone.trim()
         question = parse(query[2:]) if len(query) <= QUERY_BYTES_MAX else MALFORMED
+        if question.limit > (most := LOOPBACK_BYTES if loopback else EDNS_BYTES):
+            question = question._replace(limit=most)
         hosts, found = self._look_up(
             question, serial, fetched, tcp=tcp, allowed=allowed, final=final
         )
@@ -181,7 +187,7 @@ class Responder:
         header = _HEADER.pack(0, flags, bool(question.wire), answers, authorities, more)
         answer = b"".join((header[2:], question.wire, found.records, question.opt))
         if hosts is not None and hosts.current and not tcp and not hosts.names:
-            self._cache.add(query[2:], hosts, answer)
+            self._cache.add(key, hosts, answer)
         return query[:2] + answer
 
     def _look_up(
@@ -306,19 +312,19 @@ class AnswerCache:
     """Up to 8 answers to each query, in different orders, as long as their hosts are current."""
 
     def __init__(self) -> None:
-        self._answers: dict[bytes, tuple[Hosts, list[bytes]]] = {}
+        self._answers: dict[Asked, tuple[Hosts, list[bytes]]] = {}
         self._bytes = 0
 
-    def get(self, query: bytes) -> bytes | None:
+    def get(self, query: Asked) -> bytes | None:
         """Return one of the answers, or None if there are less than 8."""
         hosts, answers = self._answers.get(query, (NO_HOSTS, ()))
         if not hosts.current or len(answers) < CACHED_ANSWERS:
             return None
         return random.choice(answers)  # noqa: S311 - it spreads load
 
-    def add(self, query: bytes, hosts: Hosts, answer: bytes) -> None:
+    def add(self, query: Asked, hosts: Hosts, answer: bytes) -> None:
         """Add another answer. A full cache is emptied first."""
-        self._bytes += len(query) + len(answer) + CACHED_OVERHEAD
+        self._bytes += len(query[0]) + len(answer) + CACHED_OVERHEAD
         if self._bytes > CACHED_BYTES_MAX:
             self._answers.clear()
             self._bytes = 0
@@ -489,7 +495,7 @@ def parse(query: bytes) -> Question:
     rcode = Rcode.NOERROR if asked.rdclass in (RdataClass.IN, RdataClass.ANY) else Rcode.REFUSED
     limit, opt = UDP_BYTES, b""
     if message.edns >= 0:
-        limit = min(max(message.payload, UDP_BYTES), EDNS_BYTES)
+        limit = max(message.payload, UDP_BYTES)
         rcode = Rcode.BADVERS if message.edns else rcode
         upper = (rcode >> 4 << 24) | (message.ednsflags & _DNSSEC_OK)
         opt = b"\0" + _RECORD.pack(RdataType.OPT, EDNS_BYTES, upper, 0)

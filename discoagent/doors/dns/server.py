@@ -107,6 +107,11 @@ def may_ask(allow: tuple[str, ...]) -> Callable[[str], bool]:
     return allowed
 
 
+@lru_cache(maxsize=4_096)
+def _is_loopback(host: str) -> bool:
+    return endpoints.parse_ip(host).is_loopback
+
+
 class DnsServer:
     """Reads queries from the sockets, and sends the answers of a responder."""
 
@@ -137,11 +142,13 @@ class DnsServer:
                 return
             if flags & _TRUNCATED:
                 continue
+            loopback = _is_loopback(client[0])
             allowed = self._allowed(client[0])
             try:
-                answer = self._responder.answer(query, allowed=allowed)
+                answer = self._responder.answer(query, loopback=loopback, allowed=allowed)
             except (UnresolvedError, ElsewhereError) as error:
-                self._waiting.add(query, error, partial(_send, datagrams, ancillary, client))
+                send = partial(_send, datagrams, ancillary, client)
+                self._waiting.add(query, error, send, loopback=loopback)
             else:
                 _send(datagrams, ancillary, client, answer)
                 if not allowed:

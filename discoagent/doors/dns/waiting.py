@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 from discoagent.doors.dns.aliases import CHAIN_MAX
 from discoagent.doors.dns.forms import Elsewhere
@@ -36,7 +37,13 @@ class Waiting:
             task.cancel()
 
     def add(
-        self, query: bytes, lack: Lack, send: Callable[[bytes | None], None], *, tcp: bool = False
+        self,
+        query: bytes,
+        lack: Lack,
+        send: Callable[[bytes | None], None],
+        *,
+        tcp: bool = False,
+        loopback: bool = False,
     ) -> asyncio.Task[None] | None:
         """Return the task that will send an answer; None if one was sent at once instead."""
         group: Tasks | None
@@ -47,11 +54,11 @@ class Waiting:
         if group is None or len(group) >= WAITING_MAX:
             if group is not None:
                 self._report_full(lack)
-            send(self._responder.answer(query, tcp=tcp, final=True))
+            send(self._responder.answer(query, tcp=tcp, loopback=loopback, final=True))
             return None
 
         async def answer() -> None:
-            send(await self.answer(query, lack, tcp=tcp))
+            send(await self.answer(query, lack, tcp=tcp, loopback=loopback))
 
         task = asyncio.create_task(answer())
         group.add(task)
@@ -66,8 +73,11 @@ class Waiting:
         text = f"{WAITING_MAX} queries wait for {awaited}, so further ones may get SERVFAIL"
         self._full.report(awaited, text, remedy)
 
-    async def answer(self, query: bytes, lack: Lack, *, tcp: bool) -> bytes | None:
+    async def answer(
+        self, query: bytes, lack: Lack, *, tcp: bool, loopback: bool = False
+    ) -> bytes | None:
         """Return the answer to a query. Remote names may lead to further ones, and to lookups."""
+        answer = partial(self._responder.answer, query, tcp=tcp, loopback=loopback)
         fetched: dict[Elsewhere, Hosts | None] = {}
         for _ in range(CHAIN_MAX + 2):
             if isinstance(lack, UnresolvedError):
@@ -77,7 +87,7 @@ class Waiting:
             found = await asyncio.gather(*map(self._remote.find, lack.names))
             fetched.update(zip(lack.names, found, strict=True))
             try:
-                return self._responder.answer(query, tcp=tcp, fetched=fetched)
+                return answer(fetched=fetched)
             except (UnresolvedError, ElsewhereError) as error:
                 lack = error
-        return self._responder.answer(query, tcp=tcp, final=True, fetched=fetched)
+        return answer(final=True, fetched=fetched)

@@ -80,6 +80,16 @@ def test_a_node_outlasts_the_service_that_told_about_it(east):
     assert all(east.dns.addresses("a.node.west") == {HOSTS["west"]} for _ in range(50))
 
 
+def test_an_answer_that_has_waited_has_the_size_for_loopback(east):
+    for number in range(40):
+        east.there.register("many", id=f"m{number}", address=f"10.2.1.{number}", port=1)
+    query = dns.message.make_query("many.service.west.consul", "SRV", use_edns=0, payload=8192)
+
+    wait_until(
+        lambda: len(dns.query.udp(query, "127.0.0.1", DEADLINE, east.dns.port).additional) == 40
+    )
+
+
 def test_a_reverse_lookup_has_the_name_of_the_agent(east):
     query = dns.message.make_query("1.0.1.10.in-addr.arpa", "PTR")
     answer = dns.query.udp(query, "127.0.0.1", DEADLINE, east.dns.port)
