@@ -120,6 +120,10 @@ class Follower:
             return list(self._held.of_service(service))
         return [it for name in self.names() for it in self._held.of_service(name)]
 
+    def rows(self, name: str) -> list[calls.Row]:
+        """Return the packed instances of the services that have this name in any case."""
+        return self._held.packed(name)
+
     def of_node(self, node: str) -> list[Instance]:
         """Return the instances of a node, usable or not; by service and id."""
         return self._held.of_node(node)

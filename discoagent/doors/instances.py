@@ -60,6 +60,11 @@ class Instances:
             self._evict(spared=1)
         return held.ordered
 
+    def packed(self, name: str) -> list[Row]:
+        """Return the rows of the services that have this name in any case."""
+        services = self.rows.services
+        return [row for it in self.spellings(name) for row in services.get(it, {}).values()]
+
     def of_node(self, node: str) -> list[Instance]:
         """Return the instances of a node by service and id."""
         return [self._one(key, row) for key, row in sorted(self.rows.of_node(node).items())]

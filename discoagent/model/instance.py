@@ -254,6 +254,12 @@ def packed_state(body: bytes) -> str:
     return "passing" if body.startswith(PACKED_PASSING) else str(msgpack.unpackb(body)[0])
 
 
+def packed_contact(body: bytes) -> tuple[str, str, int | None, list[str], Json, Json | None]:
+    """Return the state, address, port, tags, meta and weights from a packed body."""
+    it = msgpack.unpackb(body)
+    return it[0], it[1], it[2], it[3], it[4], it[11].get("weights") if it[11:] and it[11] else None
+
+
 def is_plain(body: bytes) -> bool:
     """Return whether this is the packed body of an instance without checks, mode and extras."""
     return body[:1] == b"\x9a" and body[-1:] == b"\x90"
@@ -385,6 +391,12 @@ class Instance:
                 if callable(declared.default_factory):  # pickled by a release without this field
                     return declared.default_factory()
             raise AttributeError(f"an instance has no {name!r}", name=name, obj=self)
+
+
+def row_of(instance: Instance) -> Sequence[Any]:
+    """Return the row from which `Instance.from_row` has made an instance."""
+    row: Sequence[Any] = vars(instance)["_row"]
+    return row
 
 
 def datacenter_of(row: Sequence[Any]) -> str:

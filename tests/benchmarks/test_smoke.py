@@ -18,6 +18,7 @@ from tests.benchmarks import (
     doors,
     encryption,
     flood,
+    large_services,
     lifetimes,
     memory,
     overload,
@@ -85,6 +86,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "doors": (
         partial(doors.main, rounds=1, samples=5, entries=500, rate=100),
         ["register -> watcher", "an answer, p99", "without an answer", "the door's time"],
+    ),
+    "large_services": (
+        partial(large_services.main, services=4, each=10, queries=20, rounds=1),
+        ["sN.service SRV", "all of these", "memory that the queries add"],
     ),
     "scale": (
         partial(scale.main, sizes=(20,), seconds=0.5, settle=0.5),

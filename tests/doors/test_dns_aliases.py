@@ -6,8 +6,9 @@ import dns.rcode
 import pytest
 
 from discoagent.doors.dns.aliases import CHAIN_MAX, Resolved
-from discoagent.doors.dns.responder import CACHED_ANSWERS, Responder, UnresolvedError
-from discoagent.doors.dns.zone import NAMES_MAX, packed
+from discoagent.doors.dns.cache import CACHED_ANSWERS
+from discoagent.doors.dns.hosts import NAMES_MAX, packed
+from discoagent.doors.dns.responder import Responder, UnresolvedError
 from discoagent.model.instance import ServiceEvent
 from tests.doors.test_dns_answers import asked, instance, zone_of
 

@@ -9,11 +9,13 @@ import dns.rcode
 import dns.rdatatype
 import pytest
 
-from discoagent.client.choice import WatchedInstances
+from discoagent.client.rows import key_of
 from discoagent.doors.dns import zone as module
 from discoagent.doors.dns.aliases import Resolved
-from discoagent.doors.dns.responder import EDNS_BYTES, QUERY_BYTES_MAX, UDP_BYTES, Responder
+from discoagent.doors.dns.question import EDNS_BYTES, UDP_BYTES
+from discoagent.doors.dns.responder import QUERY_BYTES_MAX, Responder
 from discoagent.doors.dns.zone import Zone
+from discoagent.doors.instances import Instances
 from discoagent.doors.location import Location
 from discoagent.model.instance import (
     Body,
@@ -23,6 +25,7 @@ from discoagent.model.instance import (
     Owner,
     ServiceEvent,
     pack_owner,
+    row_of,
 )
 
 SERIAL = 7
@@ -48,14 +51,16 @@ class FedZone(Zone):
     """A zone that holds the instances of its events, as the follower does for the real one."""
 
     def __init__(self, *arguments):
-        self._held = WatchedInstances()
-        super().__init__(self._of, *arguments)
-
-    def _of(self, name):
-        return [it for it in self._held.all() if it.service.lower() == name]
+        self._held = Instances()
+        super().__init__(self._held.packed, *arguments)
 
     def apply(self, event):
-        self._held.apply(event)
+        if event.instance is not None:
+            self._held.rows.put(row_of(event.instance))
+        elif event.before is not None:
+            self._held.rows.pop(key_of(row_of(event.before)))
+        if about := event.instance or event.before:
+            self._held.changed(about)
         super().apply(event)
 
 
@@ -283,15 +288,15 @@ def test_changes_apply_to_the_next_answer() -> None:
     assert summary(asked(door, "web.service.consul")) == ("NXDOMAIN", [])
 
 
-def test_only_the_records_last_asked_for_are_cached(monkeypatch):
+def test_only_the_small_services_last_asked_for_keep_their_records(monkeypatch):
     """The others are made again, also after a change that came while they were not cached."""
-    monkeypatch.setattr(module, "MADE_MAX", 2)
+    monkeypatch.setattr(module, "SMALL_MAX", 2)
     zone = zone_of(*(instance(name, "1", f"10.0.0.{at}") for at, name in enumerate("xyz")))
     door = responder(zone)
+    for _ in range(10):
+        assert summary(asked(door, "x.service.consul")) == ("NOERROR", ["A 10.0.0.0"])
     hosts = [zone.find([name, "service"]) for name in "xyz"]
-
-    assert summary(asked(door, "z.service.consul")) == ("NOERROR", ["A 10.0.0.2"])
-    assert [it.current for it in hosts] == [False, True, True]
+    assert [it.version.current for it in hosts] == [False, True, True]
 
     zone.apply(ServiceEvent("updated", "", instance("x", "1", "10.0.0.9")))
     assert summary(asked(door, "x.service.consul")) == ("NOERROR", ["A 10.0.0.9"])

@@ -1,8 +1,8 @@
 """The services at an address, as their instances come and go. No agent."""
 
 from discoagent.doors.dns import reverse as module
+from discoagent.doors.dns.hosts import packed
 from discoagent.doors.dns.reverse import Reverse
-from discoagent.doors.dns.zone import packed
 from discoagent.model.instance import ServiceEvent
 from tests.doors.test_dns_answers import instance
 

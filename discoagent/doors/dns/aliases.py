@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from discoagent.doors.dns.zone import FAILED, NAMES_MAX, Hosts, canonical
+from discoagent.doors.dns.hosts import FAILED, NAMES_MAX, Hosts, canonical
 
 CHAIN_MAX = 8  # host names that lead to one another
 
@@ -68,7 +68,7 @@ class Aliases:
                 found += self._outside(name)
             else:
                 self.failed |= hosts is FAILED
-                found += hosts.ipv4 + hosts.ipv6
+                found += (*hosts.ipv4, *hosts.ipv6)
                 waiting.extend((it, depth + 1) for it in hosts.names)
         return list(dict.fromkeys(found))
 

@@ -2,15 +2,17 @@
 
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 
+from discoagent.client.calls import Row
 from discoagent.core.names import is_dns_name
 from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels
-from discoagent.doors.dns.zone import FAILED, Hosts, Zone, canonical, packed
+from discoagent.doors.dns.hosts import FAILED, Entry, Hosts, canonical, packed
+from discoagent.doors.dns.service import entry_of
+from discoagent.doors.dns.zone import Zone
 from discoagent.doors.remote import Remotes, Snapshot, is_unknown, remember
 from discoagent.errors import AgentUnavailable, DiscoError
-from discoagent.model.instance import Instance
+from discoagent.model.instance import datacenter_of, row_of
 from discoagent.system.troubles import Troubles
 
 
@@ -107,23 +109,24 @@ class RemoteNames:
         return zone.find(labels)
 
     def _zone(self, snapshot: Snapshot) -> Zone:
-        zone = Zone(lambda name: [it for it in map(self._qualified, snapshot.named(name)) if it])
+        zone = Zone(lambda name: map(row_of, snapshot.named(name)), unpack=self._qualified)
         for service, instances in snapshot.services.items():
             zone.count(service, len(instances))
         return zone
 
-    def _qualified(self, instance: Instance) -> Instance | None:
+    def _qualified(self, row: Row) -> Entry:
         """Add the datacenter to an address such as `a.node.consul`, which here is another node.
 
-        None if the name is then too long.
+        The instance is not usable if the name is then too long.
         """
-        if isinstance(packed(instance.address), bytes):
-            return instance
-        host = canonical(instance.address)
+        entry = entry_of(row)
+        if isinstance(packed(entry.address), bytes):
+            return entry
+        host = canonical(entry.address)
         domain = next((it for it in self._domains if host.endswith(f".{it}")), None)
         head = host.removesuffix(f".{domain}")
         if domain is None or not forms.lacks_datacenter(head.split(".")):
-            return instance
-        dc = instance.datacenter
+            return entry
+        dc = datacenter_of(row)
         address = f"{head}.{dc}{'.dc' if dc in {*forms.KINDS, 'dc'} else ''}.{domain}"
-        return replace(instance, address=address) if is_dns_name(address) else None
+        return entry._replace(address=address, usable=entry.usable and is_dns_name(address))

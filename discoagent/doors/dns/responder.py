@@ -3,72 +3,59 @@
 `manual/dns.md` describes the records, the response codes and truncation.
 """
 
-import random
 import struct
+from binascii import unhexlify
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
-from functools import lru_cache, partial
+from functools import partial
+from itertools import accumulate
 from types import MappingProxyType
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-import dns.exception
-import dns.message
 from dns.flags import Flag
-from dns.opcode import Opcode
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from discoagent.doors.dns.aliases import Aliases, Resolved
+from discoagent.doors.dns.cache import AnswerCache
 from discoagent.doors.dns.forms import FAILOVER, Elsewhere, Labels
+from discoagent.doors.dns.hosts import (
+    FAILED,
+    NAMES_MAX,
+    NO_HOSTS,
+    PORT,
+    Contents,
+    Hosts,
+    canonical,
+    packed_name,
+)
+from discoagent.doors.dns.question import EDNS_BYTES, MALFORMED, OPCODE, Question, parse
 from discoagent.doors.dns.reverse import Reverse, address_of
-from discoagent.doors.dns.zone import FAILED, NAMES_MAX, NO_HOSTS, Hosts, Zone, canonical
+from discoagent.doors.dns.zone import Zone
 
 QUERY_BYTES_MAX = 1_232
-UDP_BYTES = 512  # of an answer to a client without EDNS
-EDNS_BYTES = 1_232  # longer ones may arrive in fragments, or not at all (DNS Flag Day 2020)
 LOOPBACK_BYTES = 65_507  # the longest datagram; loopback needs no fragments
 TCP_BYTES = 65_535
-RECORD_BYTES_LEAST = 16
 POINTER_MAX = 0x3FFF
-CACHED_ANSWERS = 8  # to one question
-CACHED_BYTES_MAX = 2 << 20
-CACHED_OVERHEAD = 500  # bytes that an answer takes beside its records
 CONSUL = ("consul",)  # the domain of its clients
 ANSWER, AUTHORITY, ADDITIONAL = range(3)
 
 _HEADER = struct.Struct(">HHHHHH")
 _RECORD = struct.Struct(">HHIH")
-_SERVICE = struct.Struct(">HHH")
+_ANSWER_HEAD = struct.Struct(">2sHHIH")  # with its owner, a pointer
+_IN = int(RdataClass.IN)
 QR, AA, TC = int(Flag.QR), int(Flag.AA), int(Flag.TC)
-_OPCODE = 0x7800
-_REPEATED = _OPCODE | int(Flag.RD | Flag.CD)
+_REPEATED = OPCODE | int(Flag.RD | Flag.CD)
 _QUESTION_NAME = b"\xc0\x0c"  # a pointer to the name in the question
 _SOA_TIMES = struct.pack(">IIII", 3_600, 600, 86_400, 0)  # refresh, retry, expire, negative TTL
-_DNSSEC_OK = 0x8000
 _ADDRESSES = frozenset({RdataType.A, RdataType.AAAA, RdataType.ANY})
 _FAMILIES = {4: RdataType.A, 16: RdataType.AAAA}  # by the bytes of an address
 
-T = TypeVar("T")
-Asked = tuple[bytes, bool]  # a query without its id, and whether it came by loopback
 Fetched = Mapping[Elsewhere, Hosts | None]
 """The hosts behind the names of other datacenters, for one answer."""
 NOTHING: Fetched = MappingProxyType({})
-
-
-class Question(NamedTuple):
-    """A query without its id, or the code of its error."""
-
-    rcode: int = Rcode.NOERROR
-    labels: tuple[str, ...] = ()
-    """The name in lower case."""
-    type: int = RdataType.NONE
-    wire: bytes = b""
-    """The question with its letters as they were sent, which resolvers compare (`0x20`)."""
-    limit: int = UDP_BYTES
-    """The bytes of an answer by UDP that the client accepts."""
-    opt: bytes = b""
-    """The OPT record of the answer; empty for a client without EDNS."""
 
 
 class Domain(NamedTuple):
@@ -174,7 +161,6 @@ class Responder:
         cached = None if tcp or not allowed or serial is None else self._cache.get(key)
         if cached is not None:
             return query[:2] + cached
-        self._zone.trim()
         question = parse(query[2:]) if len(query) <= QUERY_BYTES_MAX else MALFORMED
         if question.limit > (most := LOOPBACK_BYTES if loopback else EDNS_BYTES):
             question = question._replace(limit=most)
@@ -186,8 +172,8 @@ class Responder:
         more += bool(question.opt)
         header = _HEADER.pack(0, flags, bool(question.wire), answers, authorities, more)
         answer = b"".join((header[2:], question.wire, found.records, question.opt))
-        if hosts is not None and hosts.current and not tcp and not hosts.names:
-            self._cache.add(key, hosts, answer)
+        if hosts is not None and hosts.version is not None and not tcp and not hosts.names:
+            self._cache.add(key, hosts.version, answer)
         return query[:2] + answer
 
     def _look_up(
@@ -266,7 +252,7 @@ class Responder:
         answered = True
         if wanted in _ADDRESSES:
             chain = aliases.chain(hosts)
-            found = list(dict.fromkeys(hosts.ipv4 + hosts.ipv6 + aliases.addresses(hosts.names)))
+            found = [*hosts.ipv4, *hosts.ipv6, *aliases.addresses(hosts.names)]
             # A CNAME is an answer even without addresses: some resolvers follow it themselves.
             answered = chain is not None and bool(chain or found or not aliases.failed)
             if chain is None:
@@ -308,33 +294,6 @@ class Responder:
         return None
 
 
-class AnswerCache:
-    """Up to 8 answers to each query, in different orders, as long as their hosts are current."""
-
-    def __init__(self) -> None:
-        self._answers: dict[Asked, tuple[Hosts, list[bytes]]] = {}
-        self._bytes = 0
-
-    def get(self, query: Asked) -> bytes | None:
-        """Return one of the answers, or None if there are less than 8."""
-        hosts, answers = self._answers.get(query, (NO_HOSTS, ()))
-        if not hosts.current or len(answers) < CACHED_ANSWERS:
-            return None
-        return random.choice(answers)  # noqa: S311 - it spreads load
-
-    def add(self, query: Asked, hosts: Hosts, answer: bytes) -> None:
-        """Add another answer. A full cache is emptied first."""
-        self._bytes += len(query[0]) + len(answer) + CACHED_OVERHEAD
-        if self._bytes > CACHED_BYTES_MAX:
-            self._answers.clear()
-            self._bytes = 0
-        former, answers = self._answers.get(query, (NO_HOSTS, []))
-        if former is not hosts:
-            answers = []
-            self._answers[query] = (hosts, answers)
-        answers.append(answer)
-
-
 class Packer:
     """Packs the records of one answer, as far as they fit, section by section."""
 
@@ -348,7 +307,7 @@ class Packer:
         self._complete = True
         self._counts = [0, 0, 0]
         self._records: list[bytes] = []
-        self._named: dict[str, bytes] = {}  # host names in SRV records, as owners of records
+        self._named: dict[bytes, bytes] = {}  # host names in SRV records, as owners of records
 
     @property
     def complete(self) -> bool:
@@ -363,11 +322,11 @@ class Packer:
     def add_hosts(self, wanted: int, hosts: Hosts) -> None:
         """Add the records of a type, or of `ANY`: the addresses (RFC 8482)."""
         if wanted == RdataType.SRV:
-            self._add_services(hosts.ports)
+            self._add_services(hosts)
         elif wanted == RdataType.TXT:
             self._add_answers(RdataType.TXT, hosts.texts)
         elif wanted == RdataType.CNAME and hosts.alias is not None:
-            self._add_answers(RdataType.CNAME, [packed_name(hosts.alias)])
+            self._add_answers(RdataType.CNAME, Contents([packed_name(hosts.alias)]))
         if wanted in (RdataType.A, RdataType.ANY):
             self._add_answers(RdataType.A, hosts.ipv4)
         if wanted in (RdataType.AAAA, RdataType.ANY):
@@ -390,7 +349,10 @@ class Packer:
             owner = _owner(place, name)
         for size, kind in _FAMILIES.items():
             if wanted in (kind, RdataType.ANY):
-                for data in self._selected([it for it in addresses if len(it) == size]):
+                contents = Contents(it for it in addresses if len(it) == size)
+                selected = self._selected(contents, _ANSWER_HEAD.size)
+                self._complete &= len(selected) == len(contents)
+                for data in selected:
                     self._complete &= self._add(ANSWER, owner, kind, data, cached=not outside)
 
     def add_named_targets(
@@ -398,7 +360,7 @@ class Packer:
     ) -> None:
         """Add the addresses of those names that SRV records have as targets: all of one or none."""
         for name in names if self._complete else ():
-            if (owner := self._named.get(canonical(name))) is not None:
+            if (owner := self._named.get(packed_name(name).lower())) is not None:
                 found = sorted(addresses(name), key=len)
                 size = sum(len(owner) + _RECORD.size + len(it) for it in found)
                 for data in found if self._place + size <= self._end else ():
@@ -409,7 +371,7 @@ class Packer:
         if wanted in (RdataType.SOA, RdataType.ANY):
             self._add_soa(ANSWER, serial)
         elif wanted == RdataType.NS:
-            self._add_answers(RdataType.NS, [b"\2ns" + self._domain.wire])
+            self._add_answers(RdataType.NS, Contents([b"\2ns" + self._domain.wire]))
 
     def add_soa_if_empty(self, serial: int) -> None:
         """Add the authority of an answer without records (RFC 2308)."""
@@ -422,39 +384,54 @@ class Packer:
         data = names + struct.pack(">I", serial & 0xFFFF_FFFF) + _SOA_TIMES
         self._add(section, domain, RdataType.SOA, data)
 
-    def _add_answers(self, kind: int, contents: Sequence[bytes]) -> None:
-        for data in self._selected(contents):
-            self._complete &= self._add(ANSWER, _QUESTION_NAME, kind, data)
+    def _add_answers(self, kind: int, contents: Contents) -> None:
+        selected = self._selected(contents, _ANSWER_HEAD.size)
+        self._complete &= self._add_all(ANSWER, self._answers(kind, selected)) == len(contents)
 
-    def _add_services(self, ports: Sequence[tuple[int, int, str | bytes]]) -> None:
+    def _add_services(self, hosts: Hosts) -> None:
         """Add SRV records, then the addresses of their targets as far as they fit."""
-        targets: dict[bytes, tuple[int, bytes]] = {}
-        for weight, port, address in self._selected(ports):
-            place = self._place + len(_QUESTION_NAME) + _RECORD.size + _SERVICE.size
-            if isinstance(address, bytes):
-                name = self._target(address)
-                targets.setdefault(address, (place, name))
-            else:
-                name = packed_name(address)
-                self._named.setdefault(canonical(address), _owner(place, name))
-            data = _SERVICE.pack(1, weight, port) + name
-            self._complete &= self._add(ANSWER, _QUESTION_NAME, RdataType.SRV, data)
+        ports, below = hosts.ports, b"\4addr" + self._domain.wire
+        selected = self._selected(ports, _ANSWER_HEAD.size + (0 if hosts.names else len(below)))
+        contents = [it + below if it[-1] else it for it in selected]
+        place = self._place
+        self._complete &= self._add_all(ANSWER, self._answers(RdataType.SRV, contents)) == len(
+            ports
+        )
         if not self._complete:
             return
-        for address, (place, name) in targets.items():
-            if not self._add(ADDITIONAL, _owner(place, name), _FAMILIES[len(address)], address):
-                break
+        targets: dict[bytes, bytes] = {}
+        for port, content in zip(selected, contents, strict=True):
+            place += _ANSWER_HEAD.size + PORT.size
+            name = content[PORT.size :]
+            if port[-1]:
+                targets.setdefault(unhexlify(port[PORT.size + 1 :]), _owner(place, name))
+            else:
+                self._named.setdefault(name.lower(), _owner(place, name))
+            place += len(name)
+        more = [
+            owner + _RECORD.pack(_FAMILIES[len(it)], _IN, self._ttl, len(it)) + it
+            for it, owner in targets.items()
+        ]
+        self._add_all(ADDITIONAL, more)
 
-    def _target(self, address: bytes) -> bytes:
-        """Return the name for an address: `HEX.addr` below the domain."""
-        label = address.hex().encode()
-        return bytes((len(label),)) + label + b"\4addr" + self._domain.wire
+    def _answers(self, kind: int, contents: list[bytes]) -> list[bytes]:
+        """Return a record for each content, with the name of the question."""
+        sizes = set(map(len, contents))
+        heads = {it: _ANSWER_HEAD.pack(_QUESTION_NAME, kind, _IN, self._ttl, it) for it in sizes}
+        return [heads[len(it)] + it for it in contents]
 
-    def _selected(self, contents: Sequence[T]) -> Sequence[T]:
-        """Return a random selection of contents of records, not many more than can fit."""
-        most = max((self._end - self._place) // RECORD_BYTES_LEAST, 0)
-        self._complete &= len(contents) <= most
-        return random.sample(contents, min(len(contents), most))
+    def _selected(self, contents: Contents, head: int) -> list[bytes]:
+        """Return contents of records in random order: all if they fit behind `head` bytes each."""
+        return contents.shuffled(max(self._end - self._place, 0), head)
+
+    def _add_all(self, section: int, records: list[bytes]) -> int:
+        """Add packed records until one does not fit; return their number."""
+        places = list(accumulate(map(len, records), initial=self._place))
+        count = max(bisect_right(places, self._end) - 1, 0)
+        self._place = places[count]
+        self._counts[section] += count
+        self._records += records[:count]
+        return count
 
     def _add(
         self, section: int, owner: bytes, kind: int, data: bytes, *, cached: bool = True
@@ -473,38 +450,3 @@ class Packer:
 def _owner(place: int, name: bytes) -> bytes:
     """Return a pointer to a name at a place of the message, or the name if none reaches there."""
     return struct.pack(">H", 0xC000 | place) if place <= POINTER_MAX else name
-
-
-MALFORMED = Question(Rcode.FORMERR)
-
-
-@lru_cache(maxsize=512)
-def parse(query: bytes) -> Question:
-    """Parse a query without its id. Clients repeat the same few queries, so they are cached."""
-    flags, questions, answers, authorities = struct.unpack_from(">HHHH", query)
-    if flags & _OPCODE != Opcode.QUERY:
-        return Question(Rcode.NOTIMP)
-    if questions != 1 or answers or authorities:
-        return MALFORMED
-    try:
-        message = dns.message.from_wire(b"\0\0" + query)
-    except dns.exception.DNSException:
-        return MALFORMED
-    asked = message.question[0]
-    wire = (asked.name.to_wire() or b"") + struct.pack(">HH", asked.rdtype, asked.rdclass)
-    rcode = Rcode.NOERROR if asked.rdclass in (RdataClass.IN, RdataClass.ANY) else Rcode.REFUSED
-    limit, opt = UDP_BYTES, b""
-    if message.edns >= 0:
-        limit = max(message.payload, UDP_BYTES)
-        rcode = Rcode.BADVERS if message.edns else rcode
-        upper = (rcode >> 4 << 24) | (message.ednsflags & _DNSSEC_OK)
-        opt = b"\0" + _RECORD.pack(RdataType.OPT, EDNS_BYTES, upper, 0)
-    labels = tuple(it.lower().decode("latin-1") for it in asked.name.labels[:-1])
-    return Question(rcode, labels, asked.rdtype, wire, limit, opt)
-
-
-@lru_cache(maxsize=1_024)
-def packed_name(name: str) -> bytes:
-    """Return a host name as labels, each behind its length."""
-    labels = name.encode("ascii").removesuffix(b".").split(b".")
-    return b"".join(bytes((len(it),)) + it for it in labels) + b"\0"

@@ -4,7 +4,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from discoagent.core.names import is_dns_name
-from discoagent.doors.dns.zone import PRESENT, host_of, packed
+from discoagent.doors.dns.hosts import packed
+from discoagent.doors.dns.zone import PRESENT, host_of
 from discoagent.doors.location import Location
 from discoagent.model.instance import Member, ServiceEvent
 

@@ -26,7 +26,6 @@ from discoagent.doors.dns.zone import Zone
 from discoagent.doors.follower import Follower
 from discoagent.doors.program import connections_max
 from discoagent.doors.remote import Remotes
-from discoagent.model.instance import Instance
 
 BURST = 64  # datagrams that are answered before other tasks get their turn
 DATAGRAM_BYTES = 4_096
@@ -46,16 +45,13 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
     datagrams, listener = await _bound(settings.listen)
     host, port = listener.getsockname()[:2]
 
-    def read(name: str) -> list[Instance]:
-        return [it for each in follower.spellings(name) for it in follower.instances(each)]
-
     def stays(service: str) -> None:
         # A cached answer does not get here, so it is outdated when the next request is due.
         remotes.standby.keep(service, partial(zone.count, service, 0))
 
     remotes = Remotes(follower.socket)
     own = [] if endpoints.is_wildcard(host) else [host]
-    zone, reverse = Zone(read, own, reports.assumed_datacenter, stays), Reverse()
+    zone, reverse = Zone(follower.rows, own, reports.assumed_datacenter, stays), Reverse()
     for names in (zone, reverse):
         names.take_location(follower.location)
         follower.on_location.append(names.take_location)

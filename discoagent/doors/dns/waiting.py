@@ -6,10 +6,10 @@ from functools import partial
 
 from discoagent.doors.dns.aliases import CHAIN_MAX
 from discoagent.doors.dns.forms import Elsewhere
+from discoagent.doors.dns.hosts import Hosts
 from discoagent.doors.dns.remote import RemoteNames
 from discoagent.doors.dns.resolver import HostResolver
 from discoagent.doors.dns.responder import ElsewhereError, Responder, UnresolvedError
-from discoagent.doors.dns.zone import Hosts
 from discoagent.system.troubles import Troubles
 
 WAITING_MAX = 1_000  # queries in each of the three groups; others get what is known

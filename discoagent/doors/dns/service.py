@@ -1,0 +1,128 @@
+"""The instances of one name, found by tag or by id without reading the others. Pure."""
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
+
+from discoagent.client.calls import Row
+from discoagent.doors.dns.hosts import Entry, Hosts, Version
+from discoagent.model.instance import OVERLAID_STATES, USABLE_STATES, packed_contact
+
+WEIGHT_MAX = 65_535
+FEW = 8  # instances; their records are quickly made again, and would take much memory for each
+
+_PLACE_BITS = 24
+_PLACE_MASK = (1 << _PLACE_BITS) - 1
+_HASH_MASK = (1 << 64 - _PLACE_BITS) - 1
+
+Unpack = Callable[[Row], Entry]
+
+
+def entry_of(row: Row) -> Entry:
+    """Return what records show of an instance."""
+    state, address, port, tags, meta, weights = packed_contact(row[5])
+    weight = weights["warning" if state == "warning" else "passing"] if weights else 1
+    usable = (row[3] if row[3] and state in OVERLAID_STATES else state) in USABLE_STATES
+    return Entry(usable, address, port, min(weight, WEIGHT_MAX), tags, meta)
+
+
+class _Usable:
+    """The usable instances with a tag, unpacked for each iteration, so that nothing holds them."""
+
+    __slots__ = ("_rows", "_tag", "_unpack")
+
+    def __init__(self, rows: Sequence[Row], unpack: Unpack, tag: str | None) -> None:
+        self._rows, self._unpack, self._tag = rows, unpack, tag
+
+    def __iter__(self) -> Iterator[Entry]:
+        tag, entries = self._tag, map(self._unpack, self._rows)
+        return (it for it in entries if it.usable and (tag is None or _has(it, tag)))
+
+
+class Service:
+    """The instances of a name until one changes. Services that differ only by case share it.
+
+    Its methods take tags and ids in lower case.
+    """
+
+    def __init__(self, rows: Iterable[Row], unpack: Unpack) -> None:
+        self.version = Version()
+        self._rows, self._unpack = sorted(rows, key=_id), unpack
+        self._hosts: dict[str | None, Hosts] = {}  # by tag
+
+    def tagged(self, tag: str | None) -> Hosts | None:
+        """Return the usable instances with a tag, or all of them; None if no instance has it."""
+        if (hosts := self._hosts.get(tag)) is not None:
+            return hosts
+        rows = self._rows if tag is None else self._candidates(tag)
+        if tag is not None and not any(_has(self._unpack(it), tag) for it in rows):
+            return None
+        hosts = Hosts(_Usable(rows, self._unpack, tag), version=self.version)
+        if tag is None or len(rows) > FEW:
+            self._hosts[tag] = hosts
+        return hosts
+
+    def with_id(self, name: str) -> Hosts | None:
+        """Return the usable instances with an id; None if no instance has it."""
+        begin = bisect_left(self._rows, name, key=_id)
+        end = bisect_left(self._rows, f"{name}\0", begin, key=_id)
+        if end - begin <= FEW:
+            return (
+                Hosts(_Usable(self._rows[begin:end], self._unpack, None)) if end > begin else None
+            )
+        if begin not in self._shared_ids:  # each node may have an instance with this id
+            self._shared_ids[begin] = Hosts(_Usable(self._rows[begin:end], self._unpack, None))
+        return self._shared_ids[begin]
+
+    def has_longer_tag(self, end: str) -> bool:
+        """Return whether a tag has a dot, and these labels behind it."""
+        return f".{end}\n" in self._tags[1] and "\n" not in end
+
+    def has_longer_id(self, end: str) -> bool:
+        """Return whether an id has a dot, and these labels behind it."""
+        return f".{end}\n" in self._id_ends and "\n" not in end
+
+    def _candidates(self, tag: str) -> list[Row]:
+        """Return the rows with a tag that has the same hash."""
+        index, least = self._tags[0], _hashed(tag)
+        found = index[bisect_left(index, least) : bisect_left(index, least + _PLACE_MASK)]
+        return [self._rows[it & _PLACE_MASK] for it in found]
+
+    @cached_property
+    def _tags(self) -> tuple["array[int]", str]:
+        """The hash of each tag with the place of its row, sorted; and the ends of the tags.
+
+        In a dict, a tag that only one instance has would take a third as much as that instance.
+        """
+        entries = enumerate(map(self._unpack, self._rows))
+        tags = {(tag.lower(), place) for place, it in entries for tag in it.tags}
+        index = array("Q", sorted(_hashed(tag) | place for tag, place in tags))
+        return index, _ends(tag for tag, _ in tags)
+
+    @cached_property
+    def _id_ends(self) -> str:
+        return _ends(map(_id, self._rows))
+
+    @cached_property
+    def _shared_ids(self) -> dict[int, Hosts]:
+        """The hosts of the ids that many instances have, by the place of their first row."""
+        return {}
+
+
+def _id(row: Row) -> str:
+    name: str = row[1]
+    return name.lower()
+
+
+def _has(entry: Entry, tag: str) -> bool:
+    return tag in map(str.lower, entry.tags)
+
+
+def _hashed(tag: str) -> int:
+    return (hash(tag) & _HASH_MASK) << _PLACE_BITS
+
+
+def _ends(words: Iterable[str]) -> str:
+    """Return a line for each word with a dot, from that dot on."""
+    return "".join({f"{it[it.index('.') :]}\n" for it in words if "." in it})

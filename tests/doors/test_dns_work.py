@@ -1,0 +1,98 @@
+"""The work of the DNS door for an answer, counted. No socket, no agent."""
+
+import random
+
+import dns.message
+import msgpack
+import pytest
+
+from discoagent.doors.dns import cache, question
+from discoagent.doors.dns.cache import AnswerCache
+from discoagent.doors.dns.hosts import Contents, Version
+from tests.doors.test_dns_answers import asked, instance, mutated, responder, zone_of
+
+SERVICES, EACH = 6, 1_000
+
+
+@pytest.fixture(scope="module")
+def door():
+    return responder(
+        zone_of(
+            *(
+                instance(f"s{s}", f"i.{n}", f"10.{s}.{n >> 8}.{n & 255}", tags=("all", f"own.{n}"))
+                for s in range(SERVICES)
+                for n in range(EACH)
+            )
+        )
+    )
+
+
+@pytest.mark.parametrize(
+    ("form", "kind", "most"),
+    [
+        *(("s{s}.service", kind, 0) for kind in ("A", "AAAA", "SRV", "TXT", "ANY")),
+        ("_s{s}._all.service", "SRV", 0),
+        ("all.s{s}.service", "A", 0),
+        ("s{s}.query", "A", 0),
+        ("none{n}.s{s}.service", "A", 0),
+        ("none{n}.s{s}.instance", "A", 0),
+        ("{n}.s{s}.instance", "A", 0),
+        ("own.{n}.s{s}.service", "SRV", 3),
+        ("i.{n}.s{s}.instance", "SRV", 2),
+    ],
+)
+def test_an_unchanged_service_is_not_unpacked_again(door, monkeypatch, form, kind, most):
+    """Whatever else is asked, and without the cache of answers. A name of one instance reads it."""
+    monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 0)
+    unpacked, unpack = [], msgpack.unpackb
+    monkeypatch.setattr(msgpack, "unpackb", lambda raw: unpacked.append(raw) or unpack(raw))
+    for n in range(3):
+        unpacked.clear()
+        for s in range(SERVICES):
+            answer = asked(door, f"{form.format(s=s, n=n)}.consul", kind)
+            assert (answer.rcode() == dns.rcode.NXDOMAIN) == form.startswith("none")
+        assert n == 0 or most * SERVICES // 2 <= len(unpacked) <= most * SERVICES
+
+
+@pytest.mark.parametrize("count", [1, 16, 17, 60, 64])
+def test_records_that_fit_come_once_each_and_any_may_be_the_first(count):
+    items = [bytes((it,)) * (1 + it % 3) for it in range(count)]
+    contents, room = Contents(items * 2), sum(12 + len(it) for it in items)
+    orders = [contents.shuffled(room, 12) for _ in range(2_000)]
+
+    assert all(sorted(it) == items for it in orders)
+    assert {it[0] for it in orders} == {*items}
+
+
+def test_a_cache_of_half_the_size_gives_about_half_of_the_answers(monkeypatch):
+    """And questions that come later get their place, too."""
+    monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 50 * 8_600)
+    held, version = AnswerCache(), Version()
+
+    def hits(numbers):
+        found = 0
+        for key in [(b"%d" % it, True) for it in numbers] * 200:
+            if held.get(key) is None:
+                held.add(key, version, bytes(1_000))
+            else:
+                found += 1
+        return found / 200
+
+    assert 40 < hits(range(100)) <= 50
+    assert hits(range(100, 200)) > 20
+
+
+def test_usual_queries_are_read_as_dnspython_reads_them():
+    luck = random.Random(1)
+    cookie = dns.edns.GenericOption(10, bytes(8))
+    forms = [{}, {"use_edns": 0}, {"want_dnssec": True}, {"use_edns": 0, "options": [cookie]}]
+    names = ["Web.service.consul", ".", ".".join(["x" * 63] * 3 + ["x" * 61])]
+    queries = [
+        dns.message.make_query(it, "SRV", **form).to_wire() for it in names for form in forms
+    ]
+    assert all(question._usual(it[2:], it[11]) for it in queries)
+
+    for query in (*queries, *(mutated(queries, luck) for _ in range(5_000))):
+        if len(query) >= 12 and not query[2] & 0x78 and query[4:10] == b"\0\1\0\0\0\0":
+            usual = question._usual(query[2:], int.from_bytes(query[10:12]))
+            assert usual is None or usual == question._any(query[2:]), query
