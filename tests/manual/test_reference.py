@@ -167,6 +167,8 @@ SENTENCES = [
     ("dns", r"by UDP has at most (\S+ bytes)", "UDP_BYTES"),
     ("dns", r"offers, up to (\S+ bytes)", "EDNS_BYTES"),
     ("dns", r"such an address gets up to (\S+ bytes)", "LOOPBACK_BYTES"),
+    ("dns", r"stays away for (\S+ s)", "RESTART_SECONDS_MAX"),
+    ("http", r"stays\s+away for (\S+ s)", "doors/RESTART_SECONDS_MAX"),
     ("dns", r"by TCP has at most (\S+ bytes)", "TCP_BYTES"),
     ("http", r"labels of a node within (\S+ s)", "doors/RECHECK_SECONDS"),
     ("http", r"for so long, at least (\S+ s)", "consul/GRACE"),

@@ -49,7 +49,7 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         # A cached answer does not get here, so it is outdated when the next request is due.
         remotes.standby.keep(service, partial(zone.count, service, 0))
 
-    remotes = Remotes(follower.socket)
+    remotes = Remotes(follower)
     own = [] if endpoints.is_wildcard(host) else [host]
     zone, reverse = Zone(follower.rows, own, reports.assumed_datacenter, stays), Reverse()
     for names in (zone, reverse):

@@ -147,7 +147,8 @@ class Api:
         """Return one instance; without @NODE that of this node, or any in another datacenter."""
         service, name = request.match_info["service"], request.match_info["id"]
         if dc := other_datacenter(self._follower, Query(request)):
-            remote = await self._remote.get(f"{service}/{name}", dc=dc)
+            get = partial(self._remote.get, f"{service}/{name}", dc=dc)
+            remote = await self._remotes.over_restart(get)
             return marked(self._remote, answer(remote.to_json()))
         instance_id, _, node = name.partition("@")
         node = node or self._follower.node
@@ -164,13 +165,15 @@ class Api:
     async def services(self, request: web.Request) -> web.Response:
         """Return each service with the number of its instances by state."""
         if dc := other_datacenter(self._follower, Query(request).only("dc")):
-            return marked(self._remote, answer(await self._remote.services(dc=dc)))
+            found = await self._remotes.over_restart(partial(self._remote.services, dc=dc))
+            return marked(self._remote, answer(found))
         return answer(self._follower.services())
 
     async def datacenters(self, request: web.Request) -> web.Response:
         """Return the datacenters with their states: the own first, then the nearest."""
         Query(request).only()
-        return answer([it.to_json() for it in await self._remote.datacenters()])
+        found = await self._remotes.over_restart(self._remote.datacenters)
+        return answer([it.to_json() for it in found])
 
     async def members(self, request: web.Request) -> web.Response:
         """Return the nodes of the cluster."""

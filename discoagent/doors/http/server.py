@@ -60,7 +60,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     access = Access(_token(settings), settings.hosts, lambda: follower.node)
     refusals = Refusals(access.token, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
-    remotes = Remotes(follower.socket)
+    remotes = Remotes(follower)
     streams = EventStreams(follower, refusals)
     metrics = Metrics(follower)
     connections = Connections(connections_max())

@@ -1,6 +1,8 @@
 """What the doors answer while another datacenter cannot be reached."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import dns.rcode
 
@@ -65,3 +67,38 @@ def test_no_name_is_denied_while_no_gateway_answers():
             codes = [it.rcode() for it in pool.map(east.dns.ask, names)]
 
     assert codes == [dns.rcode.SERVFAIL] * 3
+
+
+def test_queries_wait_for_an_agent_that_restarts():
+    """They are asked all the time, so that some meet each step of its end and of its start."""
+    names = ("web.service.west", "web.query", "a.node.west")
+    paths = ("health/service/web", "catalog/services", "instances", "instances/web/w", "services")
+    paths = (*(f"{it}?dc=west" for it in paths), "resolve/web?failover")
+    paths += ("catalog/datacenters", "datacenters")
+    ended = threading.Event()
+
+    def repeat(ask):
+        seen = {ask()}
+        while not ended.wait(0.02):
+            seen.add(ask())
+        return seen
+
+    def by_dns(name):
+        return len(east.dns.addresses(name))
+
+    def by_http(path):
+        found = east.http.ask(f"/v1/{path}")
+        return found.status, len(found.json) if found.status == 200 else found.body
+
+    with east_and_west() as east, ThreadPoolExecutor(len(names) + len(paths)) as pool:
+        east.export("web", id="w", address="10.2.0.1", port=80)
+        asks = [*(partial(by_dns, it) for it in names), *(partial(by_http, it) for it in paths)]
+        before = [{it()} for it in asks]
+        during = [pool.submit(repeat, it) for it in asks]
+        try:
+            east.sites["east"]["a"].stop()
+            east.sites.start("east", "a")
+        finally:
+            ended.set()
+        assert [it.result(DEADLINE) for it in during] == before
+        assert before[:4] == [{1}, {1}, {1}, {(200, 1)}]
