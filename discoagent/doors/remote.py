@@ -6,7 +6,7 @@ for a new view holds that, so calls for new names take turns: random ones leave 
 
 import asyncio
 import time
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import AsyncExitStack
 from functools import cached_property, partial
@@ -151,6 +151,7 @@ class Remotes:
         """A client of its own, so that calls that wait for a datacenter delay no others."""
         self.standby = Standby(self.disco, partial(self._note, None))
         self._shared: dict[Hashable, tuple[float, asyncio.Task[Any]]] = {}  # with when it was asked
+        self._callers: Counter[asyncio.Task[Any]] = Counter()  # that wait for each of these
         self._in_use: OrderedDict[Name, None] = OrderedDict()
         self._new_views = asyncio.Semaphore(NEW_VIEWS_MAX)
         self._taking = asyncio.Lock()  # two calls that have some of their views would wait forever
@@ -189,12 +190,18 @@ class Remotes:
         one service. `in_use`: the call needs no turn.
         """
 
+        key = dc, tuple(names)
+
+        async def call() -> list[Instance]:
+            self._end_if_abandoned(key)
+            return await self.disco.list_any_case(names, dc)
+
         async def ask() -> Snapshot:
-            asked, call = time.monotonic(), partial(self.disco.list_any_case, names, dc)
+            asked = time.monotonic()
             found = await (self.over_restart(call) if in_use else self.in_turn(dc, names, call))
             return Snapshot(found, asked, self.disco.stale, self.disco.unreachable)
 
-        return await self._share((dc, tuple(names)), ask, since)
+        return await self._share(key, ask, since)
 
     def in_use(self, dc: str | None, service: str) -> bool:
         """Return whether a service has had instances, which a random name has not."""
@@ -231,14 +238,31 @@ class Remotes:
         if shared is None or shared[0] < since:
             shared = self._shared[key] = time.monotonic(), asyncio.ensure_future(ask())
             shared[1].add_done_callback(partial(self._forget_later, key))
-        result: T = await asyncio.shield(shared[1])
+        task = shared[1]
+        self._callers[task] += 1
+        try:
+            result: T = await asyncio.shield(task)
+        finally:
+            self._callers[task] -= 1
+            if not self._callers[task]:
+                del self._callers[task]
         return result
 
-    def _forget_later(self, key: Hashable, task: asyncio.Task[Any]) -> None:
-        def forget() -> None:
-            if key in self._shared and self._shared[key][1] is task:
-                del self._shared[key]
+    def _end_if_abandoned(self, key: Hashable) -> None:
+        """End the running shared call if all its callers have gone.
 
+        One that the agent has got already goes on, because it holds its view, and so its turn.
+        """
+        task = asyncio.current_task()
+        if task not in self._callers:
+            self._forget(key, task)
+            raise asyncio.CancelledError
+
+    def _forget(self, key: Hashable, task: asyncio.Task[Any] | None) -> None:
+        if key in self._shared and self._shared[key][1] is task:
+            del self._shared[key]
+
+    def _forget_later(self, key: Hashable, task: asyncio.Task[Any]) -> None:
         result = None if task.cancelled() or task.exception() else task.result()
         rows = result.instances if isinstance(result, Snapshot) else ()
-        task.get_loop().call_later(_shared_seconds(rows), forget)
+        task.get_loop().call_later(_shared_seconds(rows), self._forget, key, task)

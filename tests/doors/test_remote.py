@@ -34,3 +34,30 @@ def test_no_call_waits_for_an_agent_that_has_been_away_for_long(remotes, monkeyp
 
     asyncio.run(ask_twice())
     assert attempts[1] == 1
+
+
+def test_a_call_whose_callers_have_gone_before_its_turn_is_not_made(remotes):
+    made, answered = [], asyncio.Event()
+
+    async def slow_agent(names, _):
+        made.append(names[0])
+        await answered.wait()
+        return []
+
+    async def ask():
+        remotes.disco.list_any_case = slow_agent
+        first = [f"n{it}" for it in range(remote.NEW_VIEWS_MAX)]
+        names = (*first, "gone", "shared", "shared")
+        tasks = [asyncio.create_task(remotes.snapshot("west", [it])) for it in names]
+        while made != first:
+            await asyncio.sleep(0)
+        for task in tasks[-3:-1]:
+            task.cancel()
+        await asyncio.wait(tasks[-3:-1])
+        answered.set()
+        await tasks[-1]
+        assert made == [*first, "shared"]
+        await remotes.snapshot("west", ["gone"])
+        assert made[-1] == "gone"
+
+    asyncio.run(asyncio.wait_for(ask(), DEADLINE))

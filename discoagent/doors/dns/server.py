@@ -166,16 +166,22 @@ class DnsServer:
         except TimeoutError:
             _abort(writer)  # the client is idle, or does not read its answers
         except EOFError:
-            if late:  # the client may still read
+            if late and not writer.is_closing():  # the client may still read
                 await asyncio.wait(late)
         except OSError:
             pass  # the client has closed the connection
         finally:
-            writer.close()
-            self._writers.discard(writer)
-            self._connections[host] -= 1
-            if not self._connections[host]:
-                del self._connections[host]
+            self._end(host, writer, late)
+
+    def _end(self, host: str, writer: asyncio.StreamWriter, late: set[asyncio.Task[None]]) -> None:
+        """Close a connection, and drop its queries that wait."""
+        for task in late:
+            task.cancel()
+        writer.close()
+        self._writers.discard(writer)
+        self._connections[host] -= 1
+        if not self._connections[host]:
+            del self._connections[host]
 
     def _has_room(self, host: str) -> bool:
         """Return whether a new connection, which is counted already, may stay."""
@@ -208,7 +214,7 @@ class DnsServer:
                 late.add(task)
                 task.add_done_callback(late.discard)
             await asyncio.sleep(0)  # a long pipeline would take all places before any is answered
-            return True
+            return not writer.is_closing()
         if answer is None:
             return False
         _write(writer, answer)

@@ -3,6 +3,7 @@
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 from contextlib import contextmanager
 
@@ -174,6 +175,31 @@ def test_queries_that_wait_delay_no_others_and_leave_room_for_names_in_use(east,
     door.line("3 queries wait for other datacenters, so further ones may get SERVFAIL")
     assert early == {"web": "NOERROR", "r3": "SERVFAIL", "r4": "SERVFAIL"}
     assert late == {"v2": "NOERROR"} | dict.fromkeys(("r0", "r1", "r2"), "NXDOMAIN")
+
+
+def test_the_queries_of_a_broken_connection_give_up_their_places(east):
+    agent = east.sites["east"]["a"]
+
+    def send(client, *names):
+        """The local name is answered at once, so the door has read the others by then."""
+        for name in (*names, "web.service"):
+            dns.query.send_tcp(client, dns.message.make_query(f"{name}.consul", "A"))
+        assert dns.query.receive_tcp(client)[0].answer
+
+    with DnsDoor(agent.socket, module="tests.doors.datacenters.few_places") as door:
+        address = "127.0.0.1", door.ready().port
+        with socket.create_connection(address, DEADLINE) as patient:
+            with paused(agent):
+                with socket.create_connection(address, DEADLINE) as broken:
+                    send(broken, *(f"r{it}.service.west" for it in range(3)))
+                    broken.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                for _ in range(
+                    10
+                ):  # each takes a turn of the door's loop, as the steps of the end do
+                    send(patient)
+                send(patient, "web.service.west")
+            assert summary(dns.query.receive_tcp(patient)[0]) == ("NOERROR", ["A 10.2.0.1"])
+        door.stop()
 
 
 @pytest.mark.doors
