@@ -2,6 +2,7 @@
 
 from collections import Counter, OrderedDict
 from collections.abc import Mapping
+from itertools import islice
 from typing import cast
 
 from discoagent.client.calls import Row
@@ -24,8 +25,9 @@ class _Unpacked:
 class Instances:
     """Instances as a door shows them, with the state of their node.
 
-    An instance is the same object until it changes or its service leaves the cache. The service
-    that was last asked for stays there even if it is too large, until `trim`.
+    An instance is the same object until it changes or its service leaves the cache. The last one
+    that needs more than half of the cache is held beside it until `trim`: else each question for a
+    small service would displace it.
     """
 
     def __init__(self) -> None:
@@ -37,6 +39,8 @@ class Instances:
         self._count = 0  # of the instances in `_unpacked`
         self._evicted = 0
         self._asked = False  # for a service, since the last `trim`
+        self._large: str | None = None
+        self._large_asked = False
 
     def spellings(self, name: str) -> list[str]:
         """Return the services that have this name in any case, sorted."""
@@ -52,12 +56,14 @@ class Instances:
         if rows is None:
             return []
         held = self._held(service)
+        if len(rows) > UNPACKED_MAX // 2:
+            self._large, self._large_asked = service, True
         if held.ordered is None:
             for key in rows.keys() - held.instances.keys():
                 held.instances[key] = self._instance(rows[key])
                 self._count += 1
             held.ordered = [held.instances[key] for key in sorted(rows)]
-            self._evict(spared=1)
+        self._evict(spared=1)
         return held.ordered
 
     def packed(self, name: str) -> list[Row]:
@@ -95,15 +101,16 @@ class Instances:
                 self._forget(key)
 
     def trim(self) -> bool:
-        """Drop a service that is too large, unless any was asked for since the last call.
+        """Return to the limit, unless the large service was asked for since the last call.
 
-        Returns: whether much was dropped since the last time that this was true.
+        Returns: whether nothing was asked for, and much was dropped since this was last true.
         """
         asked, self._asked = self._asked, False
-        if asked:
-            return False
-        self._evict(spared=0)
-        if self._evicted < UNPACKED_MAX:
+        large_asked, self._large_asked = self._large_asked, False
+        if not large_asked:
+            self._large = None
+            self._evict(spared=int(asked))
+        if asked or self._evicted < UNPACKED_MAX:
             return False
         self._evicted = 0
         return True
@@ -126,8 +133,15 @@ class Instances:
         return held
 
     def _evict(self, *, spared: int) -> None:
-        while self._count > UNPACKED_MAX and len(self._unpacked) > spared:
-            dropped = len(self._unpacked.popitem(last=False)[1].instances)
+        """Drop the least recent services beyond the limit, but not the `spared` last ones."""
+        large = self._unpacked.get(self._large or "")
+        most = UNPACKED_MAX + (len(large.instances) if large else 0)
+        while self._count > most:
+            older = islice(self._unpacked, max(len(self._unpacked) - spared, 0))
+            service = next((it for it in older if it != self._large), None)
+            if service is None:
+                return
+            dropped = len(self._unpacked.pop(service).instances)
             self._count -= dropped
             self._evicted += dropped
 

@@ -105,3 +105,18 @@ def test_a_service_that_is_too_large_stays_while_it_is_asked_for():
     assert (held.trim(), first() is None) == (False, False)
     assert (held.trim(), first() is None) == (True, True)
     assert not held.trim()
+
+
+@pytest.mark.usefixtures("room_for_four")
+def test_small_services_do_not_displace_one_that_is_too_large():
+    """Nor do they keep it when it is no longer asked for."""
+    held = add(Instances(), *(row("web", name) for name in "12345"), row("db", "1"))
+    large, small = (weakref.ref(held.of_service(it)[0]) for it in ("web", "db"))
+    for _ in range(2):
+        assert held.of_service("web")[0] is large()
+        assert held.of_service("db")[0] is small()
+        held.trim()
+
+    held.of_service("db")
+    held.trim()
+    assert (large(), small() is None) == (None, False)
