@@ -138,7 +138,12 @@ def test_threads_lookups_and_cache_are_bounded(host, monkeypatch):
         assert len(host.resolver.start("abcdef")) == 4
         assert len(set(threading.enumerate()) - before) == 2
         await host.finish(*[ONE] * 4)
-        assert sum(host.resolver.cached(name) == Resolved(ONE) for name in "abcdef") == 3
+        assert sum(host.resolver.cached(name) == Resolved(ONE) for name in "abcdef") == 4
+
+        host.now += FRESH_SECONDS
+        host.resolver.start("g")
+        await host.finish(ONE)
+        assert sum(host.resolver.cached(name).addresses == ONE for name in "abcdefg") == 3
 
     asyncio.run(scenario())
 

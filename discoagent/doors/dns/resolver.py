@@ -22,7 +22,7 @@ FRESH_SECONDS = 5.0  # of a result; getaddrinfo does not report the TTL
 WAIT_SECONDS = 1.8  # of queries for a lookup: less than the timeout of clients (RFC 8767)
 STALE_SECONDS = 300.0  # for which the last addresses are used while the resolver fails
 OUTAGE_SECONDS = 30.0  # after a lookup has timed out, for which no query waits for that name
-CACHED_MAX = 4_096  # names
+CACHED_MAX = 4_096  # names, unless more are fresh; they all are addresses of instances
 LOOKUPS_MAX = 1_024  # running or queued
 THREADS_MAX = 32
 
@@ -150,7 +150,8 @@ class HostResolver:
         elif not lookup.done():
             self._failures.end(name)
         self._cache[name] = entry
-        if len(self._cache) > CACHED_MAX:
+        # A fresh result stays: else each query would look up all names of its service again.
+        while len(self._cache) > CACHED_MAX and next(iter(self._cache.values())).fresh <= now:
             self._cache.popitem(last=False)
         _release(lookup)
         self._threads -= 1
