@@ -3,12 +3,12 @@
 import random
 
 import dns.message
-import msgpack
 import pytest
 
-from discoagent.doors.dns import cache, question
+from discoagent.doors.dns import cache, question, service
 from discoagent.doors.dns.cache import AnswerCache
 from discoagent.doors.dns.hosts import Contents, Version
+from discoagent.model.instance import ServiceEvent
 from tests.doors.test_dns_answers import asked, instance, mutated, responder, zone_of
 
 SERVICES, EACH = 6, 1_000
@@ -44,14 +44,26 @@ def door():
 def test_an_unchanged_service_is_not_unpacked_again(door, monkeypatch, form, kind, most):
     """Whatever else is asked, and without the cache of answers. A name of one instance reads it."""
     monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 0)
-    unpacked, unpack = [], msgpack.unpackb
-    monkeypatch.setattr(msgpack, "unpackb", lambda raw: unpacked.append(raw) or unpack(raw))
+    unpacked, unpack = [], service._entry
+    monkeypatch.setattr(service, "_entry", lambda *it: unpacked.append(it) or unpack(*it))
     for n in range(3):
         unpacked.clear()
         for s in range(SERVICES):
             answer = asked(door, f"{form.format(s=s, n=n)}.consul", kind)
             assert (answer.rcode() == dns.rcode.NXDOMAIN) == form.startswith("none")
         assert n == 0 or most * SERVICES // 2 <= len(unpacked) <= most * SERVICES
+
+
+def test_a_change_unpacks_only_its_instance():
+    zone = zone_of(*(instance("web", f"i{n}", f"10.9.0.{n}", tags=("a",)) for n in range(20)))
+    door = responder(zone)
+    asked(door, "a.web.service.consul")
+    before = service._entry.cache_info().misses
+
+    zone.apply(ServiceEvent("updated", "", instance("web", "i0", "10.9.0.0", tags=("b",))))
+
+    assert len(asked(door, "a.web.service.consul").answer[0]) == 19
+    assert service._entry.cache_info().misses == before + 1
 
 
 @pytest.mark.parametrize("count", [1, 16, 17, 60, 64])

@@ -2,8 +2,9 @@
 
 from array import array
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 from discoagent.client.calls import Row
 from discoagent.doors.dns.hosts import Entry, Hosts, Version
@@ -21,9 +22,14 @@ Unpack = Callable[[Row], Entry]
 
 def entry_of(row: Row) -> Entry:
     """Return what records show of an instance."""
-    state, address, port, tags, meta, weights = packed_contact(row[5])
+    return _entry(row[3], row[5])
+
+
+@lru_cache(maxsize=2_500)  # after a change, the other instances of its service are read again
+def _entry(overlay: str, body: bytes) -> Entry:
+    state, address, port, tags, meta, weights = packed_contact(body)
     weight = weights["warning" if state == "warning" else "passing"] if weights else 1
-    usable = (row[3] if row[3] and state in OVERLAID_STATES else state) in USABLE_STATES
+    usable = (overlay if overlay and state in OVERLAID_STATES else state) in USABLE_STATES
     return Entry(usable, address, port, min(weight, WEIGHT_MAX), tags, meta)
 
 
@@ -95,10 +101,14 @@ class Service:
 
         In a dict, a tag that only one instance has would take a third as much as that instance.
         """
-        entries = enumerate(map(self._unpack, self._rows))
-        tags = {(tag.lower(), place) for place, it in entries for tag in it.tags}
-        index = array("Q", sorted(_hashed(tag) | place for tag, place in tags))
-        return index, _ends(tag for tag, _ in tags)
+        places: defaultdict[str, list[int]] = defaultdict(list)
+        for place, entry in enumerate(map(self._unpack, self._rows)):
+            for tag in entry.tags:
+                places[tag].append(place)
+        index: list[int] = []
+        for tag, found in places.items():
+            index += map(_hashed(tag.lower()).__or__, found)
+        return array("Q", sorted(index)), _ends(map(str.lower, places))
 
     @cached_property
     def _id_ends(self) -> str:
@@ -116,7 +126,7 @@ def _id(row: Row) -> str:
 
 
 def _has(entry: Entry, tag: str) -> bool:
-    return tag in map(str.lower, entry.tags)
+    return tag in entry.tags or tag in map(str.lower, entry.tags)
 
 
 def _hashed(tag: str) -> int:
