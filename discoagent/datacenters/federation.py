@@ -199,7 +199,10 @@ class Federation:
     # ---- time
 
     def tick(self, now: float, *, ready: bool) -> list[Changed]:
-        """Do everything that is due; call it every `TICK`. `ready`: the agent has synced."""
+        """Do everything that is due; call it every `TICK`.
+
+        `ready`: the agent has synced, and waits for no peer from before its restart.
+        """
         self.find_gateways(now)
         shelves = [self.views]
         if self.gateway is not None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from math import inf
 
 import pytest
@@ -278,6 +279,35 @@ def test_a_gateway_that_is_not_ready_removes_nothing() -> None:
     world.settle()
 
     assert told(watch) == []
+
+
+def restart_all(site: Site, **delays: float) -> None:
+    """Stop all agents, and start those again that have a delay."""
+    for name in site.names:
+        site.stop(name)
+    for name, delay in delays.items():
+        site.at(delay, partial(site.start, name))
+
+
+@pytest.mark.parametrize("delay", [4, 13])
+def test_all_agents_of_a_site_restart_together(delay: float) -> None:
+    """Rule 7: nobody has the entries of the hosts that come later."""
+    world, _, west, watch = two()
+    restart_all(west, g1=0.5, g2=1, a=2, b=delay)
+    world.run(delay + 1)
+    world.settle()
+
+    assert told(watch) == []
+
+
+@pytest.mark.parametrize(("is_up", "within"), [(False, 7), (True, 17)])
+def test_a_host_that_does_not_return_with_its_site(is_up: bool, within: float) -> None:
+    world, _, west, watch = two()
+    restart_all(west, g1=0.5, g2=0.5, a=2)
+    west.hosts["b"].dark = not is_up
+
+    world.until(lambda: watch.shown == ["web/w1@a"], within=within)
+    assert len(watch.events) == 1
 
 
 def test_a_gateway_catches_up_before_it_is_fresh() -> None:

@@ -59,13 +59,17 @@ class Replies(Protocol):
 
 
 class Readiness:
-    """The state of the agent. `alone`: it became ready without reaching a peer."""
+    """The state of the agent. `alone`: it became ready without reaching a peer.
+
+    `awaits_peers`: it had peers before its restart, and has not caught up with them.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._waiting: dict[Callable[[], None], asyncio.TimerHandle] = {}
         self.ready = False
         self.alone = False
+        self.awaits_peers = False
 
     def open(self) -> None:
         """Become ready, and run everything that waits."""

@@ -60,6 +60,7 @@ class Discovery:
         self._seeds = Seeds(driver.greet, driver.replica.reached, driver.seed_unreachable, accepted)
         self._joins = Joins(driver.join)
         self.readiness = Readiness(loop)
+        self.readiness.awaits_peers = bool(self._missed)
 
     def use(self, seeds: Iterable[str]) -> None:
         """Contact these seeds and the former peers from now on."""
@@ -136,6 +137,7 @@ class Discovery:
             self._catching_up.cancel()
             self._catching_up = None
             self._is_caught_up = True
+            self.readiness.awaits_peers = False
             self._caught_up()
 
     async def join(self, call: operations.JoinCall, answer: Callable[[JoinOutcome], None]) -> None:

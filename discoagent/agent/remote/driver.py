@@ -193,7 +193,8 @@ class FederationDriver:
 
     def _tick(self) -> None:
         now = self.now()
-        self._run(self.federation.tick(now, ready=self._readiness.ready))
+        ready = self._readiness.ready and not self._readiness.awaits_peers
+        self._run(self.federation.tick(now, ready=ready))
         self._continue()
         if self._wan is not None:
             for what, number in self._wan.counters.items():

@@ -5,11 +5,19 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from discoagent.core.effects import Answer, Emit, EntryEvent, PollReceived, Send
+from discoagent.core.effects import (
+    Answer,
+    DialOutcome,
+    Emit,
+    EntryEvent,
+    NodeState,
+    PollReceived,
+    Send,
+)
 from discoagent.core.effects import Effect as MeshEffect
 from discoagent.core.entry import GATEWAY, Entry
 from discoagent.core.messages import PackedAsk, PackedTell
-from discoagent.core.peer import NEVER
+from discoagent.core.peer import NEVER, PRESENT
 from discoagent.core.timing import TICK
 from discoagent.datacenters import codec
 from discoagent.datacenters.federation import (
@@ -33,6 +41,7 @@ from discoagent.sim.model import serial_of
 from discoagent.sim.timeline import event_in_words
 
 READY_ALONE_AFTER = 2.0  # an agent that reaches no peer is ready then
+LATE = 1.0  # added to the wait for former peers
 RESUME_WAIT = 15.0  # for the view of a watch that continues
 
 Dates = dict[ViewKey, float]
@@ -80,6 +89,7 @@ class Agent(Host):
         self._profile = profile
         self._monitor = monitor
         self._flushes = False
+        self._former: set[str] = set()  # its peers before the restart, until it has caught up
         self._askers: dict[bytes, Link] = {}
         self._current_at = NEVER  # when its replica was last ready, and not isolated
         self._imported: Dates = {}
@@ -104,6 +114,8 @@ class Agent(Host):
         stored: tuple[int, int] | None = None,
     ) -> None:
         """Start an incarnation with its federation. The clients continue their watches."""
+        if stored is None:
+            self._former = set()
         self.features = () if self.role is None else (GATEWAY,)
         super().begin(incarnation, restored, settled=settled, stored=stored)
         if self.old:
@@ -131,6 +143,10 @@ class Agent(Host):
 
     def end(self) -> None:
         """End the process, and its connections on the WAN."""
+        if self.replica is not None:
+            peers = self._peers()
+            present = {node for node, state in peers.items() if state in PRESENT}
+            self._former = present | self._former.difference(peers)
         super().end()
         self.federation, self.ready, self._flushes = None, False, False
         self._current_at, self._imported, self._told = NEVER, {}, {}
@@ -259,14 +275,38 @@ class Agent(Host):
         for gateway in self._profile.gateways:
             if self.replica.gateway_at(gateway) is None:
                 self.missed[gateway] = now
-        if self.replica.isolated:
+        if self._former and self._has_caught_up():
+            self._former = set()
+        ready = self.ready and not self._former
+        if self.replica.isolated or (self.role is not None and self.ready and not ready):
             self.troubled_until = max(self.troubled_until, now)
-        elif self.ready:
+        elif ready:
             self._current_at = now
-        self._execute(self.federation.tick(self.clock(), ready=self.ready))
+        self._execute(self.federation.tick(self.clock(), ready=ready))
         self._monitor.ticked(self)
         self._flush_soon()
         self.later(TICK / self.rate, self._federation_tick)
+
+    def _peers(self) -> dict[str, NodeState]:
+        assert self.replica is not None
+        views = self.replica.members(self.clock())
+        return {it.replica.node: it.state for it in views if it.replica.node != self.node}
+
+    def _has_caught_up(self) -> bool:
+        """Decide as `agent/peers/discovery.py` does."""
+        assert self.replica is not None
+        assert self.life is not None
+        timing, waited = self.replica.timing, self.world.now - self.life.began
+        unknown = sorted(self._former.difference(self._peers()))
+        if self.ready and self.replica.settled and not unknown:
+            return True
+        if waited < max(timing.down_after, timing.settle_after) + LATE:
+            return False
+        dials = (
+            self.world.network.dial(self.name, self.world.hosts[it].endpoint) for it in unknown
+        )
+        living = any(outcome is not DialOutcome.SILENT for outcome, _ in dials)
+        return waited >= timing.restart_grace or (self.replica.settled and not living)
 
     def _flush_soon(self) -> None:
         if not self._flushes and self.federation is not None and self.federation.due:

@@ -203,3 +203,27 @@ def test_the_first_answers_of_a_gateway_are_those_of_the_second_question():
         with restarted().raw() as east:
             time.sleep(3.5)
             assert [it.port for it in east.list("db", failover=True)] == [5432]
+
+
+def test_a_site_that_restarts_all_its_agents_loses_only_what_has_ended():
+    with Sites("east", "west") as sites, Disco(sites["east"]["a"].socket) as disco:
+        west = sites["west"]
+        with west["a"].raw() as host, west["g1"].raw() as gateway:
+            host.register("db", port=5432, **STATIC)
+            with Disco(west["g1"].socket) as client:
+                client.wait("db", timeout=DEADLINE)
+            gateway.register("db", id="ends", **STATIC)
+        wait_until(lambda: len(disco.list("db", dc="west")) == 2)
+        watch = disco.watch("db", dc="west")
+        assert [watch.poll(DEADLINE).kind for _ in range(3)] == ["added", "added", "synced"]
+
+        west["g1"].stop()
+        west["a"].stop()
+        with sites.start("west", "g1").raw() as gateway:
+            gateway.ask("deregister", id="db/ends")
+        assert watch.poll(1.5) is None
+        sites.start("west", "a")
+
+        event = watch.poll(DEADLINE)
+        assert (event.kind, event.before.id) == ("removed", "ends")
+        assert [it.port for it in disco.list("db", dc="west")] == [5432]
