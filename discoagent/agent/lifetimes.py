@@ -11,12 +11,12 @@ from typing import Generic, TypeVar
 from discoagent.agent.host.processes import Process, Processes
 from discoagent.agent.node_health import StoredNode
 from discoagent.agent.private_options import PrivateOptions
+from discoagent.agent.tombstones import Tombstones
 from discoagent.core.entry import CauseWord, Entry, Key
 
 WRAPPER_PATIENCE = 0.025  # seconds for a running wrapper to report how its process ended
 LATE = 0.25  # seconds; if an expired lease is found later than this, the agent was paused
 HEAP_SLACK = 64
-TOMBSTONES_MAX = 1_024
 
 K = TypeVar("K")
 
@@ -131,36 +131,6 @@ class Leases(Generic[K]):
         self._arm()
         if expired:
             self._on_expired(expired)
-
-
-class Tombstones:
-    """The latest instances that were deregistered, perhaps without their client's knowledge.
-
-    That client registers its instance again after a restart of the agent, which must refuse it.
-    Tombstones are stored, but never replicated.
-    """
-
-    def __init__(self) -> None:
-        self.names: dict[str, None] = {}  # oldest first
-        self.changed: list[str] = []  # added or dropped since they were last persisted
-
-    def add(self, key: Key, ref: tuple[int, int]) -> None:
-        """Record the end of the instance with this key and ref."""
-        name = self._name(key, ref)
-        self.names[name] = None
-        self.changed.append(name)
-        if len(self.names) > TOMBSTONES_MAX:
-            oldest = next(iter(self.names))
-            del self.names[oldest]
-            self.changed.append(oldest)
-
-    def has(self, key: Key, ref: tuple[int, int]) -> bool:
-        """Return whether the instance with this key and ref was deregistered."""
-        return self._name(key, ref) in self.names
-
-    @staticmethod
-    def _name(key: Key, ref: tuple[int, int]) -> str:
-        return f"{key[1]}/{key[2]} {ref[0]}.{ref[1]}"
 
 
 class GivenAddresses:

@@ -133,7 +133,7 @@ class Persistence:
         """Return the rows of these entries for the store, with the clock that they belong to."""
         shown = (self._row(entry) for entry in entries if entry.shown)
         node = [self._lifetimes.node.row()] if self._lifetimes.node.used else []
-        return [self._mark(), *node, *shown, *map(_tombstone, self._lifetimes.tombstones.names)]
+        return [self._mark(), *node, *shown, *map(_tombstone, self._lifetimes.tombstones)]
 
     def rewrite(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
@@ -160,7 +160,7 @@ class Persistence:
                 key = without_event.pop()
                 changed.setdefault(key, self._find(key))
         node = lifetimes.node
-        if changed or (node.changed and not self._over):
+        if changed or ((node.changed or lifetimes.tombstones.changed) and not self._over):
             rows, self._changed = changed, {}
             with_address = given.keys.intersection(rows)
             special = {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}
@@ -182,9 +182,9 @@ class Persistence:
         """Pass rows to the store, together with the tombstones of their removals."""
         tombstones = self._lifetimes.tombstones
         for name in tombstones.changed:
-            rows[*TOMBSTONE, name] = _tombstone(name) if name in tombstones.names else None
+            rows[*TOMBSTONE, name] = _tombstone(name) if name in tombstones else None
         tombstones.changed.clear()
-        self._store.keep(rows, len(self._own) + len(tombstones.names))
+        self._store.keep(rows, len(self._own) + len(tombstones))
 
     def _hand_over(self) -> None:
         if self._writing is not None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from discoagent.agent.tombstones import TOMBSTONES_MAX
 from discoagent.client import Disco, Registration, Spec
 from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Event
@@ -346,3 +347,64 @@ def test_an_instance_that_an_operator_deregistered_does_not_return(
         assert disco.list("web") == []
         ended = handles[0].instance.ref
         assert disco.register("web", id="process").instance.ref != ended
+
+
+def restart_twice(cluster: Cluster) -> None:
+    """The second agent has only what the first one has stored again."""
+    for _ in range(2):
+        cluster["a"].kill()
+        cluster.start("a")
+
+
+def test_metas_stay_as_another_client_left_them(cluster: Cluster, connect: Connect) -> None:
+    with connect(cluster["a"].socket, timeout=DEADLINE) as disco:
+        bob, carl = disco.track("room", "bob"), disco.track("room", "carl", {"v": 1})
+        dora = disco.track("room", "dora", ttl="1h")
+        with Disco(cluster["a"].socket, timeout=DEADLINE) as moderator:
+            moderator.untrack("room", bob.ref)
+            moderator.untrack("room", moderator.retrack("room", dora.ref, {"muted": True}).ref)
+            moderator.retrack("room", carl.ref, {"v": 2})
+        before = disco.presence("room")
+        restart_twice(cluster)
+
+        wait_until(lambda: bob.lost and dora.lost and carl.meta["v"] == 2)
+        assert "was untracked" in str(bob.lost)
+        assert disco.presence("room") == before == {"carl": [carl.meta]}
+
+
+def test_metas_that_end_displace_no_tombstone_that_is_needed(
+    cluster: Cluster, disco: Disco
+) -> None:
+    web, bob = disco.register("web"), disco.track("room", "bob")
+    with Disco(cluster["a"].socket, timeout=DEADLINE) as other:
+        other.deregister(web.name)
+        for _ in range(TOMBSTONES_MAX):
+            other.untrack("room", other.track("room", "guest").ref)
+        other.untrack("room", bob.ref)
+        for _ in range(TOMBSTONES_MAX):
+            other.track("room", "guest").close()
+    restart_twice(cluster)
+
+    wait_until(lambda: web.lost and bob.lost)
+
+
+@pytest.mark.parametrize("lifetime", [{}, {"ttl": "1h"}, {"static": True}], ids=str)
+def test_a_replaced_instance_does_not_return(cluster: Cluster, disco: Disco, lifetime) -> None:
+    held = disco.register("web", port=5, **lifetime)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as other, cluster["a"].raw() as raw:
+        raw.register("web", port=5, lifetime=["process", other.pid], replace=True)
+    wait_until(lambda: not disco.list("web"))
+    restart_twice(cluster)
+
+    assert "was replaced" in str(wait_until(lambda: held.lost))
+    assert disco.list("web") == []
+
+
+def test_an_instance_that_was_taken_back_is_restored(cluster: Cluster, disco: Disco) -> None:
+    disco.register("web", port=5)
+    with cluster["a"].raw() as raw:
+        raw.register("web", port=5, lifetime=["static"], replace=True)
+        held = disco.register("web", port=5, replace=True)
+    restart_twice(cluster)
+
+    assert held.update(tag="back").tags == ("back",)

@@ -21,7 +21,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 AGENT: tuple[tuple[str, ...], ...] = (
     ("state_log",),
     ("effect_log", "host", "key_files"),
-    ("node_health", "private_options", "stored_checks"),
+    ("node_health", "private_options", "stored_checks", "tombstones"),
     ("lifetimes",),
     ("persistence",),
     ("driver",),

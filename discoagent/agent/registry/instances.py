@@ -26,6 +26,7 @@ from discoagent.agent.local_api.rows import Row
 from discoagent.agent.private_options import Private
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_entry_size
+from discoagent.agent.tombstones import deregistered, replaced
 from discoagent.api import rules
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
@@ -160,16 +161,14 @@ class Instances:
         if before is not None and (call.keep_checks or call.ref):
             call = call._replace(checks=self._wanted_checks(call, before, ownership))
         self._admission.admit(call, ownership, asker)
-        ref = call.ref
-        if ref and ref[0] != self._entries.incarnation and self._entries.tombstones.has(key, ref):
-            name = f"{key[1]}/{key[2]}"
-            raise NoInstance(
-                f"ref: {name} was deregistered; `discoctl why {name}` shows by which process",
-                field="ref",
-            )
+        restated = call.ref if call.ref and call.ref[0] != self._entries.incarnation else None
+        if restated and deregistered(key, restated) in self._entries.tombstones:
+            raise _ended(key, "deregistered")
         ours = before is None or ownership.owns(before)
         if before is not None and not ours and self._entries.owner_is_running(before):
             self._admission.check_replace(call, before, self._entries.kind(before), asker)
+        if restated and replaced(key, restated, ownership.owner) in self._entries.tombstones:
+            raise _ended(key, "replaced")
         return call, key, ownership, before
 
     def _wanted_checks(
@@ -354,6 +353,8 @@ class Instances:
         self._entries.given.note(before.key, call.address)
         if call.shared and _is_child(ownership, before):
             self._taken_over[before.key] = former
+            # The old master is to have it again if the new one ends, also while the agent is away.
+            self._entries.tombstones.discard(replaced(before.key, held.ref, before.owner))
         return row
 
     def _pass_on(self, body: Body, private: Private, before: Entry, ownership: Ownership) -> Row:
@@ -391,6 +392,9 @@ class Instances:
         at_ms = self._entries.wall_ms()
         body = body._replace(updated_ms=max(at_ms, body.registered_ms))
         row = self._entries.overwrite(before, body.pack(), ownership, word, at_ms)
+        if not ownership.owns(before):
+            self._entries.tombstones.add(replaced(before.key, body.ref, before.owner))
+            self._entries.tombstones.discard(replaced(before.key, body.ref, ownership.owner))
         self._bind(before.key, ownership.owner, body, private)
         return row
 
@@ -516,7 +520,7 @@ class Instances:
         """Deregister an instance, because a check of it has been critical for too long."""
         entry = self._entries.get(key)
         if entry is not None and entry.kind is Kind.SERVICE:
-            self._entries.tombstones.add(key, Body.unpack(body_of(entry)).ref)
+            self._entries.tombstones.add(deregistered(key, Body.unpack(body_of(entry)).ref))
             self._entries.remove(entry, CauseWord.CHECK_EXPIRED, b"")
 
     def renew(self, call: RenewCall, asker: ClientCredentials) -> Row:
@@ -551,7 +555,7 @@ class Instances:
         if call.own and not self._entries.owned(entry, asker):
             raise NoInstance(f"id: {call.id} now belongs to another owner", field="id")
         if not call.own and call.cause is None:
-            self._entries.tombstones.add(entry.key, Body.unpack(body_of(entry)).ref)
+            self._entries.tombstones.add(deregistered(entry.key, Body.unpack(body_of(entry)).ref))
         return self._entries.end(entry, asker, call.cause)
 
     def own(self, target: Target, asker: ClientCredentials) -> Entry:
@@ -576,6 +580,14 @@ class Instances:
                 )
             entry = shown.entry
         return entry
+
+
+def _ended(key: Key, how: str) -> NoInstance:
+    """Return the error for a client that repeats a registration with a tombstone."""
+    name = f"{key[1]}/{key[2]}"
+    return NoInstance(
+        f"ref: {name} was {how}; `discoctl why {name}` shows by which process", field="ref"
+    )
 
 
 def _fitted(body: Body) -> bytes:

@@ -200,7 +200,7 @@ def restore(
     for row in rows:
         if row.kind == Kind.MEMBER:
             if row[:2] == TOMBSTONE:
-                lifetimes.tombstones.names[row.id] = None
+                lifetimes.tombstones.restore(row.id)
                 restored.kept.append(row)
             continue
         body = from_store(row).body

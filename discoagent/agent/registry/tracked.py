@@ -14,6 +14,7 @@ from discoagent.agent.local_api.operations import RetrackCall, TrackCall, Untrac
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
+from discoagent.agent.tombstones import untracked
 from discoagent.api.rules import MetaName
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused, shorten
@@ -60,6 +61,11 @@ class TrackedMetas:
         self._entries.check_room("topic", ownership.owner)
         at_ms = self._entries.wall_ms()
         stamp = self._entries.stamp(call, at_ms)
+        if stamp.again and untracked(key) in self._entries.tombstones:
+            raise NoInstance(
+                f"ref: the meta of {shorten(call.key)} in {shorten(call.topic)} was untracked",
+                field="ref",
+            )
         return self._entries.add(key, _pack(call, ownership, stamp), ownership, at_ms), stamp.again
 
     def _change(self, call: TrackCall, before: Entry, ownership: Ownership) -> Row:
@@ -67,12 +73,18 @@ class TrackedMetas:
         held = MetaBody.unpack(body_of(before))
         if call.key != held.key:
             raise InvalidRequest(f"key: this meta belongs to the key {held.key!r}", field="key")
+        if (
+            call.ref
+            and call.updated_ms
+            and (call.updated_ms, call.ref) < (held.updated_ms, held.ref)
+        ):
+            call = call._replace(meta=held.meta)  # the client has missed a change
         stamp = Stamp(held.ref, held.tracked_ms, held.updated_ms)
         alike = _pack(call, ownership, stamp) == before.body
         if alike and (ownership.process is None or ownership.owner == before.owner):
             return self._entries.hold(before, ownership)
         at_ms = self._entries.wall_ms()
-        changed = Stamp(self._entries.next_ref, held.tracked_ms, max(at_ms, held.tracked_ms))
+        changed = Stamp(self._entries.next_ref, held.tracked_ms, max(at_ms, held.updated_ms))
         body = _pack(call, ownership, changed)
         return self._entries.overwrite(before, body, ownership, CauseWord.UPDATED, at_ms)
 
@@ -89,13 +101,18 @@ class TrackedMetas:
             return self._entries.row(entry)
         at_ms = self._entries.wall_ms()
         changed = held._replace(
-            meta=call.meta, ref=self._entries.next_ref, updated_ms=max(at_ms, held.tracked_ms)
+            meta=call.meta, ref=self._entries.next_ref, updated_ms=max(at_ms, held.updated_ms)
         )
         return self._entries.change(entry, changed.pack(), asker, at_ms)
 
     def untrack(self, call: UntrackCall, asker: ClientCredentials) -> Row:
         """Remove a meta; return it as it was."""
-        return self._entries.end(self._own(call.topic, call.id, asker), asker, call.cause)
+        entry = self._own(call.topic, call.id, asker)
+        # A handle names its meta by the id, without a node. Its client knows of the end.
+        by_handle = call.id.node is None and unpack_owner(entry.owner).pid == asker.pid
+        if not by_handle and call.cause is None:
+            self._entries.tombstones.add(untracked(entry.key))
+        return self._entries.end(entry, asker, call.cause)
 
     def _own(self, topic: str, named: MetaName, asker: ClientCredentials) -> Entry:
         """Return the meta of this node with this name, if the client may change it."""
