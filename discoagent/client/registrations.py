@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 RENEWALS_PER_TTL = 3
 PENDING_CALLS_MAX = 1_000
 BUSY_RETRY_SECONDS = 0.1
+LATE_SECONDS = 1.0  # for which an instance that came too late stays: its caller may try again
 RENEWING = frozenset({"renew", "retrack"})  # operations that renew a lease
 _OWNER_PID = re.compile(r"is registered by uid \d+ \(pid (\d+),")  # in the text of Conflict
 
@@ -325,12 +326,20 @@ def _restored(
     return call._replace(arguments={**call.arguments, **before})
 
 
-def call_or_error(spec: LifetimeSpec) -> Call[Row] | DiscoError:
-    """Return the call that registers `spec`, or the error if it is invalid."""
+def call_or_error(spec: LifetimeSpec) -> Call[tuple[Row, bool]] | DiscoError:
+    """Return the call that registers `spec`, or the error if it is invalid.
+
+    Its result is the row, and whether the agent had it before.
+    """
     try:
-        return spec.register_call()
+        call = spec.register_call()
     except DiscoError as error:
         return error
+    return Call(call.operation, call.arguments, _row_and_adopted)
+
+
+def _row_and_adopted(bodies: list[Any], body: Any) -> tuple[Row, bool]:
+    return row_of(bodies, body), bool(body.get("adopted"))
 
 
 # -- held registrations ----------------------------------------------------------------------------
@@ -348,6 +357,9 @@ class HeldRegistration:
 
     It is a draft until it is `made`. `sent`: an agent may have got the call that makes the draft.
     `hold`: it stays held when it is made.
+
+    `repeats`: the instance was there before, and may have another holder. `orphaned`: its caller
+    got no handle. `end_at`: the earliest time for the call that ends it.
     """
 
     spec: LifetimeSpec
@@ -364,6 +376,9 @@ class HeldRegistration:
     made: bool = True
     sent: bool = False
     hold: bool = True
+    repeats: bool = False
+    orphaned: bool = False
+    end_at: float = 0.0
 
     @property
     def key(self) -> HeldKey:
@@ -389,6 +404,13 @@ class HeldRegistration:
         """Return the last registration of this id."""
         held = self
         while held.successor is not None:
+            held = held.successor
+        return held
+
+    def of_handle(self) -> "HeldRegistration":
+        """Return what its handle ends: itself, or the last successor if none has a handle."""
+        held = self
+        while held.successor is not None and held.successor.orphaned:
             held = held.successor
         return held
 
@@ -453,7 +475,48 @@ def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
             former = _newest.get(place)
             if former is not None and former is not held:
                 former.successor = held
+                held.repeats = _is_open(former) and (held.repeats or former.hold)
             _newest[place] = held
+
+
+def _is_open(held: HeldRegistration) -> bool:
+    return not held.closing and held.ended is None
+
+
+def answered(
+    specs: Sequence[LifetimeSpec],
+    incarnation: int,
+    asked: float,
+    place: int,
+    outcome: CallOutcome,
+    *,
+    hold: bool,
+) -> HeldRegistration:
+    """Return the registration that the `call_or_error` of one of these has made."""
+    row, adopted = outcome.value
+    return HeldRegistration(specs[place], row, incarnation, asked, hold=hold, repeats=adopted)
+
+
+def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
+    """Return whether to end a registration that was answered after its timeout; if so, close it.
+
+    Each call adds a meta, but an instance may be wanted by others: by a handle of this process,
+    or because it was there before, or is meant to outlast its client.
+    """
+    if isinstance(held.spec, Spec):
+        if not (held.hold and held.spec.ends_with_client):
+            return False
+        held.end_at = now + LATE_SECONDS
+    with _newest_lock:
+        place = (path, held.row[2], held.key)
+        former = _newest.get(place)
+        if held.repeats if former is None else _is_open(former):
+            return False
+        if former is not None:
+            former.successor = held
+        _newest[place], held.closing = held, True
+    held.renewed = now  # its lease has only just begun
+    return True
 
 
 def endangered(
@@ -570,8 +633,16 @@ class HeldRegistrations:
         elif not held.sent:
             self.remove(held)
 
+    def abandon(self, held: HeldRegistration) -> None:
+        """Close a registration whose caller gets no handle, unless it repeats an earlier one."""
+        held.orphaned = True
+        if not (held.repeats or (not held.made and held.key in self._held)):
+            self.close(held)
+
     def close_all(self) -> None:
         """Close the registrations that end with their client, and stop holding all."""
+        for held in self._closing.values():
+            held.end_at = 0.0
         for held in [*self._held.values(), *self._drafts.values()]:
             if held.closing or (held.hold and held.spec.ends_with_client):
                 self.close(held)
@@ -610,7 +681,7 @@ class HeldRegistrations:
 
     def _ends(self, now: float) -> list[PendingCall]:
         self.forget(now)
-        waiting = (held for held in self._closing.values() if not held.busy)
+        waiting = (held for held in self._closing.values() if not held.busy and held.end_at <= now)
         found = []
         for held in list(islice(waiting, PENDING_CALLS_MAX)):
             held.busy = True
@@ -625,7 +696,7 @@ class HeldRegistrations:
         found = []
         for _ in range(min(len(self._unconfirmed), PENDING_CALLS_MAX)):
             held = self._unconfirmed.popleft()
-            if held.over:
+            if held.over or held.closing:
                 self.remove(held)
             elif not self._holds(held) or held.incarnation == self._incarnation:
                 continue

@@ -8,13 +8,14 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from itertools import islice
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from discoagent.api import socket_path
 from discoagent.client import calls
-from discoagent.client._sync.connection import WINDOW, Connection, forked, this_process
+from discoagent.client._sync.connection import WINDOW, Connection, Late, forked, this_process
 from discoagent.client.calls import Greeting
 from discoagent.client.session import Call, CallOutcome, Quality, Reply
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
@@ -123,35 +124,37 @@ class AsyncConnection:
         return self._greeting
 
     async def exchange(
-        self, asked: Iterable[Call[Any] | DiscoError], timeout: float
+        self, asked: Iterable[Call[Any] | DiscoError], timeout: float, late: Late | None = None
     ) -> tuple[list[CallOutcome], DiscoError | None]:
         """Make many calls in a pipeline; return their outcomes in order.
 
         An error among the calls is its own outcome. `timeout`: the longest time in seconds for the
         next answer. After a timeout, or if the agent goes away, that error is the outcome of all
-        calls without an answer, and is returned as well.
+        calls without an answer, and is returned as well. `late` gets the answers that still come,
+        after `close` in another thread.
         """
         waiting: deque[asyncio.Future[CallOutcome]] = deque()
         outcomes: list[CallOutcome] = []
-        late: CallOutcome | None = None
+        expired: CallOutcome | None = None
         source = iter(asked)
         try:
             while True:
                 for call in islice(source, WINDOW - len(waiting)):
-                    waiting.append(self._send_call(call) if late is None else self._done(late))
+                    then = late and partial(late, len(outcomes) + len(waiting))
+                    waiting.append(self._done(expired) if expired else self._send_call(call, then))
                 if not waiting:
-                    return outcomes, late.error if late is not None else self.lost
+                    return outcomes, expired.error if expired is not None else self.lost
                 first = waiting.popleft()
-                if late is not None and not first.done():
+                if expired is not None and not first.done():
                     first.cancel()
-                    outcomes.append(late)
+                    outcomes.append(expired)
                     continue
                 try:
                     async with asyncio.timeout(timeout):
                         outcomes.append(await self._outcome(first))
                 except TimeoutError:
                     outcomes.append(self._after_timeout(first, timeout))
-                    late = outcomes[-1] if first.cancelled() else None
+                    expired = outcomes[-1] if first.cancelled() else None
         finally:
             for future in waiting:
                 future.cancel()
@@ -192,7 +195,9 @@ class AsyncConnection:
 
     # -- calls -------------------------------------------------------------------------------------
 
-    def _send_call(self, call: Call[Any] | DiscoError) -> "asyncio.Future[CallOutcome]":
+    def _send_call(
+        self, call: Call[Any] | DiscoError, late: Callable[[CallOutcome], None] | None = None
+    ) -> "asyncio.Future[CallOutcome]":
         """Send a request. If it is invalid or the connection is lost, that is its outcome."""
         if isinstance(call, DiscoError) or self.lost is not None:
             error = call if isinstance(call, DiscoError) else self.lost
@@ -204,12 +209,15 @@ class AsyncConnection:
             return self._done(CallOutcome(error=error))
         future: asyncio.Future[CallOutcome] = self._loop.create_future()
         self._waiting[number] = future
+        if late is not None:
+            self._connection.overdue[number] = late
         future.add_done_callback(lambda _: self._forget(number))
         return future
 
     def _forget(self, number: int) -> None:
         self._waiting.pop(number, None)
-        self._connection.session.forget(number)
+        if number not in self._connection.overdue:
+            self._connection.session.forget(number)
 
     def _done(self, outcome: CallOutcome) -> "asyncio.Future[CallOutcome]":
         future: asyncio.Future[CallOutcome] = self._loop.create_future()
@@ -273,14 +281,17 @@ class AsyncConnection:
             stream.put(reply)
             return
         future = self._waiting.get(reply.number)
+        late = self._connection.overdue.pop(reply.number, None)
         if future is not None and not future.done():
             future.set_result(reply.outcome())
+        elif late is not None:
+            late(reply.outcome())
 
     def _lose(self, why: DiscoError) -> None:
         self.lost = why
         self._loop.remove_reader(self._connection.descriptor)
         self._loop.remove_writer(self._connection.descriptor)
-        self._connection.close()
+        self._connection.release()
         if self._loop.is_closed():  # none of its tasks will run again
             return
         for future in list(self._waiting.values()):
@@ -315,6 +326,14 @@ class AsyncConnectionPool:
     def ours(self) -> bool:
         """True in the process that made this; False in the child of a fork."""
         return self._process == this_process()
+
+    @property
+    def runs_here(self) -> bool:
+        """True in the event loop to which this belongs."""
+        try:
+            return asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            return False
 
     def for_child(self) -> Self:
         """Return a pool like this one for the child of a fork, with connections of its own."""

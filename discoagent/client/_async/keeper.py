@@ -43,6 +43,7 @@ class AsyncKeeper:
         self._moved = asyncio.Event()  # a call has succeeded or failed
         self._closed = False
         self._helpless = False  # the agent cannot be reached
+        self._heir: Keeper | None = None  # for what comes too late for the task
         pool.on_lost = self._wake.set
         pool.on_new_loop = self._resume
 
@@ -106,7 +107,7 @@ class AsyncKeeper:
         try:
             return await self._pool.ask(call)
         except asyncio.CancelledError:
-            self._end([held])
+            self.abandon(held)
             raise
 
     async def finish(self, change: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -127,12 +128,27 @@ class AsyncKeeper:
     def _end_unwanted(self, change: asyncio.Task[Any]) -> None:
         if not change.cancelled() and change.exception() is None:
             made = change.result() if isinstance(change.result(), list) else ()
-            self._end(it for it in made if isinstance(it, HeldRegistration))
+            for held in made:
+                if isinstance(held, HeldRegistration):
+                    self.abandon(held)
 
-    def _end(self, registrations: Iterable[HeldRegistration]) -> None:
-        for held in registrations:
-            self._held.close(held)
-            self._start()
+    def abandon(self, held: HeldRegistration) -> None:
+        """End a registration whose caller gets no handle, unless it repeats an earlier one."""
+        self._held.abandon(held)
+        self._start()
+
+    def end_late(self, held: HeldRegistration) -> None:
+        """End a registration that came after its timeout. Any thread may call this."""
+        if not self._closed and self._pool.runs_here:
+            self._end(held)
+            return
+        if (heir := self._heir) is None:
+            heir = self._heir = self._in_thread(HeldRegistrations())
+        heir.end_late(held)
+
+    def _end(self, held: HeldRegistration) -> None:
+        self._held.close(held)
+        self._start()
 
     def find(self, key: HeldKey) -> HeldRegistration | None:
         """Return the held registration of this id."""
@@ -155,7 +171,7 @@ class AsyncKeeper:
         """End a registration when the agent answers again; return False if it is not held."""
         if not self._held.holds(held):
             return False
-        self._end([held])
+        self._end(held)
         return True
 
     async def close(self) -> None:
@@ -182,12 +198,14 @@ class AsyncKeeper:
             await self._until(lambda: self._helpless or self._held.idle or task.done())
         finally:
             task.cancel()
-            task.add_done_callback(lambda _: self._leave())
+            task.add_done_callback(lambda _: self._in_thread(self._held))
         await asyncio.wait({task})
 
-    def _leave(self) -> None:
+    def _in_thread(self, registrations: HeldRegistrations) -> Keeper:
         """Pass the remaining calls on to a thread, which needs no event loop."""
-        Keeper(ConnectionPool(self._pool.path, self._pool.timeout)).finish(self._held)
+        keeper = Keeper(ConnectionPool(self._pool.path, self._pool.timeout))
+        keeper.finish(registrations)
+        return keeper
 
     def _move(self) -> None:
         """Wake the callers of `_until`."""

@@ -7,8 +7,9 @@ import threading
 import time
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from math import ceil
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -31,6 +32,8 @@ from discoagent.client.session import (
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 
 T = TypeVar("T")
+Late = Callable[[int, CallOutcome], None]
+"""Gets the place of a call in its pipeline, and the outcome that came after its timeout."""
 
 WINDOW = 512  # requests under way in a pipeline: enough to hide the round trip
 IDLE_MAX = 4
@@ -74,7 +77,8 @@ class Connection:
     """A connection to one incarnation of the agent, for one thread at a time. It never reconnects.
 
     `descriptor` is for an event loop: it calls `receive` when that is readable, and while the
-    connection is `congested` also when it is writable.
+    connection is `congested` also when it is writable. `overdue`: by the number of a request, what
+    wants its outcome even after the timeout.
     """
 
     def __init__(self, path: str | None, timeout: float = 0.0) -> None:
@@ -87,6 +91,7 @@ class Connection:
         self.session = Session()
         self.broken: DiscoError | None = None
         self.reused = False
+        self.overdue: dict[int, Callable[[CallOutcome], None]] = {}
         self._greeting: Greeting | None = None
         self._reader = MessageReader(ANSWER_BYTES_MAX)
         self._unsent = bytearray()
@@ -118,9 +123,7 @@ class Connection:
 
     def silent(self, timeout: float) -> TimeoutExpired:
         """Return the error for an answer that did not arrive in time."""
-        return TimeoutExpired(
-            f"the agent on {self.path} did not answer within {timeout:g} s; it may be overloaded"
-        )
+        return _silent(self.path, timeout)
 
     def wait_on(self, descriptor: int) -> None:
         """Make `wait` return also when `descriptor` is readable."""
@@ -209,23 +212,23 @@ class Connection:
         return self.exchange((call,), timeout)[0][0]
 
     def exchange(
-        self, asked: Iterable[Call[Any] | DiscoError], timeout: float
+        self, asked: Iterable[Call[Any] | DiscoError], timeout: float, late: Late | None = None
     ) -> tuple[list[CallOutcome], DiscoError | None]:
         """Make many calls in a pipeline; return their outcomes in order.
 
         An error among the calls is its own outcome. `timeout`: the longest time in seconds for the
         next answer. After a timeout, a malformed answer or the end of the connection, that error
         (`broken`) is the outcome of all calls without an answer, and is returned as well. The
-        connection cannot be used any more then.
+        connection cannot be used any more then; `late` gets what arrives after `release`.
         """
         outcomes: list[CallOutcome] = []
         places: dict[int, int] = {}  # of outcomes that are to come, by the number of the request
         for call in asked:
             if len(places) >= WINDOW:
-                self._collect(places, outcomes, timeout)
+                self._collect(places, outcomes, timeout, late)
             outcomes.append(self._begin(call, places, len(outcomes)))
         while places:
-            self._collect(places, outcomes, timeout)
+            self._collect(places, outcomes, timeout, late)
         return outcomes, self.broken
 
     def _begin(
@@ -246,7 +249,9 @@ class Connection:
                 self.broken = error
         return PENDING if self.broken is None else CallOutcome(error=self.broken)
 
-    def _collect(self, places: dict[int, int], outcomes: list[CallOutcome], timeout: float) -> None:
+    def _collect(
+        self, places: dict[int, int], outcomes: list[CallOutcome], timeout: float, late: Late | None
+    ) -> None:
         """Process all replies that have arrived, at least one. An error ends all open requests."""
         try:
             reply: Reply | None = self.next_reply(timeout)
@@ -255,8 +260,10 @@ class Connection:
                 reply = self.receive() if places else None
         except DiscoError as error:
             self.broken = self.broken or error
-            for place in places.values():
+            for number, place in places.items():
                 outcomes[place] = CallOutcome(error=self.broken)
+                if late is not None and isinstance(error, TimeoutExpired):
+                    self.overdue[number] = partial(late, place)
             places.clear()
 
     def greeting(self, timeout: float) -> Greeting:
@@ -265,6 +272,25 @@ class Connection:
             found: Greeting = self.ask(calls.hello(), timeout).result()
             self._greeting = found
         return self._greeting
+
+    def release(self) -> threading.Thread | None:
+        """Close the connection now, or return the thread that first reads the `overdue` answers."""
+        if not self.overdue or self._ended:
+            self.close()
+            return None
+        reader = threading.Thread(target=self._read_overdue, name="discoagent-late", daemon=True)
+        reader.start()
+        return reader
+
+    def _read_overdue(self) -> None:
+        try:
+            with suppress(DiscoError):  # the agent went away
+                while self.overdue:
+                    reply = self.next_reply(POLL_MS_MAX / 1000)
+                    if (late := self.overdue.pop(reply.number, None)) is not None:
+                        late(reply.outcome())
+        finally:
+            self.close()
 
     def close(self) -> None:
         """Close the connection. The agent still processes the requests that were sent."""
@@ -287,6 +313,7 @@ class ConnectionPool:
         self.closed = False
         self._lock = threading.Lock()
         self._idle: list[Connection] = []
+        self._late_readers: set[threading.Thread] = set()
         self._last = threading.local()
 
     @property
@@ -324,7 +351,7 @@ class ConnectionPool:
         """
         timeout = self.timeout + call.extra_seconds
         while True:
-            with self.connection() as connection:
+            with self.connection(changes=not call.repeatable) as connection:
                 outcome = connection.ask(call.within(self.timeout), timeout)
             if not (
                 isinstance(connection.broken, AgentUnavailable)
@@ -358,9 +385,11 @@ class ConnectionPool:
         return _items(connection, early, timeout)
 
     @contextmanager
-    def connection(self) -> Iterator[Connection]:
+    def connection(self, *, changes: bool = True) -> Iterator[Connection]:
         """Lend a connection. It is closed afterwards if it is broken or was interrupted."""
         self.check()
+        if changes and self._late_readers:
+            self._wait_for_overdue()
         connection = self._take()
         usable = False
         try:
@@ -370,8 +399,18 @@ class ConnectionPool:
             usable = True  # the agent has answered
             raise
         finally:
-            if not (usable and connection.broken is None and self._give(connection)):
-                connection.close()
+            kept = usable and connection.broken is None and self._give(connection)
+            if not kept and (reader := connection.release()) is not None:
+                self._late_readers.add(reader)
+
+    def _wait_for_overdue(self) -> None:
+        """Wait for the registrations that timed out: they must not undo a later change."""
+        until = time.monotonic() + self.timeout
+        for reader in self._late_readers.copy():
+            reader.join(min(until - time.monotonic(), threading.TIMEOUT_MAX))
+            if reader.is_alive():
+                raise _silent(self.path or "its socket", self.timeout)
+            self._late_readers.discard(reader)
 
     def dial(self) -> Connection:
         """Connect to the first agent that listens (see `socket_path.py`).
@@ -424,6 +463,12 @@ def _items(connection: Connection, early: deque[Reply], timeout: float | None) -
                 raise TimeoutExpired(f"timed out after {timeout:g} s")
     finally:
         connection.close()
+
+
+def _silent(path: str, timeout: float) -> TimeoutExpired:
+    return TimeoutExpired(
+        f"the agent on {path} did not answer within {timeout:g} s; it may be overloaded"
+    )
 
 
 def forked(what: str, pid: int) -> DiscoError:

@@ -1,8 +1,9 @@
 # Made from _async/handles.py by tests/tools/unasync.py.
 """The registrations of an application, and the requests that make, change and end them."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
@@ -15,12 +16,14 @@ from discoagent.client.registrations import (
     ENDS,
     HeldRegistration,
     LifetimeSpec,
+    answered,
     call_or_error,
+    claim_late,
     endangered,
     key_of,
     supersede,
 )
-from discoagent.client.session import Call
+from discoagent.client.session import Call, CallOutcome
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 from discoagent.model.instance import Instance, Json
 from discoagent.model.presence import Tracked
@@ -82,11 +85,11 @@ class RegistrationRequests:
             with self._pool.connection() as connection:
                 asked = monotonic()
                 incarnation = connection.greeting(timeout).incarnation
-                outcomes, broken = connection.exchange(map(call_or_error, specs), timeout)
-            results = [
-                outcome.error or HeldRegistration(spec, outcome.value, incarnation, asked)
-                for spec, outcome in zip(specs, outcomes, strict=True)
-            ]
+                read = partial(answered, specs, incarnation, asked, hold=hold)
+                end_late = partial(self._end_late, connection.real_path, read)
+                late = end_late if self._pool.require else None  # else it is left as a draft
+                outcomes, broken = connection.exchange(map(call_or_error, specs), timeout, late)
+            results = [it.error or read(place, it) for place, it in enumerate(outcomes)]
             made = [it for it in results if isinstance(it, HeldRegistration)]
             supersede(connection.real_path, made)
         if ends and (raced := endangered(made, ends.copy())):
@@ -94,11 +97,25 @@ class RegistrationRequests:
             for former in raced:  # also those that timed out or were interrupted
                 ENDS.finish(former)
             failed = self._repeat(list(dict.fromkeys(raced.values())))
+            for held in made:
+                if isinstance(failed.get(held), AgentUnavailable | TimeoutExpired) and late:
+                    self.keeper.abandon(held)  # the agent may still have it
             made = [it for it in made if it not in failed]
             results = [failed.get(it, it) for it in results]
         if hold and made:
             self.keeper.hold(made)
         return results, broken
+
+    def _end_late(
+        self,
+        path: str,
+        read: Callable[[int, CallOutcome], HeldRegistration],
+        place: int,
+        outcome: CallOutcome,
+    ) -> None:
+        """End what the agent has registered after the timeout, because it has no handle."""
+        if outcome.error is None and claim_late(path, held := read(place, outcome), monotonic()):
+            self.keeper.end_late(held)
 
     def _repeat(self, made: Sequence[HeldRegistration]) -> dict[object, DiscoError]:
         """Register again what a late deregistration may have removed; return the failures."""
@@ -346,7 +363,7 @@ class Registration(Closing):
             web = disco.register("web", port=8080)
             web.close()
         """
-        self._requests.end(self._held)
+        self._requests.end(self._held.of_handle())
 
 
 class Track(Closing):

@@ -128,6 +128,18 @@ class Keeper:
             self._start()
         return True
 
+    def abandon(self, held: HeldRegistration) -> None:
+        """End a registration whose caller gets no handle, unless it repeats an earlier one."""
+        with self._lock:
+            self._held.abandon(held)
+            self._start()
+
+    def end_late(self, held: HeldRegistration) -> None:
+        """End a registration that came after its timeout. Any thread may call this."""
+        with self._lock:
+            self._held.close(held)
+            self._start()
+
     def close(self) -> None:
         """End all registrations that end with this client.
 
