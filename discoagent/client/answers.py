@@ -17,7 +17,7 @@ V = TypeVar("V")
 
 AGE_SECONDS_MAX = 300.0
 ANSWERS_MAX = 1_024
-CHOICES_MAX = 64  # for each listing
+CHOICES_MAX = 64  # for each listing, if each has all its instances; so more of narrower ones
 
 
 class Listing:
@@ -32,6 +32,7 @@ class Listing:
         }
         self.services = {it.service for it in self._by_row.values()}
         self._choices: dict[tuple[object, ...], tuple[list[Instance], list[Instance]]] = {}
+        self._chosen = 0  # the size of `_choices`: its keys and their instances
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -50,8 +51,9 @@ class Listing:
                 if it.service == service
                 and (not tags or wanted <= set(map(str.lower, it.tags) if any_case else it.tags))
             )
-            if len(self._choices) >= CHOICES_MAX:
-                self._choices.clear()
+            if self._chosen >= CHOICES_MAX * (1 + len(self.rows)):
+                self._choices, self._chosen = {}, 0
+            self._chosen += 1 + len(usable)
             found = self._choices[key] = usable, choice.best(usable)
         return found
 

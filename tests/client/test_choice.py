@@ -5,8 +5,10 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
+from discoagent.client.answers import Listing
 from discoagent.client.choice import choose, in_order, resolvable
-from discoagent.model.instance import Instance, Lifetime, Member, Owner
+from discoagent.model.instance import Body, Instance, Lifetime, Member, Owner
+from tests.client.specimens import row
 
 WEB = Instance(
     service="web",
@@ -92,3 +94,17 @@ def test_the_choice_is_spread() -> None:
     many = [replace(WEB, id=str(number)) for number in range(4)]
 
     assert {choose(many).id for _ in range(200)} == {"0", "1", "2", "3"}
+
+
+def test_a_listing_keeps_its_choices_for_many_narrow_tags_within_a_bound() -> None:
+    tags = [f"shard-{number}" for number in range(200)]
+    body = Body.unpack(row()[5])
+    listing = Listing([(*row(id=tag)[:5], body._replace(tags=(tag,)).pack()) for tag in tags])
+    first = [listing.choices("web", [tag]) for tag in tags]
+
+    assert all(listing.choices("web", [tag]) is it for tag, it in zip(tags, first, strict=True))
+    assert [usable[0].id for usable, _ in first] == tags
+    small = Listing([row()])
+    for tag in tags:
+        small.choices("web", [tag])
+    assert len(small._choices) < len(tags)
