@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 RENEWALS_PER_TTL = 3
 PENDING_CALLS_MAX = 1_000
+HEAP_SLACK = 64
 BUSY_RETRY_SECONDS = 0.1
 LATE_SECONDS = 1.0  # for which an instance that came too late stays: its caller may try again
 RENEWING = frozenset({"renew", "retrack"})  # operations that renew a lease
@@ -653,7 +654,7 @@ class HeldRegistrations:
         """Return the time of the next renewal of a lease, or None."""
         while self._leases:
             due, _, held = self._leases[0]
-            if held.due == due and self._holds(held):
+            if self._is_planned(due, held):
                 return due
             heapq.heappop(self._leases)
         return None
@@ -729,6 +730,12 @@ class HeldRegistrations:
             start = held.renewed if after is None else after
             held.due = start + ttl_ms / 1000 / RENEWALS_PER_TTL
             heapq.heappush(self._leases, (held.due, next(self._sequence), held))
+            if len(self._leases) > 2 * len(self._held) + HEAP_SLACK:  # most have been closed
+                self._leases = [it for it in self._leases if self._is_planned(it[0], it[2])]
+                heapq.heapify(self._leases)
+
+    def _is_planned(self, due: float, held: HeldRegistration) -> bool:
+        return held.due == due and self._holds(held)
 
     def settle(
         self,

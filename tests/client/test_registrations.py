@@ -446,3 +446,15 @@ def test_an_instance_and_a_meta_of_one_name_are_two(registrations: HeldRegistrat
     calls = registrations.pending_calls(SECOND, 0.0)
     assert [pending.call.operation for pending in calls] == ["register", "track"]
     assert registrations.find(("room", META_ID)) is room
+
+
+def test_closed_leases_are_not_kept_until_their_renewal() -> None:
+    registrations = HeldRegistrations()
+    registrations.add(HeldRegistration(Spec("web", ttl="1h"), row(id="stays"), FIRST, 0.0))
+    for number in range(1_000):
+        brief = HeldRegistration(Spec("web", ttl="2h"), row(id=str(number)), FIRST, 0.0)
+        registrations.add(brief)
+        registrations.remove(brief)
+
+    assert len(registrations._leases) < 100
+    assert registrations.next_renewal() == 1200
