@@ -91,6 +91,7 @@ class AsyncConnection:
         self._greeting: Greeting | None = None
         self._hello: asyncio.Future[CallOutcome] | None = None
         self._writing = False
+        self._drained = asyncio.Event()  # no request waits for the agent to read
         self._loop.add_reader(self._connection.descriptor, self._look)
 
     def alive(self) -> bool:
@@ -104,6 +105,10 @@ class AsyncConnection:
         sent = None
         try:
             async with asyncio.timeout(timeout), self._room:
+                # A query is not queued, or the agent would execute it after its caller has gone.
+                while self._connection.backlogged and call.repeatable and self.lost is None:
+                    self._drained.clear()
+                    await self._drained.wait()
                 return await self._outcome(sent := self._send_call(call))
         except TimeoutError:
             return self._after_timeout(sent, timeout)
@@ -246,6 +251,8 @@ class AsyncConnection:
         self._write_when_possible()
 
     def _write_when_possible(self) -> None:
+        if not self._connection.backlogged:
+            self._drained.set()
         if self._connection.congested != self._writing:
             self._writing = not self._writing
             if self._writing:
@@ -299,6 +306,7 @@ class AsyncConnection:
                 future.set_result(CallOutcome(error=why))
         for stream in self._streams.values():
             stream.wake()
+        self._drained.set()
         self._on_lost()
 
 

@@ -117,6 +117,11 @@ class Connection:
         """True if requests wait until the agent has read earlier ones."""
         return self._reader.ready and bool(self._unsent)
 
+    @property
+    def backlogged(self) -> bool:
+        """True if requests wait in this process: it is `congested`, or the handshake goes on."""
+        return bool(self._unsent)
+
     def gone(self) -> AgentUnavailable:
         """Return the error for a connection that ended before the answer arrived."""
         return AgentUnavailable(f"the agent on {self.path} went away before it answered")
