@@ -1,23 +1,13 @@
 """The HTTP door with low limits for clients that do not read, so that a test reaches them soon."""
 
-import socket
-
 from discoagent.channels import outbox
-from discoagent.doors.http import api, connections, presence, server
+from discoagent.doors.http import api, long_answers, presence, server
 from discoagent.doors.http.__main__ import main
-
-listen = server._listen
-
-
-async def listen_with_small_buffers(accept, address):
-    """The kernel would take megabytes of each answer."""
-    listener = await listen(accept, address)
-    listener.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
-    return listener
-
+from tests.doors.small_buffers import listen_with_small_buffers
 
 if __name__ == "__main__":
-    connections.UNREAD_BYTES_MAX = 1_000_000
+    long_answers.UNREAD_BYTES_MAX = 1_200_000
+    long_answers.READ_SECONDS = 1.0
     api.BEHIND_BYTES_MAX = 64 * 1024
     api.BEHIND_SECONDS_MAX = 0.05
     outbox.UNSENT_BYTES_MAX = 64 * 1024

@@ -1,5 +1,6 @@
 """A door under many questions, and under requests that are none."""
 
+import json
 import random
 import select
 import signal
@@ -8,6 +9,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from http.client import HTTPResponse
 from pathlib import Path
 
 import pytest
@@ -94,15 +96,33 @@ def register_large(host: Host, service: str, count: int) -> None:
         host.disco.register(service, port=port, static=True, meta=meta)
 
 
-def unread(door: HttpDoor, path: str) -> socket.socket:
-    """Return a connection whose answer has begun to arrive, and is not read."""
+def asking(door: HttpDoor, path: str) -> socket.socket:
+    """Return a connection with a small buffer that has sent a request."""
     client = socket.socket()
     client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
     client.settimeout(DEADLINE)
     client.connect(("127.0.0.1", door.port))
     client.sendall(request(f"GET {path}", host="localhost"))
+    return client
+
+
+def unread(door: HttpDoor, path: str) -> socket.socket:
+    """Return a connection whose answer has begun to arrive, and is not read."""
+    client = asking(door, path)
     client.recv(1, socket.MSG_PEEK)
     return client
+
+
+def rows_read(client: socket.socket) -> int:
+    """Read an answer, and return the length of its list."""
+    with HTTPResponse(client) as response:
+        response.begin()
+        return len(json.load(response))
+
+
+def first(count: int, service: str) -> str:
+    """Return the path for so many instances of `register_large`; each count is another answer."""
+    return f"/v1/instances?service={service}&filter=port+%3C%3D+{count}"
 
 
 def is_reset(client: socket.socket, seconds: float = DEADLINE) -> bool:
@@ -115,17 +135,60 @@ def is_reset(client: socket.socket, seconds: float = DEADLINE) -> bool:
 def test_clients_that_do_not_read(host: Host) -> None:
     """Their streams are closed, and so is the oldest connection of too many unread answers."""
     register_large(host, "long", 55)  # two answers are within the limit
-    path = "/v1/instances?service=long"
     with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door:
         with unread(door, "/v1/watch?service=long") as stream:
             assert is_reset(stream)
-        with unread(door, path) as oldest, unread(door, path) as second:
+        with unread(door, first(53, "long")) as oldest, unread(door, first(54, "long")) as second:
             assert not is_reset(oldest, 0)
-            assert len(door.ask(path).json) == 55
+            assert len(door.ask(first(55, "long")).json) == 55
             assert is_reset(oldest)
             assert not is_reset(second, 0)
         door.line("a client at 127.0.0.1 that does not read its events")
         door.line("a client at 127.0.0.1 that does not read a long answer")
+
+
+def test_equal_answers_share_their_room(host: Host) -> None:
+    """Of different ones only two would fit, and the third would have the first one reset."""
+    register_large(host, "equal", 55)
+    with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door, ExitStack() as stack:
+        clients = [stack.enter_context(unread(door, first(55, "equal"))) for _ in range(5)]
+        assert [rows_read(it) for it in clients] == [55] * 5
+
+
+def test_blocking_queries_beyond_the_room_all_get_their_answer(host: Host) -> None:
+    """Their answers differ, so most of them wait for room."""
+    service, counts = "crowded", range(44, 56)
+    register_large(host, service, 55)
+    with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door, ExitStack() as stack:
+        path = f"/v1/health/service/{service}"
+        index = door.ask(path).headers["X-Consul-Index"]
+        path += f"?index={index}"
+        others = [
+            "+and+".join(f"Service.Port!={port}" for port in range(count + 1, 57))
+            for count in counts
+        ]
+        clients = [stack.enter_context(asking(door, f"{path}&filter={it}")) for it in others]
+        door.ask("/v1/services")
+        host.disco.register(service, port=56, static=True)
+        with ThreadPoolExecutor(len(clients)) as pool:
+            assert list(pool.map(rows_read, clients)) == list(counts)
+
+
+@pytest.mark.soak
+def test_a_hundred_blocking_queries_on_a_large_service(host: Host) -> None:
+    """With the real limits and small buffers."""
+    for port in range(1, 2_001):
+        host.disco.register("wide", port=port, static=True)
+    path = "/v1/health/service/wide"
+    with (
+        HttpDoor(host.agent.socket, module="tests.doors.small_buffers") as door,
+        ExitStack() as stack,
+    ):
+        index = door.ask(path).headers["X-Consul-Index"]
+        clients = [stack.enter_context(asking(door, f"{path}?index={index}")) for _ in range(100)]
+        door.ask("/v1/services")
+        host.disco.register("wide", port=2_001, static=True)
+        assert [rows_read(it) for it in clients] == [2_001] * 100
 
 
 @pytest.mark.soak
@@ -137,8 +200,8 @@ def test_many_clients_that_do_not_read(host: Host) -> None:
     before = resident_mb(host.door.process.pid)
     with ExitStack() as opened:
         stream = opened.enter_context(unread(host.door, "/v1/watch?service=large"))
-        for _ in range(250_000_000 // size):
-            opened.enter_context(unread(host.door, "/v1/instances?service=large"))
+        for number in range(250_000_000 // size):
+            opened.enter_context(asking(host.door, first(999 - number, "large")))
         for _ in range(3):
             assert len(host.door.ask("/v1/instances?service=large").body) == size
         assert resident_mb(host.door.process.pid) < before + 130

@@ -128,6 +128,7 @@ LIMITS = {
     "HTTP: RE2 instructions for the patterns of a `?filter=`": "PATTERN_SIZE_MAX",
     "HTTP: the token": "TOKEN_BYTES_MAX",
     "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
+    "HTTP: time to read 64 KiB of one, while others wait for room": "doors/http/READ_SECONDS",
     "HTTP: event streams": "doors/http/STREAMS_MAX",
     "HTTP: silence on a stream, until a comment": "COMMENT_SECONDS",
     "HTTP: unread events of a stream": "BEHIND_BYTES_MAX",

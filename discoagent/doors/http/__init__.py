@@ -1,7 +1,8 @@
 """`discoagent-http`: the HTTP door.
 
 server         the routes, and the rules for all requests: access, staleness, errors, metrics
-connections    bounds on their number and memory
+connections    the bound on their number
+long_answers   the bound on the memory of answers that are not read yet
 access         which requests are answered: token, `Host`, `Origin`
 api            discoagent's own API, and events as Server-Sent Events
 datacenters    its parameters `dc` and `failover`

@@ -3,7 +3,9 @@
 import asyncio
 import json
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from itertools import count
 from typing import Any, Self, TypeVar
 
@@ -23,6 +25,22 @@ T = TypeVar("T")
 
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 _caches = count()
+_repeated = ContextVar("repeated", default=False)
+
+
+@contextmanager
+def repeated() -> Iterator[None]:
+    """Mark the block as answering a request once more, so that it does not block a second time."""
+    token = _repeated.set(True)
+    try:
+        yield
+    finally:
+        _repeated.reset(token)
+
+
+def is_repeated() -> bool:
+    """Return whether this task is within `repeated`."""
+    return _repeated.get()
 
 
 def dump(value: object) -> bytes:

@@ -1,9 +1,7 @@
 """The connections of the clients.
 
-The number of connections is limited, and so is the memory of unread answers.
-Otherwise clients could use up all files that the door may open, so that it could not reach a
-restarted agent, or all memory, by not reading long answers. At a limit the door closes the oldest
-connection that is idle, or whose answer is unread.
+Their number is limited. Otherwise clients could use up all files that the door may open, so that it
+could not reach a restarted agent. At the limit the door closes the oldest connection that is idle.
 """
 
 import asyncio
@@ -17,9 +15,6 @@ from aiohttp import web
 from discoagent.doors.program import CONNECTIONS_REMEDY
 from discoagent.system.troubles import Troubles
 
-LONG_BYTES = 64 * 1024  # of an answer that counts as unread until it is sent
-UNREAD_BYTES_MAX = 64 * 1024 * 1024  # of all unread answers
-
 _not_reading = Troubles("connections")
 
 
@@ -31,7 +26,6 @@ class Connections:
         self._most = most
         self._at_limit = Troubles("connections")
         self._busy: set[asyncio.Transport] = set()
-        self._unread: dict[asyncio.Transport, int] = {}
 
     def accepting(self, server: web.Server) -> Callable[[], asyncio.BaseProtocol]:
         """Return the function that makes the protocol of each new connection of a server."""
@@ -67,31 +61,6 @@ class Connections:
             yield
         finally:
             self._busy.discard(transport)
-
-    async def send(self, request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
-        """Send a long answer in parts, so that it is in memory only once; return the response."""
-        body = response.body if isinstance(response, web.Response) else None
-        transport = request.transport
-        long = isinstance(body, bytes) and len(body) > LONG_BYTES and request.method != "HEAD"
-        if not long or transport is None:
-            return response
-        assert isinstance(body, bytes)
-        sent = web.StreamResponse(status=response.status, headers=response.headers)
-        sent.content_length = len(body)
-        self._unread[transport] = len(body)
-        while sum(self._unread.values()) > UNREAD_BYTES_MAX and len(self._unread) > 1:
-            oldest = next(iter(self._unread))
-            del self._unread[oldest]
-            reset(oldest, "a long answer")
-        try:
-            with suppress(ConnectionError):
-                await sent.prepare(request)
-                for place in range(0, len(body), LONG_BYTES):
-                    await sent.write(body[place : place + LONG_BYTES])
-                await sent.write_eof()
-        finally:
-            self._unread.pop(transport, None)
-        return sent
 
 
 class _Refused(asyncio.Protocol):

@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 
 from aiohttp import web
 
@@ -27,6 +28,7 @@ from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul.missing import refusal
 from discoagent.doors.http.consul.routes import Consul
 from discoagent.doors.http.datacenters import Handler, guarded
+from discoagent.doors.http.long_answers import LongAnswers
 from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
 from discoagent.doors.http.refusals import Refusals
@@ -152,17 +154,20 @@ class _Rules:
         self._metrics = metrics
         self._connections = connections
         self._refusals = refusals
+        self._long_answers = LongAnswers()
         self._bugs = Troubles("requests")
 
     @web.middleware
     async def apply(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Answer a request."""
         with self._connections.answering(request):
-            response = await self._response(request, handler)
-            return await self._connections.send(request, response)
+            began, respond = time.perf_counter(), partial(self._response, request, handler)
+            response = await respond()
+            waited = response.prepared or "index" in request.query or "hash" in request.query
+            self._metrics.count(response.status, None if waited else time.perf_counter() - began)
+            return await self._long_answers.send(request, response, respond)
 
     async def _response(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        began = time.perf_counter()
         try:
             response = await self._answer(request, handler)
         except DiscoError as error:
@@ -192,8 +197,6 @@ class _Rules:
             response.headers.update(HEADERS)
             if stale := self._follower.stale_ms:
                 response.headers.setdefault(STALE_HEADER, str(stale))
-        waited = response.prepared or "index" in request.query or "hash" in request.query
-        self._metrics.count(response.status, None if waited else time.perf_counter() - began)
         return response
 
     def _failure(self, request: web.Request, error: DiscoError) -> web.Response:

@@ -19,6 +19,7 @@ from discoagent.doors.http.consul.health import Health
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.model.instance import Body, Event, Instance, Lifetime, Member, Owner, pack_owner
+from tests.processes import DEADLINE
 
 OWNER = pack_owner(Owner(0), None, ())
 
@@ -155,6 +156,17 @@ def test_a_filter_lets_other_tasks_run(asked, monkeypatch):
     asyncio.run(run())
     assert len(rows) >= 500
     assert max(after - before for before, after in pairwise(seen)) < 50
+
+
+def test_a_query_that_is_answered_again_does_not_block_again():
+    async def run():
+        door = Door(40)
+        first = await door.query("health/service web")
+        with answers.repeated():
+            async with asyncio.timeout(DEADLINE):
+                assert await door.query(f"health/service web?index={first.as_of}") == first
+
+    asyncio.run(run())
 
 
 def test_an_instance_is_encoded_once_until_it_changes(monkeypatch):

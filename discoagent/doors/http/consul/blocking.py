@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from discoagent.doors.http.answers import JSON_TYPE, Query
+from discoagent.doors.http.answers import JSON_TYPE, Query, is_repeated
 from discoagent.doors.http.consul import shapes
 from discoagent.doors.http.consul.source import Source
 from discoagent.errors import InvalidRequest, shorten
@@ -53,6 +53,8 @@ async def wait_for_list(source: Source, query: Query, index: Callable[[], Awaita
 
 def longest(query: Query) -> float:
     """Return the seconds for which a query waits at most."""
+    if is_repeated():
+        return 0.0
     given = query.one("wait")
     seconds = min(shapes.seconds(given, "wait"), WAIT_SECONDS_MAX) if given else WAIT_SECONDS
     return seconds + random.random() * seconds / JITTER  # noqa: S311 - no secret
