@@ -9,6 +9,7 @@ from typing import Any
 from discoagent.aio import AsyncDisco, AsyncTrack
 from discoagent.channels.faults import Faults
 from discoagent.channels.topics import CLOSED, Topic
+from discoagent.channels.turns import Turns
 from discoagent.errors import AgentUnavailable, DiscoError
 
 AGENT_WAIT_SECONDS = 10.0  # of a request, for an agent that is away
@@ -53,7 +54,7 @@ class Hub:
         self.disco = disco
         self.faults = faults or Faults()
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
-        self.waiting: set[object] = set()  # the sessions that have requests without a reply
+        self.turns = Turns()
         self._topics: dict[str, Topic] = {}
         self._watching: dict[Topic, asyncio.Task[None]] = {}
         self._users = Counter[Topic]()

@@ -1,13 +1,14 @@
 """One socket: its requests and its channels.
 
 The requests of a topic are answered in their order, by a task of that topic. So a request that
-waits delays neither the heartbeats nor the other topics.
+waits delays neither the heartbeats nor the other topics. Phoenix's client leaves a join that gets
+no reply in time, and joins again; the work for such a join is skipped.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, Protocol
 
 from discoagent.api import rules
@@ -16,15 +17,19 @@ from discoagent.channels.frames import Ref, Request, SocketError
 from discoagent.channels.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
 from discoagent.channels.metas import Metas, Presence
 from discoagent.channels.outbox import Outbox
+from discoagent.channels.turns import Turn
 from discoagent.errors import DiscoError, InvalidRequest, shorten
 
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests
 STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
-CROWD_SOCKETS = 32  # that wait for replies; from then on, each gets one request at a time
-CROWD_SECONDS = 4.0  # after STUCK_SECONDS; then a socket no longer waits for its turn
 CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
+LEFT = "left before the join was answered"
+
+
+class _LeftError(Exception):
+    """The client has left the channel whose join is being answered."""
 
 
 class Transport(Protocol):
@@ -117,8 +122,7 @@ class Session:
         self._queues: dict[str, deque[Request]] = {}  # of the topics that have a task
         self._tasks: set[asyncio.Task[None]] = set()
         self._open = self._open_bytes = 0  # requests without a reply
-        self._begun = 0  # those of them that have had their turn
-        self._turns = asyncio.Lock()
+        self._joins: dict[str, tuple[Request, Turn]] = {}  # that wait for their turn, or have it
         self._answered = asyncio.Event()
         self._stuck_at = 0.0
 
@@ -134,7 +138,6 @@ class Session:
         finally:
             for task in (*ends, *self._tasks):
                 task.cancel()
-            self._hub.waiting.discard(self)
             for channel in list(self._channels.values()):
                 self._close(channel)
 
@@ -171,7 +174,6 @@ class Session:
 
     def _queue(self, request: Request) -> None:
         if not self._open:
-            self._hub.waiting.add(self)
             self._note_progress()
         self._open += 1
         self._open_bytes += request.size
@@ -181,6 +183,10 @@ class Session:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         self._queues[request.topic].append(request)
+        if request.topic in self._joins:
+            join, turn = self._joins[request.topic]
+            if self._is_left(join) and not turn.begun.done():
+                self._hub.turns.end(turn)
 
     def _note_progress(self) -> None:
         self._stuck_at = asyncio.get_running_loop().time() + STUCK_SECONDS
@@ -192,35 +198,44 @@ class Session:
         queue = self._queues[topic]
         while queue:
             request = queue.popleft()
-            await self._take_turn()
             try:
                 await self._answer(request)
+            except _LeftError:
+                if topic in self._channels:  # the join would have replaced it
+                    self._close(self._channels[topic])
+                self._reply(request, LEFT)
             except DiscoError as error:
                 self._reply(request, self._policy.reason(error))
             except Exception as error:  # noqa: BLE001 - its text is not for the client
                 self._hub.faults.bug(request.event, topic, error)
                 self._reply(request, INTERNAL)
-            self._begun -= 1
             self._open -= 1
             self._open_bytes -= request.size
-            if not self._open:
-                self._hub.waiting.discard(self)
             self._note_progress()
         del self._queues[topic]
 
-    async def _take_turn(self) -> None:
-        """In a crowd, as after a restart of the server, answer one request at a time.
+    @contextmanager
+    def _turn(self, request: Request) -> Iterator[asyncio.Future[None]]:
+        """Queue a request among those of all sockets; the block must first await the value."""
+        turn = self._hub.turns.ask(self, request.topic)
+        if request.event == "phx_join":
+            self._joins[request.topic] = request, turn
+        try:
+            yield turn.begun
+        finally:
+            self._joins.pop(request.topic, None)
+            self._hub.turns.end(turn)
 
-        If all joins of all sockets began at once, most would run out of time together. Reading
-        goes on meanwhile, or the server would miss the answers to its pings.
-        """
-        async with self._turns:
-            with suppress(TimeoutError):
-                while self._begun and len(self._hub.waiting) >= CROWD_SOCKETS:
-                    self._answered.clear()
-                    async with asyncio.timeout_at(self._stuck_at + CROWD_SECONDS):
-                        await self._answered.wait()
-            self._begun += 1
+    def _is_left(self, join: Request) -> bool:
+        """Return whether the next request of its topic leaves a join that has no reply yet."""
+        queue = self._queues[join.topic]
+        if not queue:
+            return False
+        return queue[0].event == "phx_leave" and queue[0].join_ref in (None, join.join_ref)
+
+    def _check_wanted(self, join: Request) -> None:
+        if self._is_left(join):
+            raise _LeftError
 
     def _reply(self, request: Request, reason: str | None = None) -> None:
         self._outbox.put(frames.reply(request, reason))
@@ -239,8 +254,10 @@ class Session:
         elif channel is None:
             raise InvalidRequest(f"topic: {shorten(request.topic)} is not joined", field="topic")
         else:
-            change = await self._policy.change(request.topic, request.event, request.payload)
-            await self._change(channel, change)
+            with self._turn(request) as begun:
+                await begun
+                change = await self._policy.change(request.topic, request.event, request.payload)
+                await self._change(channel, change)
             self._reply(request)
 
     async def _join(self, request: Request) -> None:
@@ -262,17 +279,25 @@ class Session:
 
     async def _prepare(self, request: Request) -> Channel:
         """Return the channel of a join, ready to send its state; after an error nothing is left."""
-        change = await self._policy.join(request.topic, request.payload)
-        channel = Channel(self._hub, self._outbox, request, self._close)
+        self._check_wanted(request)
+        channel = None
         try:
-            async with waiting_for_agent():
-                await channel.topic.current()
-                if change is not None and change.presence is not None:
-                    await channel.metas.put(change.id, change.presence)
+            with self._turn(request) as begun:
+                await begun
+                self._check_wanted(request)
+                change = await self._policy.join(request.topic, request.payload)
+                self._check_wanted(request)
+                channel = Channel(self._hub, self._outbox, request, self._close)
+                async with waiting_for_agent():
+                    await channel.topic.current()
+                    self._check_wanted(request)
+                    if change is not None and change.presence is not None:
+                        await channel.metas.put(change.id, change.presence)
             await self._outbox.room()
             channel.topic.check()
         except BaseException:
-            channel.close()
+            if channel is not None:
+                channel.close()
             raise
         return channel
 

@@ -9,7 +9,7 @@ import pytest
 
 from discoagent.adapters.phoenix import PresenceApp, auth_token
 from discoagent.aio import AsyncDisco
-from discoagent.channels import frames, hub, outbox, session
+from discoagent.channels import frames, hub, outbox, session, turns
 from discoagent.client import Disco
 from discoagent.errors import InvalidRequest, NoInstance
 from tests.agent.harness import Cluster, scratch_directory, start_agent
@@ -443,35 +443,131 @@ async def test_a_request_without_a_websocket_is_told_so():
     assert sent.get_nowait()["status"] == 426
 
 
+class Gate:
+    """An `authorize` that notes the name of each call, and waits until the gate is open."""
+
+    def __init__(self):
+        self.calls, self.open = [], asyncio.Event()
+
+    async def __call__(self, scope, topic, payload):
+        self.calls.append(payload["name"])
+        await self.open.wait()
+        return payload["name"], {}
+
+
+@pytest.fixture
+def gate(app, monkeypatch):
+    """Only one request has its turn at a time."""
+    monkeypatch.setattr(turns, "TURNS_MAX", 1)
+    monkeypatch.setattr(turns, "TURN_SECONDS_MAX", DEADLINE)
+    return Gate()
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """The topics of all watches and tracks that the agent is asked for."""
+    topics = []
+
+    def recording(method):
+        return lambda disco, topic, *args, **options: (
+            topics.append(topic) or method(disco, topic, *args, **options)
+        )
+
+    for name in ("watch_presence", "track"):
+        monkeypatch.setattr(AsyncDisco, name, recording(getattr(AsyncDisco, name)))
+    return topics
+
+
 @in_loop
-async def test_a_crowd_joins_in_turns(agent, monkeypatch):
+async def test_a_join_that_was_left_costs_no_authorize_and_no_request(gate, requests):
+    async with connected(PresenceApp(gate)) as client:
+        await client.send("busy", "phx_join", {"name": "first"})
+        await until(lambda: gate.calls)
+        for _ in range(3):  # as Phoenix's client does after each timeout
+            join = await client.send("left", "phx_join", {"name": "gone"})
+            await client.beat()
+            assert await client.ask("left", "phx_leave") == OK
+            assert await client.reply(join) == error(session.LEFT)
+        last = await client.send("left", "phx_join", {"name": "last"})
+        await client.send("left", "phx_leave", join_ref=join)  # of an earlier join
+        await client.beat()
+        gate.open.set()
+
+        assert await client.reply(last) == OK
+    assert gate.calls == ["first", "last"]
+    assert requests == ["busy", "busy", "left", "left"]
+
+
+@in_loop
+async def test_a_join_that_is_left_during_authorize_costs_no_request(gate, requests):
+    async with connected(PresenceApp(gate)) as client:
+        refs = []
+        for name in ("running", "queued"):
+            refs.append(await client.send("during", "phx_join", {"name": name}))
+            await until(lambda: gate.calls)
+            await client.send("during", "phx_leave")
+        await client.beat()
+        gate.open.set()
+
+        assert [await client.reply(it) for it in refs] == [error(session.LEFT)] * 2
+    assert (gate.calls, requests) == (["running"], [])
+
+
+@in_loop
+async def test_a_join_that_was_left_still_ends_the_earlier_channel(gate, disco):
+    async with connected(PresenceApp(gate)) as client:
+        gate.open.set()
+        await client.join("earlier", name="a")
+        gate.open.clear()
+        await client.send("earlier", "phx_join", {"name": "b"})
+        await client.send("earlier", "phx_leave")
+        await client.beat()
+        gate.open.set()
+
+        await until(lambda: not disco.presence("earlier"))
+
+
+@in_loop
+async def test_a_socket_that_ends_gives_up_its_turns(gate):
+    app = PresenceApp(gate)
+    async with connected(app) as staying:
+        async with connected(app) as ending:
+            for name in ("running", "waiting"):
+                await ending.send(name, "phx_join", {"name": name})
+            await until(lambda: gate.calls)
+            await ending.beat()
+        gate.open.set()
+        await staying.join("stays", name="stays")
+
+    assert gate.calls == ["running", "stays"]
+
+
+@in_loop
+async def test_a_crowd_joins_in_turns_and_topic_by_topic(gate):
     """All at once, the joins would wait for each other until they fail."""
-    monkeypatch.setenv("DISCO_SOCKET", agent.socket)
-    monkeypatch.setattr(session, "CROWD_SOCKETS", 1)
-    monkeypatch.setattr(session, "CROWD_SECONDS", DEADLINE)
-    begun, most = [], 0
-
-    async def counting(scope, topic, payload):
-        nonlocal most
-        begun.append(topic)
-        most = max(most, len(begun))
-        await asyncio.sleep(0.02)
-        begun.remove(topic)
-        return True
-
-    app = PresenceApp(counting)
+    app = PresenceApp(gate)
     async with AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(connected(app)) for _ in range(3)]
-        sent = [(it, await it.send(f"crowd:{n}", "phx_join")) for it in clients for n in range(5)]
-        assert [await client.reply(ref) for client, ref in sent] == [OK] * 15
+        clients = [await stack.enter_async_context(connected(app)) for _ in range(2)]
+        await clients[0].send("crowd", "phx_join", {"name": "first"})
+        await until(lambda: gate.calls)
+        sent = [
+            (it, await it.send(f"crowd:{name}", "phx_join", {"name": name}))
+            for it, names in zip(clients, ("abcdef", "fedcba"), strict=True)
+            for name in names
+        ]
+        for client in clients:
+            await client.beat()
+        assert gate.calls == ["first"]
+        gate.open.set()
+        assert [await client.reply(ref) for client, ref in sent] == [OK] * 12
 
-    assert most <= len(clients)
+    assert gate.calls[1::2] == gate.calls[2::2]
 
 
 @in_loop
 async def test_in_a_crowd_a_join_that_hangs_only_delays_the_next(app, monkeypatch):
-    monkeypatch.setattr(session, "CROWD_SOCKETS", 1)
-    monkeypatch.setattr(session, "CROWD_SECONDS", 0)
+    monkeypatch.setattr(turns, "TURNS_MAX", 1)
+    monkeypatch.setattr(turns, "TURN_SECONDS_MAX", 0.01)
     async with connected(app) as client:
         await client.send("hanging", "phx_join", {"hang": True})
         assert await client.ask("next", "phx_join") == OK

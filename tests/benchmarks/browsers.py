@@ -1,153 +1,133 @@
 """Presence for browsers: many sockets on one uvicorn with `PresenceApp`, each in many topics.
 
-Every socket keeps its lists from state and diffs, and they are compared with the expected ones:
-after all have joined, and after half of the sockets have closed. The floor is the same uvicorn with
-the same sockets, which only returns their frames. Needs the dependency group `doors`.
+The clients are npm's `phoenix` with its default timers, so a join that gets no reply within 10 s
+is left and repeated. Their lists are compared with the expected ones after all have joined, and
+after half of the sockets have closed. Then they join servers whose `authorize` takes 8 ms. The
+floor is the same uvicorn with the same sockets, which only replies. Needs the dependency group
+`doors`, and `.ci/npm`.
 """
 
-import asyncio
 import json
 import resource
+import subprocess
 import sys
-import time
-from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
-from typing import Any
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from discoagent import Disco
-from tests.agent.harness import AgentProcess, Cluster
+from tests.agent.harness import Cluster
 from tests.benchmarks.kit.processes import ran, resident
 from tests.benchmarks.kit.report import at_most, row, title
-from tests.processes import Running
+from tests.npm import MODULES
+from tests.processes import DEADLINE, Running
 
-PATIENCE = 120.0  # seconds for each step
+PATIENCE = 400.0  # seconds for each step
 MIB = 2**20
+TABS = Path(__file__).with_name("kit") / "tabs.js"
 
 
-class Tab:
-    """One user with one socket, and the keys that it is shown in each of its topics, by ref."""
+class Size(NamedTuple):
+    """The numbers of sockets, of topics, and of the channels of each socket."""
 
-    def __init__(self, name: str, topics: list[str]) -> None:
-        self.name = name
-        self.shown: dict[str, dict[str, str]] = {topic: {} for topic in topics}
-        self.frames = 0
-        self.socket: Any = None
+    sockets: int
+    topics: int
+    each: int
 
-    async def join(self) -> None:
-        """Join all topics, and apply what comes until the socket is closed."""
-        for ref, topic in enumerate(self.shown):
-            frame = [str(ref), str(ref), topic, "phx_join", {"name": self.name}]
-            await self.socket.send(json.dumps(frame))
-        async for text in self.socket:
-            self.frames += 1
-            _, _, topic, event, body = json.loads(text)
-            if event == "phx_reply":
-                assert body["status"] == "ok", body
-            elif event == "presence_state":
-                self.shown[topic] = _keys(body)
-            elif event == "presence_diff":
-                self.shown[topic].update(_keys(body["joins"]))
-                for ref in _keys(body["leaves"]):
-                    del self.shown[topic][ref]
+    @property
+    def joins(self) -> int:
+        """The number of all channels."""
+        return self.sockets * self.each
 
 
-def _keys(state: Any) -> dict[str, str]:
-    return {meta["phx_ref"]: key for key, it in state.items() for meta in it["metas"]}
+class Crowd(NamedTuple):
+    """The process of the clients, and the pid of their server."""
+
+    tabs: Running
+    server: int
+
+    def step(self, name: str) -> Any:
+        """Let the clients take a step of `tabs.js`, and return its result."""
+        after = len(self.tabs.lines)
+        print(name, file=self.tabs.process.stdin, flush=True)
+        return json.loads(self.tabs.line(f"^{name} (.*)", after=after)[1])
 
 
 def main(*, sockets: int = 1_000, topics: int = 2_000, each: int = 20) -> None:
     """Measure, and print each figure beside its floor."""
-    title(f"browsers: {sockets * each:,} presences on {sockets:,} sockets in {topics:,} topics")
+    size = Size(sockets, topics, each)
+    title(f"browsers: {size.joins:,} presences on {sockets:,} sockets in {topics:,} topics")
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-    def tabs() -> list[Tab]:
-        return [
-            Tab(f"user-{n}", [f"room:{(n * each + it) % topics}" for it in range(each)])
-            for n in range(sockets)
-        ]
-
-    with _uvicorn("bare") as (url, pid):
-        floor = asyncio.run(_floor(url, pid, tabs()))
-    with Cluster("a") as cluster, _uvicorn("presence", cluster["a"].socket) as (url, pid):
-        asyncio.run(_measure(url, pid, cluster["a"], tabs(), floor))
+    _quick(size)
+    for factory in ("waiting", "blocking"):
+        _slow(factory, size)
 
 
 @contextmanager
-def _uvicorn(factory: str, agent: str = "") -> Iterator[tuple[str, int]]:
+def _connected(factory: str, size: Size, agent: str = "") -> Iterator[Crowd]:
+    """Serve an application of `kit.rooms`, and connect the clients."""
     argv = [sys.executable, "-m", "uvicorn", "--factory", f"tests.benchmarks.kit.rooms:{factory}"]
     with Running([*argv, "--port", "0", "--lifespan", "off"], {"DISCO_SOCKET": agent}) as server:
-        yield "ws" + server.line(r"running on http(\S+)")[1], server.process.pid
+        url = "ws" + server.line(r"running on http(\S+)")[1]
+        argv = ["node", *map(str, (TABS, url, *size, PATIENCE))]
+        with Running(argv, {"NODE_PATH": str(MODULES)}, stdin=subprocess.PIPE) as tabs:
+            tabs.deadline = PATIENCE + DEADLINE
+            crowd = Crowd(tabs, server.process.pid)
+            crowd.step("connect")
+            yield crowd
 
 
-@asynccontextmanager
-async def _joining(url: str, tabs: list[Tab]) -> AsyncIterator[None]:
-    """Connect the tabs, which offer compression as browsers do; then all join at once."""
-    from websockets.asyncio.client import connect
+def _quick(size: Size) -> None:
+    with _connected("bare", size) as crowd:
+        before = ran(crowd.server)
+        assert not crowd.step("join")["left"]
+        floor_ms = (ran(crowd.server) - before) * 1000 / size.joins
+        floor_bytes = resident(crowd.server)
+    with Cluster("a") as cluster, _connected("quick", size, cluster["a"].socket) as crowd:
+        agent = cluster["a"]
+        idle, began = resident(agent.pid), {it: ran(it) for it in (crowd.server, agent.pid)}
+        _join("all join at once", crowd, agent.socket, goal=20)
+        server_ms, agent_ms = ((ran(pid) - it) * 1000 / size.joins for pid, it in began.items())
+        figure = "the server, processor time for a join"
+        met = at_most("time", server_ms, 0.83, " ms")
+        row(figure, f"{server_ms:.2f} ms", f"{floor_ms:.2f} ms", met, ratio=server_ms / floor_ms)
+        row("the agent, processor time for a join", f"{agent_ms:.2f} ms")
+        _memory("the server, memory", resident(crowd.server), floor_bytes, 250)
+        _memory("the agent, memory (floor: empty)", resident(agent.pid), idle, 80)
+        rest = crowd.step("halve")
+        wrong = _wrong(rest, agent.socket)
+        measured = f"{rest['seconds']:.1f} s, {wrong} wrong lists"
+        row("half close, until the rest see it", measured, "-", at_most("wrong", wrong, 0))
 
-    for tab in tabs:
-        tab.socket = await connect(
-            f"{url}/websocket?vsn=2.0.0", ping_interval=None, close_timeout=PATIENCE, proxy=None
+
+def _slow(factory: str, size: Size) -> None:
+    with Cluster("a") as cluster, _connected(factory, size, cluster["a"].socket) as crowd:
+        _join(f"all join, {factory} 8 ms in authorize", crowd, cluster["a"].socket)
+
+
+def _join(figure: str, crowd: Crowd, agent: str, goal: float | None = None) -> None:
+    """Print the time until all see all, and how often a client has given a join up."""
+    joined = crowd.step("join")
+    if joined["left"]:
+        row(figure, f"{joined['left']:,} channels stay out", "-", at_most("out", joined["left"], 0))
+        return
+    agreed = crowd.step("agree")
+    seconds, wrong = joined["seconds"] + agreed["seconds"], _wrong(agreed, agent)
+    goals = [at_most("wrong", wrong, 0), *([at_most("time", seconds, goal, " s")] if goal else [])]
+    measured = f"{seconds:.1f} s, {wrong} wrong lists, {joined['timeouts']:,} timeouts"
+    row(figure, measured, "-", *goals)
+
+
+def _wrong(agreed: Any, agent: str) -> int:
+    """Return the number of wrong lists: those of the clients, and those of the agent."""
+    with Disco(agent) as disco:
+        return int(agreed["left"]) + sum(
+            Counter(it.key for it in disco.tracked(topic)) != Counter(names)
+            for topic, names in agreed["expected"].items()
         )
-    async with asyncio.TaskGroup() as group:
-        for tab in tabs:
-            group.create_task(tab.join())
-        yield
-        await _close(tabs)
-
-
-async def _close(tabs: list[Tab]) -> None:
-    await asyncio.gather(*(tab.socket.close() for tab in tabs))
-
-
-async def _until_none(wrong: Callable[[], int]) -> tuple[float, int]:
-    """Return the seconds until nothing is wrong, and how much still is if that takes too long."""
-    began = time.monotonic()
-    while (left := wrong()) and time.monotonic() - began < PATIENCE:
-        await asyncio.sleep(0.5)
-    return time.monotonic() - began, left
-
-
-async def _floor(url: str, pid: int, tabs: list[Tab]) -> int:
-    async with _joining(url, tabs):
-        _, left = await _until_none(lambda: sum(it.frames < len(it.shown) for it in tabs))
-        assert not left
-        return resident(pid)
-
-
-async def _agree(figure: str, tabs: list[Tab], disco: Disco) -> None:
-    """Wait until these tabs see exactly each other, and print how many lists are wrong."""
-    expected = defaultdict(list)
-    for tab in sorted(tabs, key=lambda it: it.name):
-        for topic in tab.shown:
-            expected[topic].append(tab.name)
-    seconds, wrong = await _until_none(
-        lambda: sum(
-            sorted(keys.values()) != expected[topic]
-            for tab in tabs
-            for topic, keys in tab.shown.items()
-        )
-    )
-    for topic, names in expected.items():
-        wrong += Counter(it.key for it in disco.tracked(topic)) != Counter(names)
-    row(figure, f"{seconds:.1f} s, {wrong} wrong lists", "-", at_most("wrong", wrong, 0))
-
-
-async def _measure(url: str, pid: int, agent: AgentProcess, tabs: list[Tab], floor: int) -> None:
-    with Disco(agent.socket) as disco:
-        idle = resident(agent.pid)
-        async with _joining(url, tabs):
-            before = ran(pid), ran(agent.pid)
-            await _agree("all join at once, until all see all", tabs, disco)
-            used = f"server {ran(pid) - before[0]:.1f} s, agent {ran(agent.pid) - before[1]:.1f} s"
-            row("processor time for that", used)
-            _memory("the server, memory", resident(pid), floor, 250)
-            _memory("the agent, memory (floor: empty)", resident(agent.pid), idle, 80)
-            half = len(tabs) // 2
-            closing = asyncio.create_task(_close(tabs[half:]))
-            await _agree("half close, until the rest see it", tabs[:half], disco)
-            await closing
 
 
 def _memory(figure: str, used: int, floor: int, goal: int) -> None:

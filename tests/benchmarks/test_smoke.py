@@ -141,6 +141,7 @@ def test_the_benchmark_of_datacenters(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.doors
+@pytest.mark.usefixtures("node_environment")
 def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
     """It needs a real server, and finds all lists right."""
     for module in ("uvicorn", "websockets"):
@@ -149,7 +150,7 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
     browsers.main(sockets=6, topics=4, each=2)
 
     printed = capsys.readouterr().out
-    assert (printed.count(" 0 wrong lists"), printed.count("memory")) == (2, 2)
+    assert (printed.count(" 0 wrong lists"), printed.count("memory")) == (4, 2)
 
 
 @pytest.mark.doors

@@ -119,6 +119,8 @@ LIMITS = {
     "the size of these requests": "channels/OPEN_BYTES_MAX",
     "time without a reply, until further requests are refused": "channels/STUCK_SECONDS",
     "a call of `authorize`": "AUTHORIZE_SECONDS_MAX",
+    "joins and changes that a process works on at a time": "channels/TURNS_MAX",
+    "time for which one of them keeps another one waiting": "channels/TURN_SECONDS_MAX",
     "waiting for the agent": "channels/AGENT_WAIT_SECONDS",
     "unsent replies and diffs of a socket; then it is closed": "channels/UNSENT_BYTES_MAX",
     "unsent states of a socket; further joins wait": "channels/UNSENT_BYTES_MAX",

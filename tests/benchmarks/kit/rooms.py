@@ -1,25 +1,56 @@
-"""The two applications that `browsers` runs in uvicorn."""
+"""The applications that `browsers` runs in uvicorn."""
 
+import asyncio
+import json
+import time
 from typing import Any
 
+DELAY = 0.008  # seconds in a slow `authorize`
 
-def presence() -> Any:
-    """Return the application that tracks everybody, in any topic."""
+
+async def _quick(scope: Any, topic: str, payload: Any) -> Any:
+    return payload["name"], {"device": "web", "away": False}
+
+
+async def _waiting(scope: Any, topic: str, payload: Any) -> Any:
+    await asyncio.sleep(DELAY)
+    return await _quick(scope, topic, payload)
+
+
+async def _blocking(scope: Any, topic: str, payload: Any) -> Any:
+    time.sleep(DELAY)  # as a database driver without asyncio does
+    return await _quick(scope, topic, payload)
+
+
+def _application(authorize: Any) -> Any:
     from discoagent.adapters.phoenix import PresenceApp
 
-    async def authorize(scope: Any, topic: str, payload: Any) -> Any:
-        return payload["name"], {"device": "web", "away": False}
+    return PresenceApp(authorize)
 
-    return PresenceApp(authorize, idle=600)  # the benchmark sends no heartbeats
+
+def quick() -> Any:
+    """Return the application that tracks everybody, in any topic."""
+    return _application(_quick)
+
+
+def waiting() -> Any:
+    """Return the same with an `authorize` that awaits something."""
+    return _application(_waiting)
+
+
+def blocking() -> Any:
+    """Return the same with an `authorize` that blocks the event loop."""
+    return _application(_blocking)
 
 
 def bare() -> Any:
-    """Return the floor: it holds the same sockets, and returns each frame."""
+    """Return the floor: it holds the same sockets, and replies `ok` to each request."""
 
-    async def echo(scope: Any, receive: Any, send: Any) -> None:
+    async def agree(scope: Any, receive: Any, send: Any) -> None:
         await receive()
         await send({"type": "websocket.accept"})
         while (message := await receive())["type"] == "websocket.receive":
-            await send({"type": "websocket.send", "text": message["text"]})
+            reply = [*json.loads(message["text"])[:3], "phx_reply", {"status": "ok"}]
+            await send({"type": "websocket.send", "text": json.dumps(reply)})
 
-    return echo
+    return agree
