@@ -98,6 +98,11 @@ def push(join_ref: Ref, topic: str, event: str, payload: str) -> str:
     return f"{dump([join_ref, None, topic, event])[:-1]},{payload}]"
 
 
+def of_join(frame: str, join_ref: Ref) -> str:
+    """Return a push that has no `join_ref` with this one."""
+    return f"[{dump(join_ref)}{frame.removeprefix('[null')}"
+
+
 def presences(metas: Iterable[tuple[str, str]]) -> str:
     """Return `{KEY: {"metas": [...]}}` from pairs of a key and the JSON of a meta."""
     by_key: dict[str, list[str]] = {}

@@ -6,6 +6,7 @@ no reply in time, and joins again; the work for such a join is skipped.
 """
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -23,6 +24,7 @@ from discoagent.errors import DiscoError, InvalidRequest, shorten
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests
 STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
+LATE_SECONDS = 1.0  # for a join; then its client may have given it up
 CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
 LEFT = "left before the join was answered"
@@ -77,6 +79,7 @@ class Channel:
         self, hub: Hub, outbox: Outbox, join: Request, on_failure: Callable[["Channel"], object]
     ) -> None:
         self.join_ref: Ref = join.join_ref
+        self.late = False  # whether the reply to the join may have come after the client's timeout
         self.topic = hub.acquire(join.topic)
         self.metas = Metas(hub, join.topic)
         self._hub = hub
@@ -84,12 +87,16 @@ class Channel:
         self._on_failure = on_failure
 
     def send(self, frame: str) -> None:
-        """Send a diff."""
-        self._outbox.put(frame)
+        """Send a diff.
+
+        Phoenix's client keeps the diffs of a join that it has given up, and applies them to the
+        state of its next join, unless they have a `join_ref`. Metas that have left would stay.
+        """
+        self._outbox.put(frames.of_join(frame, self.join_ref) if self.late else frame)
 
     def fail(self) -> None:
         """Tell the client to join again."""
-        self.send(frames.push(self.join_ref, self.topic.name, "phx_error", "{}"))
+        self._outbox.put(frames.push(self.join_ref, self.topic.name, "phx_error", "{}"))
         self._on_failure(self)
 
     def subscribe(self) -> None:
@@ -266,6 +273,7 @@ class Session:
         if further and len(self._channels) + self._joining >= most:
             raise InvalidRequest(f"topic: a socket may join at most {most}", field="topic")
         self._joining += further
+        began, crowded = time.monotonic(), self._hub.turns.crowded
         try:
             channel = await self._prepare(request)
         finally:
@@ -274,6 +282,7 @@ class Session:
             self._close(self._channels[topic])
         self._channels[topic] = channel
         self._metas += len(channel.metas)
+        channel.late = crowded or time.monotonic() - began >= LATE_SECONDS
         self._reply(request)
         channel.subscribe()
 

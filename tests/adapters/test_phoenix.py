@@ -51,7 +51,8 @@ def app(agent, monkeypatch):
 
 
 @in_loop
-async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco):
+async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco, monkeypatch):
+    monkeypatch.setattr(session, "LATE_SECONDS", DEADLINE)
     bob = disco.track("order", "bob", {"phx_ref": "forged", "n": 1})
     metas = {"bob": {"metas": [{"n": 1, "phx_ref": bob.ref}]}}
     async with connected(app) as client:
@@ -525,6 +526,17 @@ async def test_a_join_that_was_left_still_ends_the_earlier_channel(gate, disco):
         gate.open.set()
 
         await until(lambda: not disco.presence("earlier"))
+
+
+@in_loop
+async def test_the_diffs_of_a_late_join_have_its_ref(app, disco, monkeypatch):
+    """By that ref, a client that has given the join up drops them."""
+    monkeypatch.setattr(session, "LATE_SECONDS", 0)
+    async with connected(app) as client:
+        await client.join("late")
+        disco.track("late", "a")
+
+        assert (await client.read())[:4] == ["1", None, "late", "presence_diff"]
 
 
 @in_loop

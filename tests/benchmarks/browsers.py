@@ -27,6 +27,7 @@ from tests.processes import DEADLINE, Running
 PATIENCE = 400.0  # seconds for each step
 MIB = 2**20
 TABS = Path(__file__).with_name("kit") / "tabs.js"
+NODE = {"NODE_PATH": str(MODULES), "UV_THREADPOOL_SIZE": "1"}  # it leaves the server a core
 
 
 class Size(NamedTuple):
@@ -73,7 +74,7 @@ def _connected(factory: str, size: Size, agent: str = "") -> Iterator[Crowd]:
     with Running([*argv, "--port", "0", "--lifespan", "off"], {"DISCO_SOCKET": agent}) as server:
         url = "ws" + server.line(r"running on http(\S+)")[1]
         argv = ["node", *map(str, (TABS, url, *size, PATIENCE))]
-        with Running(argv, {"NODE_PATH": str(MODULES)}, stdin=subprocess.PIPE) as tabs:
+        with Running(argv, NODE, stdin=subprocess.PIPE) as tabs:
             tabs.deadline = PATIENCE + DEADLINE
             crowd = Crowd(tabs, server.process.pid)
             crowd.step("connect")
