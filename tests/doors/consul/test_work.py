@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 from discoagent.doors.follower import Follower
 from discoagent.doors.http import answers
 from discoagent.doors.http.answers import Query
-from discoagent.doors.http.consul import lists, shapes
+from discoagent.doors.http.consul import catalog, lists, shapes
 from discoagent.doors.http.consul.agent import Agent
 from discoagent.doors.http.consul.catalog import Catalog
 from discoagent.doors.http.consul.health import Health
@@ -156,6 +156,25 @@ def test_a_filter_lets_other_tasks_run(asked, monkeypatch):
     asyncio.run(run())
     assert len(rows) >= 500
     assert max(after - before for before, after in pairwise(seen)) < 50
+
+
+def test_a_change_while_more_selections_are_awaited_than_are_kept(monkeypatch):
+    monkeypatch.setattr(answers, "TURN_SECONDS", float("inf"))
+    monkeypatch.setattr(catalog, "SELECTIONS_MAX", 1)
+
+    async def work(door):
+        waiting = []
+        for port in (7, 8, 9):
+            asked = f"catalog/services?filter=ServicePort!={port}"
+            first = await door.query(asked)
+            waiting.append(asyncio.create_task(door.query(f"{asked}&index={first.as_of}")))
+            await asyncio.sleep(0)
+        with counting() as lines:
+            door.put("new", "new", "b")
+            assert all(b'"new"' in it.body for it in await asyncio.gather(*waiting))
+        return next(lines)
+
+    assert asyncio.run(work(Door(2_000))) < 2_000  # less than a line for each instance
 
 
 def test_a_query_that_is_answered_again_does_not_block_again():

@@ -1,6 +1,6 @@
 """The routes below `catalog/`."""
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from functools import partial
 
 from aiohttp import web
@@ -23,6 +23,7 @@ from discoagent.doors.http.consul.source import Source
 from discoagent.model.instance import Instance, Json
 
 SELECTIONS_MAX = 8  # lists of the services for a `filter` or `node-meta` that are kept up to date
+AWAITED_MAX = 256  # further ones, for which queries wait; else each change would read all instances
 
 
 class Catalog:
@@ -34,6 +35,7 @@ class Catalog:
         self._instances = Listing(source, nodes, lambda it: [self._row(it)], shapes.CATALOG)
         self._all: ServiceList | None = None
         self._selections: OrderedDict[tuple[str, ...], ServiceList] = OrderedDict()
+        self._queries = Counter[tuple[str, ...]]()  # that are open, by their selection
 
     def routes(self) -> dict[str, Read]:
         """Return the routes by their paths."""
@@ -46,23 +48,36 @@ class Catalog:
         }
 
     async def _services(self, _: web.Request, query: Query) -> Answer:
-        async def index() -> int:
-            return (await self._service_list(query)).as_of
-
-        await blocking.wait_for_list(self._source, query, index)
-        return await self._service_list(query)
-
-    async def _service_list(self, query: Query) -> Answer:
         key = (query.one("filter") or "", *query.all("node-meta"))
+
+        async def index() -> int:
+            return (await self._service_list(key, query)).as_of
+
+        self._queries[key] += 1
+        try:
+            await blocking.wait_for_list(self._source, query, index)
+            return await self._service_list(key, query)
+        finally:
+            self._queries[key] -= 1
+            if not self._queries[key]:
+                del self._queries[key]
+
+    async def _service_list(self, key: tuple[str, ...], query: Query) -> Answer:
         if key == ("",):
             self._all = self._all or ServiceList(self._source, lambda _: True)
             return await self._all.answer(0)
         if key not in self._selections:
             self._selections[key] = self._selection(query)
-            if len(self._selections) > SELECTIONS_MAX:
-                self._selections.popitem(last=False)[1].close()
+            self._trim()
         self._selections.move_to_end(key)
         return await self._selections[key].answer(self._nodes.look())
+
+    def _trim(self) -> None:
+        """Drop the least recent selections, at first those that no query waits for."""
+        for key in [it for it in self._selections if it not in self._queries][:-SELECTIONS_MAX]:
+            self._selections.pop(key).close()
+        if len(self._selections) > SELECTIONS_MAX + AWAITED_MAX:
+            self._selections.popitem(last=False)[1].close()
 
     def _selection(self, query: Query) -> ServiceList:
         labelled, fits = labels_filter(query), row_filter(query, shapes.CATALOG)
