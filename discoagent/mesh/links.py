@@ -154,6 +154,20 @@ class Link:
         return None if self._current is None else (_plain(self._current)[0], self._current.port)
 
     @property
+    def descriptor(self) -> int:
+        """The DEALER's last known one, or -1. Without a monitor, libzmq replaces it unseen."""
+        return self._descriptor
+
+    @property
+    def watched(self) -> bool:
+        """True if the DEALER has a monitor."""
+        return self._monitor is not None
+
+    def read_soon(self) -> None:
+        """Read the DEALER until it is empty."""
+        self._drain.arm()
+
+    @property
     def shaking_hands(self) -> bool:
         """True if a peer has accepted one of the connections, and the handshake is not complete."""
         return self._subscribing or (self._descriptor >= 0 and not self.up)

@@ -94,7 +94,7 @@ class Publisher:
 
     def _attend(self) -> None:
         """End floods, and let libzmq close connections now instead of at the next heartbeat."""
-        for connection in self._connections.subscribers():
+        for connection in self._connections.to("pub"):
             if (connection.bytes_received() or 0) > SUBSCRIBER_BYTES_MAX:
                 self._count("flood")
                 connection.end()

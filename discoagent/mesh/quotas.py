@@ -94,11 +94,9 @@ class PeerConnections:
         self._quotas[role].give_back(known.holder)
         return known.peer[0]
 
-    def subscribers(self) -> list[TcpConnection]:
-        """Return the connections to the port for heartbeats."""
-        return [
-            TcpConnection(at, it.peer) for (role, at), it in self._open.items() if role == "pub"
-        ]
+    def to(self, role: str) -> list[TcpConnection]:
+        """Return the connections to a socket."""
+        return [TcpConnection(at, it.peer) for (to, at), it in self._open.items() if to == role]
 
     def round_trips(self) -> dict[str, float]:
         """Return the seconds to each host that gets heartbeats, and back."""

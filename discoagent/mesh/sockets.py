@@ -15,11 +15,15 @@ survives an I/O error of the connection. The next write to it fails the assertio
 
 import asyncio
 import contextlib
+import errno
+import fcntl
 import itertools
 import os
+import resource
 import socket as tcp_socket
 import struct
-from collections.abc import Callable, Iterator
+import termios
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -234,6 +238,19 @@ class TcpConnection(NamedTuple):
         """Return how many bytes the peer has sent; None if the connection has ended."""
         return self._count_at(_BYTES_RECEIVED)
 
+    def bytes_taken(self) -> int | None:
+        """Return how many of those libzmq has read, at least; None if the connection has ended."""
+        received = self.bytes_received()
+        if received is None:
+            return None
+        try:
+            (waiting,) = struct.unpack(
+                "i", fcntl.ioctl(self.descriptor, termios.FIONREAD, bytes(4))
+            )
+        except OSError:
+            return None
+        return received - int(waiting)
+
     def acknowledged_within(self, seconds: float) -> bool:
         """Return whether the peer's kernel has sent an acknowledgement in the last seconds."""
         info = self.info(_LAST_ACK + 4)
@@ -267,6 +284,15 @@ def borrowed(descriptor: int) -> Iterator[tcp_socket.socket]:
         yield end
     finally:
         end.detach()
+
+
+def descriptors() -> Iterable[int]:
+    """Return the descriptors of this process."""
+    try:
+        return map(int, os.listdir("/proc/self/fd"))
+    except OSError as error:
+        all_in_use = error.errno == errno.EMFILE
+        return range(resource.getrlimit(resource.RLIMIT_NOFILE)[0] if all_in_use else 0)
 
 
 def peer_of(descriptor: int, port: int | None = None) -> tuple[str, int] | None:

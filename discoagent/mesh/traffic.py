@@ -5,14 +5,13 @@ are examined. That takes milliseconds in a large cluster, and is done only while
 """
 
 import contextlib
-import os
 import socket
 import struct
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from discoagent.mesh.sockets import borrowed
+from discoagent.mesh.sockets import borrowed, descriptors
 
 Address = tuple[str, int]
 # Of `struct tcp_info` in <linux/tcp.h>: retransmits, total_retrans, bytes_acked, bytes_received.
@@ -74,12 +73,8 @@ class TrafficGauge:
 
 def _connections(hosts: Collection[str]) -> Iterator[tuple[_Connection, _Counts]]:
     """Yield the TCP connections of this process to these hosts."""
-    try:
-        descriptors = os.listdir("/proc/self/fd")
-    except OSError:  # no descriptor is left for the directory
-        return
-    for descriptor in descriptors:
-        with contextlib.suppress(OSError, struct.error), borrowed(int(descriptor)) as end:
+    for descriptor in descriptors():
+        with contextlib.suppress(OSError, struct.error), borrowed(descriptor) as end:
             peer = end.getpeername()
             if not isinstance(peer, tuple):
                 continue

@@ -11,7 +11,7 @@ protocol repairs the loss.
 
 import os
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from time import monotonic
 
@@ -55,6 +55,7 @@ from discoagent.mesh.sockets import (
     Monitor,
     TcpConnection,
     descriptor_of,
+    descriptors,
     new_context,
     new_router,
     new_subscriber,
@@ -63,6 +64,7 @@ from discoagent.mesh.sockets import (
     send_routed,
 )
 from discoagent.mesh.traffic import Traffic, TrafficGauge
+from discoagent.mesh.unfinished import Source, Unfinished
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 from discoagent.wire.codec import SUFFIXES, decode, encode, heartbeat_reader, of_wall_clock, topic
@@ -77,6 +79,7 @@ PEERS_COUNTED_MAX = 1024
 ASKERS_MAX = 2 * NODES_MAX
 FLOOD_MAX = 50_000  # messages (or units) read from a socket before it was empty once
 FLOOD_UNIT_BYTES = 4096
+PARTS_MAX = 16  # of a message that is only dropped; with more, its connection is closed
 RATE_UNIT_BYTES = 16 * 1024
 GREETINGS = (Hello, Welcome)
 UNKNOWN_SENDER = ("",)  # a heartbeat whose connection has ended
@@ -143,6 +146,10 @@ class Transport:
         self._routes: OrderedDict[ReplicaId, tuple[bytes, str]] = OrderedDict()
         self._publishers: Publishers = defaultdict(dict)
         self._publisher_at: dict[int, tuple[str, int] | None] = {}  # by descriptor
+        self._subscribed: set[int] = set()  # the descriptors of the SUB
+        self._unfinished = Unfinished(self._sources, self._on_unfinished)
+        self._unfinished.encrypted = any(self._keys.cluster)
+        self._endless = Troubles("mesh")
         self._secret = os.urandom(16)  # for routing ids that no peer can guess
         self._readers: list[Drain | Monitor] = []
         self._listeners = Listeners(parse(bind, field="bind", any_port=True))
@@ -187,6 +194,7 @@ class Transport:
         once, with one of the keys that they have.
         """
         before, self._keys = self._keys, keys
+        self._unfinished.encrypted = any(keys.cluster)
         if keys.cluster[0] != before.cluster[0]:
             self._listen()
         for link in self._links.values():
@@ -197,6 +205,7 @@ class Transport:
         self._publisher.close()
         self.lag.close()
         self._connections.close()
+        self._endless.clear()
         self._listeners.close()
         for reader in self._readers:
             reader.close()
@@ -365,8 +374,9 @@ class Transport:
         """Return the heartbeats that arrived since the last call.
 
         They are read at the tick, not as they arrive: 64 idle bare agents take 21 % of a core this
-        way, and 55 % if each heartbeat wakes the loop.
+        way, and 55 % if each heartbeat wakes the loop. It also looks for unfinished messages.
         """
+        self._look_for_unfinished()
         heard: list[Heard] = []
         receive, known = self._subscriber.recv, self._publisher_at
         if self._subscriptions.behind:  # a descriptor may belong to another connection by now
@@ -376,11 +386,12 @@ class Transport:
             try:
                 frame = receive(zmq.NOBLOCK, copy=False)
             except zmq.Again:
-                self._unbroken.pop("sub", None)
+                self._emptied("sub")
                 break
+            descriptor = descriptor_of(frame)
+            self._unfinished.read("sub", descriptor, len(frame))
             plain = None if frame.more else self._read_heartbeat(frame.bytes)
             if heartbeat := plain or self._decode_heartbeat(frame):
-                descriptor = descriptor_of(frame)
                 at = known.get(descriptor) or known.setdefault(descriptor, peer_of(descriptor))
                 heard.append(
                     (heartbeat, tuple((at and self._publishers.get(at)) or UNKNOWN_SENDER))
@@ -391,7 +402,8 @@ class Transport:
 
     def _decode_heartbeat(self, frame: zmq.Frame) -> Heartbeat | None:
         try:
-            message = _decoded("sub", frame, self._subscriber, self._topic).message
+            self._skip_more("sub", "sub", frame, self._subscriber)
+            message = _decoded("sub", frame, self._topic).message
         except WireError as error:
             self._refuse("sub", _address(frame), error)
             return None
@@ -401,6 +413,9 @@ class Transport:
     def _on_subscription(self, event: int, value: int, address: str) -> None:
         if not event & LINK_UP:
             self._publisher_at.pop(value, None)
+            self._unfinished.renew(value)
+        if event & CONNECTED:  # an end is not reported if this agent has hung up
+            self._subscribed.add(value)
         host, _, port = address.removeprefix("tcp://").rpartition(":")
         at = (host.strip("[]").partition("%")[0], int(port or 0))
         for endpoint in list(self._publishers.get(at, ())):
@@ -444,8 +459,12 @@ class Transport:
         try:
             return socket.recv(zmq.NOBLOCK, copy=False)
         except zmq.Again:
-            self._unbroken.pop(name, None)
+            self._emptied(name)
             raise
+
+    def _emptied(self, name: str) -> None:
+        self._unbroken.pop(name, None)
+        self._unfinished.emptied(name)
 
     def _deliver(
         self,
@@ -459,15 +478,16 @@ class Transport:
     ) -> None:
         """Decode a message and pass it on, or count why it was rejected."""
         self._bound(role, peer or role, frame, 1 + len(frame) // FLOOD_UNIT_BYTES)
+        self._unfinished.read(peer or role, descriptor_of(frame), len(frame))
+        self._skip_more(role, peer or role, frame, socket)
         routed = role == "router"
         key = _user_of(frame) if routed and self._keys.cluster[0] is not None else ""
         cost = 1 + len(frame) // RATE_UNIT_BYTES
         if routed and not self._rates.allows(key or name, cost, monotonic()):
             self._count(role, "rate")
-            _skip_more(frame, socket)
             return
         try:
-            message, sender, extensions, *_ = _decoded(role, frame, socket)
+            message, sender, extensions, *_ = _decoded(role, frame)
             if routed and not key:
                 self._check_route(sender, name)
             envelope = Envelope(message, sender, extensions, key, via)
@@ -544,6 +564,60 @@ class Transport:
             if connection := TcpConnection.of(frame):
                 connection.end()
 
+    def _skip_more(
+        self, role: str, name: str, frame: zmq.Frame, socket: "zmq.Socket[bytes]"
+    ) -> None:
+        """Read the remaining frames of a message. Many take long, so their sender is cut off."""
+        parts = 1
+        while frame.more:
+            frame = socket.recv(zmq.NOBLOCK, copy=False)
+            parts += 1
+            if parts <= PARTS_MAX:
+                self._unfinished.read(name, descriptor_of(frame), len(frame))
+                self._bound(role, name, frame, 1 + len(frame) // FLOOD_UNIT_BYTES)
+            elif parts == PARTS_MAX + 1 and (connection := TcpConnection.of(frame)):
+                connection.end()
+                self._count(role, "flood")
+
+    def _look_for_unfinished(self) -> None:
+        for name in self._unfinished.look():
+            if name == "router":
+                self._router_drain.arm()
+            elif link := self._links.get(name):
+                link.read_soon()
+
+    def _sources(self) -> Iterator[Source]:
+        """Yield the connections on which messages can arrive."""
+        for connection in self._connections.to("router"):
+            yield Source("router", "router", connection)
+        for descriptor in self._subscribed:
+            if (peer := peer_of(descriptor)) and peer in self._publishers:
+                yield Source("sub", "sub", TcpConnection(descriptor, peer))
+        yield from self._dealer_sources()
+
+    def _dealer_sources(self) -> Iterator[Source]:
+        replaced: dict[tuple[str, int], str] = {}
+        known = set()
+        for endpoint, link in self._links.items():
+            if (address := link.address) is None:
+                continue
+            if peer_of(link.descriptor) == address:
+                known.add(link.descriptor)
+                yield Source("dealer", endpoint, TcpConnection(link.descriptor, address))
+            elif not link.watched:
+                replaced[address] = endpoint
+        for descriptor in descriptors() if replaced else ():
+            if descriptor not in known and (peer := peer_of(descriptor)) and peer in replaced:
+                yield Source("dealer", replaced[peer], TcpConnection(descriptor, peer))
+
+    def _on_unfinished(self, role: str, host: str) -> None:
+        self._count(role, "unfinished")
+        self._endless.report(
+            host,
+            f"closed a connection with {host}, which sends a message without an end",
+            "if that host is no node of yours, block it in the firewall; else examine it",
+        )
+
     def _refuse(self, role: str, peer: str, error: WireError) -> None:
         self._count(role, error.reason)
         if peer in self.nonsense or len(self.nonsense) < PEERS_COUNTED_MAX:
@@ -591,18 +665,9 @@ def _user_of(frame: zmq.Frame) -> str:
         return ""
 
 
-def _skip_more(frame: zmq.Frame, socket: "zmq.Socket[bytes]") -> None:
-    """Read the remaining frames of a message."""
-    while frame.more:
-        frame = socket.recv(zmq.NOBLOCK, copy=False)
-
-
-def _decoded(
-    role: str, frame: zmq.Frame, socket: "zmq.Socket[bytes]", topic: bytes = b""
-) -> Envelope:
+def _decoded(role: str, frame: zmq.Frame, topic: bytes = b"") -> Envelope:
     """Decode the only frame of a message, which begins with `topic`. Raises WireError."""
     if frame.more:
-        _skip_more(frame, socket)
         raise WireError("frames", "a message has one frame")
     raw = frame.bytes
     if not raw.startswith(topic):

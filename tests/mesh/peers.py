@@ -242,3 +242,10 @@ def bind_pair(router: "zmq.Socket[bytes]", publisher: "zmq.Socket[bytes]") -> st
             publisher.bind(f"tcp://127.0.0.1:{port + 1}")
             return f"127.0.0.1:{port}"
         router.unbind(f"tcp://127.0.0.1:{port}")
+
+
+def part(data: bytes, *, more: bool = False) -> bytes:
+    """Return a frame as ZMTP sends it."""
+    if len(data) < 256:
+        return bytes([more, len(data)]) + data
+    return bytes([2 + more]) + len(data).to_bytes(8, "big") + data
