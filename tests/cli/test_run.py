@@ -299,9 +299,10 @@ def test_an_agent_that_hangs_does_not_delay_the_command(stub_socket: str) -> Non
     """CMD gets its signals immediately, and its exit code is returned."""
     script = (
         "import os, signal\n"
-        "signal.signal(signal.SIGTERM, lambda *_: os._exit(9))\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])\n"
         "print('up', flush=True)\n"
-        "signal.pause()"
+        "signal.sigwait([signal.SIGTERM])\n"  # `pause` misses a signal that comes just before it
+        "os._exit(9)"
     )
     run = ("run", "web", "-q", "--timeout", "300ms", "--", sys.executable, "-c", script)
     with Stub(stub_socket, silent) as stub, started(*run) as wrapper:

@@ -113,6 +113,9 @@ class Host:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if error is not None:
+            print(f"--- agent ({self.agent.process.poll()})", *self.agent.lines, sep="\n")
+            print("--- door", *self.door.lines, sep="\n")
         with self.door, self.agent:
             self.disco.close()
             self.door.signal(signal.SIGTERM)

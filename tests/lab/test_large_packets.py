@@ -12,7 +12,7 @@ from tests.lab.cluster import Cluster, now
 from tests.lab.netlab import NetLab
 from tests.lab.sites import CONFIG, WAN_KEY
 from tests.lab.test_doctor import examined
-from tests.lab.waiting import until, watched
+from tests.lab.waiting import DEADLINE, until, watched
 
 pytestmark = pytest.mark.lab
 
@@ -74,7 +74,11 @@ def test_both_ends_and_a_newcomer_name_the_mtu():
         cluster.wait_until_listed({"large/1@h1", "large/3@h3"})
         until(lambda: lines(h1, "the changes of h3 arrive again"), "the end on h1")
         until(lambda: lines(h3, "h1 no longer asks in vain"), "the end on h3")
-        until(lambda: not any(not_ok(cluster, it) for it in (1, 3, 4)), "no findings")
+
+        def left():
+            return [found for host in (1, 3, 4) for found in not_ok(cluster, host)]
+
+        assert watched(lambda: not left(), DEADLINE), left()
 
 
 def test_on_the_wan_the_mtu_is_named_instead_of_the_key():

@@ -4,11 +4,21 @@ import pytest
 
 from discoagent import Disco
 from discoagent.store.rows import EVENTS_LEAST
-from tests.agent.harness import DEADLINE
+from tests.agent.harness import DEADLINE, Raw
 from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
 pytestmark = pytest.mark.releases
+
+
+def come_and_go(socket, users):
+    """Track and untrack in batches: on a busy machine each round trip waits for a time slice."""
+    with Raw(socket) as asker:
+        for first in range(0, users, 100):
+            for number in range(first, first + 100):
+                asker.send("track", topic="room", key=f"user-{number}", id=f"m{number}")
+                asker.send("untrack", topic="room", id=f"m{number}")
+            assert {asker.receive()[1] for _ in range(200)} == {0}
 
 
 @pytest.mark.parametrize("release", UP_TO_0_2[1:], ids=str)
@@ -22,8 +32,7 @@ def test_a_rollback_and_the_next_upgrade(code_of, release):
             disco.register("svc", port=80).close()
             with disco.watch_presence("room") as watch:
                 token = next(watch).token
-            for number in range(2 * EVENTS_LEAST):
-                disco.track("room", f"user-{number}").close()
+        come_and_go(host.socket, 2 * EVENTS_LEAST)
         host.stop()
 
         assert "svc/svc-80@a" in TODAY.discoctl(host.start(TODAY), "why", "svc")
