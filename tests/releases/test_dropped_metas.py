@@ -3,6 +3,7 @@
 import pytest
 
 from discoagent import Disco
+from discoagent.model.presence import Tracked
 from discoagent.store.rows import EVENTS_LEAST
 from tests.agent.harness import DEADLINE, Raw
 from tests.releases.known import UP_TO_0_2
@@ -16,9 +17,10 @@ def come_and_go(socket, users):
     with Raw(socket) as asker:
         for first in range(0, users, 100):
             for number in range(first, first + 100):
-                asker.send("track", topic="room", key=f"user-{number}", id=f"m{number}")
-                asker.send("untrack", topic="room", id=f"m{number}")
-            assert {asker.receive()[1] for _ in range(200)} == {0}
+                asker.send("track", topic="room", key=f"user-{number}")
+            for meta in [Tracked.from_row(asker.receive()[2]["row"]) for _ in range(100)]:
+                asker.send("untrack", topic="room", id=meta.ref)
+            assert {asker.receive()[1] for _ in range(100)} == {0}
 
 
 @pytest.mark.parametrize("release", UP_TO_0_2[1:], ids=str)
