@@ -141,6 +141,11 @@ def what_fails(host):
     return RELOAD if host.sh("discoctl reload").returncode else None
 
 
+def restart(host):
+    """Restart the agent, and the doors: `doctor` would find their data stale for a moment."""
+    host.do(f"systemctl restart {AGENT}; systemctl restart {HTTP} {DNS}")
+
+
 def findings(host, user="root"):
     """Return the warnings and problems. This host forwards no DNS, and is a lone gateway."""
     found = json.loads(host.sh(f"runuser -u {user} -- discoctl doctor -o json").stdout)
@@ -150,7 +155,7 @@ def findings(host, user="root"):
 
 def advice(said):
     """Return the commands that a verdict advises."""
-    of_it = re.findall(r"(/\S+) may be .*: (chmod \S+) it$", said, re.MULTILINE)
+    of_it = re.findall(r"(/\S+) may be .*[:;] (chmod \S+) it$", said, re.MULTILINE)
     commands = re.findall(r"run `(.*?)`", said) + re.findall(r"run (/\S+ -m pip .*)", said)
     return list(dict.fromkeys([*commands, *(f"{command} {path}" for path, command in of_it)]))
 
@@ -171,9 +176,9 @@ def test_a_local_user_cannot_read_a_key_through_a_check(restored):
     assert host.sh(register).returncode == 4
 
     said = host.do("discoctl install-units --drop-in 10-owners.conf")
-    (restart,) = re.findall(r"^ +(systemctl restart [^#]*?) +#", said, re.MULTILINE)
-    assert restart == "systemctl restart discoagent"
-    host.do(f"{restart}; {register}")
+    (advised,) = re.findall(r"^ +(systemctl restart [^#]*?) +#", said, re.MULTILINE)
+    assert advised == "systemctl restart discoagent"
+    host.do(f"{advised}; {register}")
 
     def output():
         return json.loads(host.do("discoctl get spy -o json"))["checks"][0]["output"]
@@ -200,7 +205,8 @@ def test_a_local_user_can_neither_change_services_of_others_nor_operate(host, us
     assert codes == dict.fromkeys(commands, 4)
     assert host.do("discoctl list --all -o json; discoctl keys status") == before
     assert "requests" in {it["subject"] for it in findings(host)}
-    host.do("discoctl deregister one; systemctl restart discoagent")  # that ends the findings
+    host.do("discoctl deregister one")
+    restart(host)  # that ends the findings
 
 
 @pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
@@ -226,11 +232,13 @@ def test_the_verdict_is_what_happens_and_its_advice_mends(restored, fault):
 
 def test_keys_of_0_4_0_start_the_agent_with_a_warning(restored):
     host = restored
-    host.do("chown root:discoagent *.key; chmod 640 *.key; systemctl restart discoagent", ETC)
+    host.do("chown root:discoagent *.key; chmod 640 *.key", ETC)
+    restart(host)
 
     host.do("journalctl --sync")
     log = host.do("journalctl -o cat -p warning -u discoagent -n 2").splitlines()
     warned = [it["text"] for it in findings(host, "app")]
+    assert len(warned) == len(KEYS), warned
     for key, line, text in zip(KEYS, log, warned, strict=True):
         assert line.startswith(text)
         assert text.startswith(f"{key} may be read by the group discoagent")
