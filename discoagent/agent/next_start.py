@@ -81,21 +81,27 @@ def check_files(config: Config, verdict: Verdict, running: Running | None = None
 
 async def check_addresses(config: Config, verdict: Verdict) -> None:
     """Check that this host has the addresses to listen on, and that the ports are to be had."""
-    wanted = [("bind", config.bind, ("ROUTER", "PUB"))]
-    gateway = config.gateway and config.gateway.listen
-    for field, text, roles in [*wanted, ("gateway.listen", gateway, ("ROUTER",))]:
-        if not text:
-            continue
-        at = endpoints.parse(text, any_port=True, port_max=65_535)
+    former_users = _running_as(config)
+    wanted = [("bind", config.bind, ["ROUTER", "PUB"])]
+    if config.gateway and config.gateway.listen:
+        wanted.append(("gateway.listen", config.gateway.listen, ["ROUTER"]))
+    for field, text, roles in wanted:
         try:
             with suppress(TimeoutError), verdict.catching():  # a slow name server is no verdict
-                async with asyncio.timeout(LOOKUP_SECONDS):
-                    host, first = await network.listenable(at, field)
-                for port, role in enumerate(roles if first else (), first):
-                    if code := ports.refusal(endpoints.Endpoint(host, port), _running_as(config)):
-                        raise bind_error(endpoints.Endpoint(host, port), role, code, field)
+                await _check_address(field, text, roles, former_users)
         except network.NoAddressError as error:
             verdict.fail(f"{error}; the agent would wait for it")
+
+
+async def _check_address(field: str, text: str, roles: list[str], former_users: list[int]) -> None:
+    """Raise what listening would raise. Each role takes the port after that of the one before."""
+    wanted = endpoints.parse(text, any_port=True, port_max=65_535)
+    async with asyncio.timeout(LOOKUP_SECONDS):
+        host, first = await network.listenable(wanted, field)
+    for port, role in enumerate(roles if first else (), first):  # with 0 the kernel chooses
+        at = endpoints.Endpoint(host, port)
+        if code := ports.refusal(at, former_users):
+            raise bind_error(at, role, code, field)
 
 
 def _running_as(config: Config) -> list[int]:

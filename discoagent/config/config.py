@@ -32,8 +32,9 @@ from discoagent.store.rows import BOUNDS, Bounds
 from discoagent.system import file_rights, safe_paths, toml_files
 from discoagent.system.text_files import TextFileError, printable, read_text
 from discoagent.system.toml_files import REPORTS_MAX, clipped
+from discoagent.system.unit_files import CONFIG_DIRECTORY
 
-DEFAULT_FILE = Path("/etc/discoagent/agent.toml")
+DEFAULT_FILE = CONFIG_DIRECTORY / "agent.toml"
 ENVIRONMENT_PREFIX = "DISCOAGENT_"
 LOOKUP_SECONDS = 0.5  # for host names: a start or a reload waits for them
 LOOKUPS_MAX = 64  # of them: each takes a thread

@@ -5,7 +5,7 @@ file_rights  who may read settings and secrets, and the commands that correct it
 logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel
 output_files the files that a user names: replaced as a whole, with their owner and mode
-ports        whether a program could listen on a port at its next start
+ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
 safe_paths   files and directories that no other user can replace
 streams      standard streams that are closed, or cannot be written
 systemd      readiness, status and the watchdog of the service manager

@@ -1,14 +1,15 @@
-"""Whether a program could listen on a port at its next start, while it may still run there."""
+"""The TCP ports of this host: the kernel's tables, and whether a program could listen on one."""
 
 import errno
 import os
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 
 from discoagent.endpoints import Endpoint
 
-_LISTENING = "0A"  # the state in /proc/net/tcp
+TABLES = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
+_LISTENING = "0A"  # include/net/tcp_states.h
 
 
 def refusal(at: Endpoint, former_users: Collection[int] = ()) -> int | None:
@@ -29,16 +30,21 @@ def refusal(at: Endpoint, former_users: Collection[int] = ()) -> int | None:
     return None
 
 
+def rows(table: str) -> Iterator[str]:
+    """Yield a row for each socket in one of the `TABLES`, of which there may be a great many."""
+    with suppress(OSError), open(table, encoding="ascii") as lines:
+        lines.readline()  # the heading
+        yield from lines
+
+
 def _listeners(port: int) -> set[int]:
     """Return the users that listen on a TCP port."""
     users = set()
-    for name in ("tcp", "tcp6"):
-        with suppress(OSError), open(f"/proc/net/{name}", encoding="ascii") as table:
-            next(table)
-            for line in table:
-                _, local, _, state, _, _, _, uid, *_ = line.split()
-                if state != _LISTENING:
-                    break  # the kernel lists them first, and connections may be many
-                if int(local.rpartition(":")[2], 16) == port:
-                    users.add(int(uid))
+    for table in TABLES:
+        for row in rows(table):
+            _, local, _, state, _, _, _, uid, *_ = row.split()
+            if state != _LISTENING:
+                break  # the kernel lists them first
+            if int(local.rpartition(":")[2], 16) == port:
+                users.add(int(uid))
     return users

@@ -79,11 +79,11 @@ def take_on_user(unit: Unit) -> bool:
     assert account is not None
     if os.geteuid() == 0 and account.pw_uid != 0:
         gid = next(_gids([unit.value("Group")]), account.pw_gid)
-        further = _gids(" ".join(unit.settings.get("SupplementaryGroups", ())).split())
+        further = _gids(unit.words("SupplementaryGroups"))
         os.chdir("/")
         os.setgroups([*os.getgrouplist(account.pw_name, gid), *further])
         os.setgid(gid)
-        _set_user(account.pw_uid, " ".join(unit.settings.get("AmbientCapabilities", ())).split())
+        _set_user(account.pw_uid, unit.words("AmbientCapabilities"))
     return os.geteuid() == account.pw_uid
 
 
@@ -108,10 +108,10 @@ def _settings(unit: Unit) -> Iterator[str]:
         yield from (f"{key}={value}" for value in unit.settings.get(key, ()))
     for key in _CAPABILITIES:
         if key in unit.settings:
-            yield f"{key}={' '.join(unit.settings[key])}"
+            yield f"{key}={' '.join(unit.words(key))}"
     # systemd would give existing directories to the user, while an agent may use them.
     for key, base in (("StateDirectory", "/var/lib"), ("RuntimeDirectory", "/run")):
-        for name in " ".join(unit.settings.get(key, ())).split():
+        for name in unit.words(key):
             if os.path.lexists(f"{base}/{name}"):
                 yield f"ReadWritePaths={base}/{name}"
             else:

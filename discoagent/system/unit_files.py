@@ -51,6 +51,10 @@ class Unit:
         """Return the value of a key that has only one; "" if it is not set."""
         return (self.settings.get(key) or [""])[-1]
 
+    def words(self, key: str) -> list[str]:
+        """Return the words of a key that has a list, from all its lines."""
+        return " ".join(self.settings.get(key, ())).split()
+
     @property
     def user(self) -> str:
         """The name or the number of the user that runs it."""

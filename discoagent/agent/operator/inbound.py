@@ -11,13 +11,12 @@ import ipaddress
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from itertools import count
 
 from discoagent.endpoints import Endpoint, IpAddress, is_literal, parse, parse_ip
+from discoagent.system import ports
 
 ESTABLISHED = "01"  # include/net/tcp_states.h
-TABLES = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
 UNSPECIFIED = ipaddress.ip_address("0.0.0.0")  # noqa: S104 - it is compared only
 WAIT_SECONDS, PAUSE_SECONDS = 3.0, 0.15  # for a connection, and between two looks
 
@@ -85,10 +84,9 @@ def _established(port: int) -> set[tuple[str, str]]:
 
 
 def _rows() -> Iterator[str]:
-    """Yield a row for each TCP socket of this host, of which there may be a great many."""
-    for table in TABLES:
-        with suppress(OSError), open(table, encoding="ascii") as rows:
-            yield from rows
+    """Yield a row for each TCP socket of this host."""
+    for table in ports.TABLES:
+        yield from ports.rows(table)
 
 
 def _read(text: str) -> IpAddress:
