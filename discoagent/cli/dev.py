@@ -108,12 +108,12 @@ def dev(
 def _introduce(cluster: DevCluster, printer: Printer) -> None:
     """Print that the cluster is ready, and how to use it; for a person also what to type next."""
     if cluster.http is not None:
-        printer.line(f"http://{cluster.http}/ui")
+        printer.line(f"http://{cluster.http.address}/ui")
     printer.line("ready")
     for agent in cluster.abroad:
         printer.line(f"{agent.export()}  # for {agent.datacenter}")
     if cluster.dns is not None:
-        port = cluster.dns.rpartition(":")[2]
+        port = cluster.dns.port
         printer.line(f"dig @127.0.0.1 -p {port} web.service.disco.internal SRV")
         if cluster.abroad:
             printer.line(f"dig @127.0.0.1 -p {port} db.service.dc2.disco.internal SRV")

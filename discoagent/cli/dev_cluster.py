@@ -5,9 +5,7 @@ files are in one scratch directory. The agent of the system is not touched: no `
 variable and no file in /etc is read.
 """
 
-import contextlib
 import functools
-import itertools
 import os
 import secrets
 import shlex
@@ -16,6 +14,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
@@ -28,6 +27,7 @@ from discoagent.cli.child import (
     WrapperDisco,
     stop_all,
 )
+from discoagent.cli.dev_doors import DNS_PORT, HTTP_PORT, DoorPort, dns_lists, http_lists
 from discoagent.cli.dev_sites import Sites
 from discoagent.cli.output import info
 from discoagent.client import Spec
@@ -39,7 +39,6 @@ STOP_SECONDS = 3.0
 LOOK_SECONDS = 0.02
 AGENTS_MAX = 16
 LONGEST_NAME = f"dev-{AGENTS_MAX}.sock"
-HTTP_PORT, DNS_PORT = 8500, 8600  # as in the examples of the documentation
 
 
 class DemoService(NamedTuple):
@@ -140,8 +139,8 @@ class DevCluster:
         self.sites: Sites | None = None
         self.services: list[tuple[Child, ChildRegistration]] = []
         self.reported: set[int] = set()
-        self.http = _free_address(HTTP_PORT) if http else None
-        self.dns = _free_address(DNS_PORT) if dns else None
+        self.http = DoorPort(HTTP_PORT) if http else None
+        self.dns = DoorPort(DNS_PORT) if dns else None
 
     @property
     def socket(self) -> str:
@@ -155,7 +154,7 @@ class DevCluster:
 
     def variables(self) -> dict[str, str]:
         """Return the variables by which a command finds the cluster."""
-        consul = {} if self.http is None else {"CONSUL_HTTP_ADDR": self.http}
+        consul = {} if self.http is None else {"CONSUL_HTTP_ADDR": self.http.address}
         abroad = {f"DISCO_SOCKET_{it.datacenter.upper()}": it.socket for it in self.abroad}
         return {"DISCO_SOCKET": self.socket, **abroad, **consul}
 
@@ -176,12 +175,13 @@ class DevCluster:
             self.signals,
             STOP_SECONDS,
         )
-        if self.sites is not None:
-            self.sites.close()
+        for ports in (self.sites, self.http, self.dns):
+            if ports is not None:
+                ports.close()
         self.scratch.close()
 
     def start(self) -> None:
-        """Start all processes, and return when each agent lists all agents and services.
+        """Start all processes, and return when all agents and doors list the demo services.
 
         Raises StoppedError at a signal, and DiscoError if an agent ends or does not get ready.
         """
@@ -195,10 +195,10 @@ class DevCluster:
                 self._start_service(service, mesh[service.agent % len(mesh)])
         for agent in self.agents:
             self._until(deadline, agent, functools.partial(self._knows_all, agent))
-        if self.http is not None:
-            self._until(deadline, first, functools.partial(_answers, self.http))
-        if self.dns is not None:
-            self._until(deadline, first, functools.partial(_listens, self.dns))
+        for door, lists in ((self.http, http_lists), (self.dns, dns_lists)):
+            if door is not None:  # it listens before it has heard from its agent
+                for name, count in Counter(it.name for it in SERVICES).items():
+                    self._until(deadline, first, functools.partial(lists, door, name, count))
 
     def reap(self) -> None:
         """Report ended services to their agents, and ended agents on stderr."""
@@ -223,7 +223,7 @@ class DevCluster:
 
     def _start_agents(self, deadline: float) -> None:
         doors = {"--http": self.http, "--dns": self.dns}
-        flags = [word for flag, it in doors.items() if it is not None for word in (flag, it)]
+        flags = [word for flag, it in doors.items() if it for word in (flag, it.address)]
         clusters = {f"dev-{secrets.token_hex(4)}": mesh for mesh in self.meshes}
         for cluster, (first, *_) in clusters.items():
             first.start(cluster, None, self.signals, *(() if first in self.abroad else flags))
@@ -292,43 +292,6 @@ class DevCluster:
             info = self.signals.next(LOOK_SECONDS)
             if info is not None and info.si_signo != signal.SIGCHLD:
                 raise StoppedError(info.si_signo)
-
-
-def _free_address(usual: int) -> str:
-    """Return an address on loopback whose port is free for UDP and TCP: the usual port if it is."""
-    for wanted in itertools.chain([usual], itertools.repeat(0)):
-        with (
-            contextlib.suppress(OSError),
-            socket.socket(type=socket.SOCK_DGRAM) as datagrams,
-            socket.socket() as listener,
-        ):
-            datagrams.bind(("127.0.0.1", wanted))
-            port = datagrams.getsockname()[1]
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind(("127.0.0.1", port))
-            return f"127.0.0.1:{port}"
-    raise AssertionError("unreachable")
-
-
-def _answers(address: str) -> bool:
-    """Return whether the HTTP door of the first agent answers."""
-    from http.client import HTTPConnection, HTTPException
-
-    connection = HTTPConnection(address, timeout=START_SECONDS)
-    try:
-        connection.request("GET", "/v1/services")
-        return connection.getresponse().status == 200
-    except (OSError, HTTPException):
-        return False
-    finally:
-        connection.close()
-
-
-def _listens(address: str) -> bool:
-    """Return whether the DNS door of the first agent listens."""
-    host, _, port = address.rpartition(":")
-    with socket.socket() as connection:
-        return connection.connect_ex((host, int(port))) == 0
 
 
 def _bound(agent: DevAgent) -> str:

@@ -9,17 +9,18 @@ import sys
 import tempfile
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import dns.message
 import dns.query
 import pytest
 
+from discoagent.cli.dev_doors import DoorPort, dns_lists, http_lists
 from discoagent.client import Disco
 from discoagent.testing.scratch import Scratch
-from tests.agent.harness import wait_until
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, ctl, ended, environment, line, remark, started
-from tests.processes import command_line
+from tests.processes import Running, command_line
 
 ASKS = """
 import os, urllib.request
@@ -143,15 +144,28 @@ def test_the_doors(scratch: Path) -> None:
         dig, server, flag, port, name, kind = line(dev).split()
         assert (dig, flag) == ("dig", "-p")
         query = dns.message.make_query(name, kind)
-
-        def found() -> bool:
-            answer = dns.query.udp(query, server[1:], port=int(port), timeout=ANSWER_SECONDS)
-            return bool(answer.answer) and len(answer.answer[0]) == 2
-
-        wait_until(found)
+        answer = dns.query.udp(query, server[1:], port=int(port), timeout=ANSWER_SECONDS)
+        assert [len(it) for it in answer.answer] == [2]
         dev.send_signal(signal.SIGINT)
         assert dev.wait(ANSWER_SECONDS) == 0
     assert list(scratch.iterdir()) == []
+
+
+def test_two_that_start_together_choose_different_ports():
+    with closing(DoorPort(0)) as probe:
+        usual = probe.port
+    with closing(DoorPort(usual)) as first, closing(DoorPort(usual)) as second:
+        assert first.port != second.port
+
+
+@pytest.mark.parametrize(("door", "lists"), [("dns", dns_lists), ("http", http_lists)])
+def test_a_door_that_listens_but_has_not_heard_from_its_agent_is_not_ready(door, lists, tmp_path):
+    with closing(DoorPort(0)) as port:
+        argv = [sys.executable, "-m", f"discoagent.doors.{door}", "--listen", port.address]
+        with Running([*argv, "--socket", str(tmp_path / "absent.sock")]) as running:
+            running.line("waiting for the agent")
+
+            assert not lists(port, "web", 1)
 
 
 def test_kill_9_leaves_no_process() -> None:

@@ -1,0 +1,72 @@
+"""The doors of `dev`: their ports, and whether they answer yet."""
+
+import contextlib
+import itertools
+import json
+import socket
+
+HTTP_PORT, DNS_PORT = 8500, 8600  # as in the examples of the documentation
+ANSWER_SECONDS = 1.0  # after which a door is asked again
+
+
+class DoorPort:
+    """A port on loopback that is free for UDP and TCP: the usual one if it is.
+
+    The door listens only a second or so later. Until `close`, no other `dev` takes the port, and
+    the kernel gives it to no TCP socket that asks for any port.
+    """
+
+    def __init__(self, usual: int) -> None:
+        for wanted in itertools.chain([usual], itertools.repeat(0)):
+            with contextlib.ExitStack() as held, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+                holder = held.enter_context(socket.socket())
+                claim = held.enter_context(socket.socket(socket.AF_UNIX))
+                holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                try:
+                    holder.bind(("127.0.0.1", wanted))
+                    self.port: int = holder.getsockname()[1]
+                    # An abstract name has one owner, and is free again when its process ends.
+                    claim.bind(f"\0discoagent-dev-port-{self.port}")
+                    datagrams.bind(("127.0.0.1", self.port))
+                except OSError:
+                    continue
+                self._held = held.pop_all()
+                return
+
+    @property
+    def address(self) -> str:
+        """The address for the door's `listen`."""
+        return f"127.0.0.1:{self.port}"
+
+    def close(self) -> None:
+        """Release the port."""
+        self._held.close()
+
+
+def http_lists(door: DoorPort, service: str, count: int) -> bool:
+    """Return whether the HTTP door lists so many instances of a service."""
+    from http.client import HTTPConnection, HTTPException
+
+    connection = HTTPConnection(door.address, timeout=ANSWER_SECONDS)
+    try:
+        connection.request("GET", f"/v1/health/service/{service}")
+        answer = connection.getresponse()
+        return answer.status == 200 and len(json.load(answer)) >= count
+    except (OSError, HTTPException):
+        return False
+    finally:
+        connection.close()
+
+
+def dns_lists(door: DoorPort, service: str, count: int) -> bool:
+    """Return whether the DNS door lists so many instances of a service."""
+    import dns.exception
+    import dns.message
+    import dns.query
+
+    query = dns.message.make_query(f"{service}.service.disco.internal", "SRV")
+    try:
+        answer = dns.query.tcp(query, "127.0.0.1", ANSWER_SECONDS, door.port)
+    except (OSError, EOFError, dns.exception.DNSException):
+        return False
+    return sum(map(len, answer.answer)) >= count
