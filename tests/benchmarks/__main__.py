@@ -10,9 +10,12 @@ from types import FrameType
 import click
 
 import discoagent
+from tests.benchmarks import mesh
 from tests.benchmarks.kit import report
+from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 1_800  # for each benchmark, except `soak`
+OPTIONS = {"soak": ("minutes", "seed"), "mesh": ("agents", "factor")}
 
 
 def names() -> list[str]:
@@ -40,21 +43,35 @@ def descriptions() -> str:
 @click.option("--json", "file", type=click.Path(path_type=Path), help="Also write all figures.")
 @click.option("--minutes", type=float, default=2.0, show_default=True, help="Duration of `soak`.")
 @click.option("--seed", type=int, help="Seed of the faults of `soak`.")
+@click.option(
+    "--agents",
+    type=click.IntRange(3, AGENTS_MAX),
+    default=mesh.AGENTS,
+    show_default=True,
+    help="Size of `mesh`.",
+)
+@click.option(
+    "--factor",
+    type=click.FloatRange(1),
+    default=mesh.FACTOR,
+    show_default=True,
+    help="By which `mesh` lengthens every time in [timing].",
+)
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
-def main(
-    wanted: tuple[str, ...], file: Path | None, minutes: float, seed: int | None, runs: int
-) -> None:
+def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: float | None) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""
     for package in (discoagent.__path__[0], Path(__file__).parents[1]):
         compileall.compile_dir(package, quiet=2)  # as an installer does
     signal.signal(signal.SIGALRM, _over)
+    for number in (signal.SIGTERM, signal.SIGHUP):  # so that no agent is left behind
+        signal.signal(number, signal.default_int_handler)
     for name in wanted:
         machine = report.Machine()
         signal.alarm(runs * SECONDS_MAX if name != "soak" else 0)
         first = len(report.figures)
         run = importlib.import_module(f"tests.benchmarks.{name}").main
         for _ in range(runs):
-            run(**({"minutes": minutes, "seed": seed} if name == "soak" else {}))
+            run(**({it: options[it] for it in OPTIONS.get(name, ())}))
         signal.alarm(0)
         if runs > 1:
             report.medians(report.figures[first:])

@@ -21,6 +21,7 @@ from tests.benchmarks import (
     large_services,
     lifetimes,
     memory,
+    mesh,
     overload,
     peers,
     pipelined,
@@ -138,6 +139,17 @@ def test_the_benchmark_of_datacenters(capsys: pytest.CaptureFixture[str]) -> Non
     printed = capsys.readouterr().out
     for figure in ("remote event", "held view", "first query", "a change", "idle poll", "cached"):
         assert figure in printed
+
+
+@pytest.mark.soak
+def test_the_benchmark_of_a_mesh(capsys: pytest.CaptureFixture[str]) -> None:
+    """It waits for `restart_grace`. Its goals are counts, not times."""
+    mesh.main(agents=4, factor=1)
+
+    printed = capsys.readouterr().out
+    for figure in ("[timing] x 1", "all 4 agree", "descriptors", "0 in 3 watches", "3 removals"):
+        assert figure in printed
+    assert "MISSED" not in printed
 
 
 @pytest.mark.doors

@@ -1,7 +1,6 @@
 """A mesh of real agents with a cluster key that share one core, and ways to take it from them."""
 
 import os
-import re
 import signal
 import subprocess
 import threading
@@ -10,47 +9,21 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from discoagent.model.cluster_key import write_new
-from tests.agent.harness import AgentProcess, scratch_directory, start_agent
-from tests.agent.keyed import KEY
+from tests.agent.harness import scratch_directory
+from tests.benchmarks.kit.keyed_mesh import KeyedMesh
 from tests.benchmarks.kit.processes import ran
 
-PORT = 7800
 STARTED_TOGETHER = 2
 HOLD_STEP = 0.002  # seconds between two looks at a process that is held
 HOLD_PAUSE = 0.25  # seconds for which it is stopped at least
 
-_DOWN = re.compile(r"node (\S+): \w+ -> down")
 
-
-class SharedCore:
-    """The agents by name. All but the caller's own threads run on `core`."""
+class SharedCore(KeyedMesh):
+    """All agents run on `core`, and the caller's own threads do not."""
 
     def __init__(self, directory: Path, core: int, stack: ExitStack) -> None:
-        self.agents: dict[str, AgentProcess] = {}
+        super().__init__(directory, stack)
         self.core = core
-        self._directory = directory
-        self._stack = stack
-        self._read: dict[AgentProcess, int] = {}
-        write_new(directory / "key", KEY)
-
-    @property
-    def pids(self) -> list[int]:
-        """The processes of all agents."""
-        return [agent.pid for agent in self.agents.values()]
-
-    def start(self, node: str) -> AgentProcess:
-        """Start an agent, with the first one as its seed, and do not wait for it."""
-        agent = start_agent(
-            self._directory,
-            node,
-            bind=_endpoint(int(node[1:])),
-            join=[_endpoint(0)],
-            arguments=["--key-file", str(self._directory / "key")],
-            ready=False,
-        )
-        self.agents[node] = self._stack.enter_context(agent)
-        return agent
 
     def restart(self, nodes: Sequence[str], number: int = signal.SIGTERM) -> None:
         """Send these agents a signal, and start each again on the core once it has ended."""
@@ -69,15 +42,6 @@ class SharedCore:
                 if list(asker.states().values()).count("alive") < len(self.agents):
                     return False
         return True
-
-    def downs(self) -> list[tuple[str, str]]:
-        """Return (observer, node) of each verdict `down` since the last call."""
-        found = []
-        for agent in self.agents.values():
-            lines = agent.lines[self._read.get(agent, 0) :]
-            self._read[agent] = self._read.get(agent, 0) + len(lines)
-            found += [(agent.node, match[1]) for match in map(_DOWN.search, lines) if match]
-        return found
 
     @contextmanager
     def busy_loops(self, count: int) -> Iterator[None]:
@@ -136,11 +100,6 @@ def held(pid: int, share: float) -> Iterator[None]:
     finally:
         released.set()
         holder.join()
-
-
-def _endpoint(number: int) -> str:
-    """Return an endpoint of its own, whose port no connection takes while its agent restarts."""
-    return f"127.{200 + os.getpid() % 50}.{os.getpid() // 50 % 256}.{number + 1}:{PORT}"
 
 
 def _move(pids: Iterable[int], cores: set[int]) -> None:
