@@ -6,6 +6,9 @@ pending until it passes for the first time, because a warning would count as usa
 for the worse adds one to a *penalty*, which halves with time. Above `HOLD` the check is *flapping*:
 its state can get worse, but not better, until the penalty is below `RELEASE`. So a service that
 fails again and again causes a few events and then none.
+
+A `ttl` check never flaps. Its interval is a deadline, which does not say when the next report could
+end a hold, so each report counts at once, as in Consul.
 """
 
 import os
@@ -122,14 +125,19 @@ class Health:
         self._penalty_at = now
 
     def take(self, outcome: CheckOutcome, now: float, took: float = 0.0) -> bool:
-        """Process an outcome; return whether `state` has changed, or has got its first reason."""
+        """Process an outcome; return whether the entry of the check must be updated."""
         self.output, self.at, self.took = shown(outcome.output), now, took
         if outcome.state == UNKNOWN:
             return False
         self.failures = self.failures + 1 if outcome.state == CRITICAL else 0
         before = self.state
         worse = self._find(outcome.state)
-        if worse:
+        is_reported = self.check.kind == "ttl"
+        # Agents up to 0.4.0 have stored holds of `ttl` checks.
+        released = is_reported and self.flapping
+        if is_reported:
+            self.flapping, self._penalty = False, 0.0
+        elif worse:
             self._penalty = min(self.penalty(now) + 1, PENALTY_MAX)
             self._penalty_at = now
         if self._penalty and self.penalty(now) < RELEASE:
@@ -139,7 +147,7 @@ class Health:
         if not self.flapping or RANK[self.found] > RANK[self.state]:
             self.state = self.found
         confirmed = self.reason == NO_RESULT and outcome.state == before
-        if self.state == before and not confirmed:
+        if self.state == before and not (confirmed or released):
             return False
         self.reason = "" if self.state == PASSING else self._explain(outcome)
         return True

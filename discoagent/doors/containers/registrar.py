@@ -5,7 +5,7 @@ No other is changed or replaced, so the doors of two engines can share an agent.
 
 Each condition of the container has a check with an id of its own, which begins in the right state.
 Reports to one check would not do: none leads to `pending`, or from there to `critical`. And after
-four pauses that check would count as flapping, for many times its long interval.
+four pauses an agent up to 0.4.0 would hold that check as flapping, for days.
 """
 
 import time

@@ -1,5 +1,6 @@
 """The state that follows from outcomes, on a virtual clock."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -145,6 +146,22 @@ def test_flapping_outlives_a_restart() -> None:
     assert not health.take(CheckOutcome(P), 6.0)
     assert health.flapping
     assert health.take(CheckOutcome(P), 6.0 + 2 * HALF_LIFE)
+
+
+def test_each_report_to_a_ttl_check_counts_at_once():
+    health = Health(Check.ttl("24h"), P, flapping=False, now=0.0)
+
+    for state in (W, C, P) * 10:
+        assert health.take(CheckOutcome(state), 1.0)
+        assert (health.state, health.flapping, health.penalty(1.0)) == (state, False, 0)
+
+
+@pytest.mark.parametrize("state", [P, W, C])
+def test_any_report_ends_the_stored_hold_of_a_ttl_check(state):
+    health = Health(Check.ttl("24h"), C, flapping=True, now=0.0)
+
+    assert health.take(CheckOutcome(state), 1.0)
+    assert (health.state, health.flapping) == (state, False)
 
 
 def test_output_is_cut_and_escaped() -> None:
