@@ -153,6 +153,17 @@ def unpack_owner(raw: bytes) -> Owner:
     return Owner(uid, pid, exe, unit)
 
 
+@lru_cache(maxsize=1024)
+def file_owner(uid: int) -> bytes:
+    """Pack the owner of an instance from a service file. No client can get this identity."""
+    return pack_owner(Owner(uid), None, ("file", uid))
+
+
+def is_of_a_file(owner: bytes) -> bool:
+    """Return whether a packed owner is that of an instance from a service file."""
+    return owner.startswith(file_owner(unpack_owner(owner).uid)[:OWNER_IDENTITY_BYTES])
+
+
 def pack_actor(owner: Owner) -> bytes:
     """Pack the actor of a change."""
     raw: bytes = msgpack.packb([owner.uid, owner.pid, owner.exe, owner.unit])

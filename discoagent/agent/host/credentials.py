@@ -21,7 +21,6 @@ from discoagent.model.instance import Owner, pack_actor, pack_owner, unpack_owne
 from discoagent.syscalls import peer_credentials
 
 _is_unit = re.compile(r"_?[^/]+\.(?:service|scope|socket|mount|swap)").fullmatch
-FILE = "file"  # the kind of owner for service files, which no client has
 
 NOBODY = 65_534  # the kernel's own number for users that a namespace does not know
 
@@ -176,11 +175,6 @@ def with_owner(packed: bytes, owner: Owner) -> bytes:
 def user_owner(kind: str, owner: Owner) -> bytes:
     """Pack the owner of a lease or a static entry: the same uid is the same owner."""
     return pack_owner(owner, None, (kind, owner.uid))
-
-
-def is_of_a_file(owner: bytes) -> bool:
-    """Return whether a packed owner is that of an instance from a service file."""
-    return same_identity(owner, user_owner(FILE, Owner(unpack_owner(owner).uid)))
 
 
 def process_of(owner: bytes) -> tuple[int, int] | None:

@@ -11,7 +11,7 @@ from discoagent.api import check_rules
 from discoagent.core.entry import Entry
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
-from discoagent.model.instance import unpack_owner
+from discoagent.model.instance import is_of_a_file, unpack_owner
 from discoagent.system.extras import missing
 
 PORT_INTERVAL_MS = 250  # interval of checks whether the process listens
@@ -48,7 +48,7 @@ class Admission:
 
         The HTTP door does so for the owner of an instance from a file, which cannot be its own.
         """
-        return credentials.is_of_a_file(entry.owner) and self._privileges.is_maintainer(asker)
+        return is_of_a_file(entry.owner) and self._privileges.is_maintainer(asker)
 
     @property
     def restricts(self) -> bool:

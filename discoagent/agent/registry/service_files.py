@@ -22,7 +22,7 @@ from discoagent.agent.registry.service_reader import read_all
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.core.limits import NODE_CHECKS_MAX
 from discoagent.errors import Conflict, DiscoError
-from discoagent.model.instance import Json, Lifetime, Owner, unpack_owner
+from discoagent.model.instance import Json, Lifetime, file_owner, is_of_a_file, unpack_owner
 
 TURN = 0.02  # seconds for the changes of a reload before other work gets a turn
 
@@ -181,14 +181,14 @@ class ServiceFiles:
     def _make(self, key: Key, service: Service, actor: bytes, *, dry_run: bool) -> str | None:
         """Register or change one instance; return the change."""
         before = self._entries.get(key)
-        if before is not None and not credentials.is_of_a_file(before.owner):
+        if before is not None and not is_of_a_file(before.owner):
             if self._entries.owner_is_running(before):
                 owner = credentials.describe(unpack_owner(before.owner))
                 raise Conflict(f"id: {key[1]}/{key[2]} is registered by {owner}", field="id")
             if not dry_run:
                 self._entries.make_way(before)
             before = None
-        owner_bytes = credentials.user_owner(credentials.FILE, Owner(service.uid(self._uid)))
+        owner_bytes = file_owner(service.uid(self._uid))
         ownership = Ownership(actor, owner_bytes, Lifetime("static"))
         change = self._instances.declare(service.call, key, ownership, before, dry_run=dry_run)
         if not dry_run:
@@ -205,7 +205,7 @@ class ServiceFiles:
             return
         for key in [entry.key for entry in self._entries.services()]:
             entry = self._entries.get(key)
-            gone = entry is not None and key not in wanted and credentials.is_of_a_file(entry.owner)
+            gone = entry is not None and key not in wanted and is_of_a_file(entry.owner)
             if gone and bad:
                 origin = self._origins.get(key)
                 gone = origin is not None and origin not in bad

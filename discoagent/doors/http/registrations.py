@@ -289,10 +289,13 @@ def refuse_commands(checks: Iterable[Check]) -> None:
 
 def sees_output(request: web.BaseRequest, instance: Instance | None) -> bool:
     """Return whether a request may read the output of an instance's checks; None: the node's."""
-    if _is_a_check(request):
-        return False
     owner = ROOT if instance is None else owner_of(instance)
-    return _user_of(request) in {owner, ROOT, f"http/{os.geteuid()}"}
+    return asker_of(request) in {owner, ROOT, f"http/{os.geteuid()}"}
+
+
+def asker_of(request: web.BaseRequest) -> str | None:
+    """Return the user who reads, as `meta.via` has it; None if it is unknown, as for a check."""
+    return None if _is_a_check(request) else _user_of(request)
 
 
 def _is_a_check(request: web.BaseRequest) -> bool:

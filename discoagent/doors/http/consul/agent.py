@@ -4,12 +4,12 @@ import hashlib
 import time
 from contextlib import suppress
 from functools import partial
-from operator import itemgetter
+from itertools import chain
 
 from aiohttp import web
 
 from discoagent import __version__
-from discoagent.consul.names import VIA, service_name, shown_name
+from discoagent.consul.names import service_name, shown_name
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, array, dump, in_turns
 from discoagent.doors.http.consul import blocking, checks, shapes
@@ -17,7 +17,8 @@ from discoagent.doors.http.consul.blocking import Answer, Read
 from discoagent.doors.http.consul.lists import by_key, named, row_filter, service_of
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.own_index import OwnIndex
-from discoagent.doors.http.registrations import owner_of, sees_output
+from discoagent.doors.http.consul.shared_ids import meant, meant_last
+from discoagent.doors.http.registrations import asker_of, owner_of, sees_output
 from discoagent.errors import DiscoError, NoInstance, shorten
 from discoagent.model.instance import Instance, Json, Member
 
@@ -79,16 +80,17 @@ class Agent:
             }
         )
 
-    async def _services(self, _: web.Request, query: Query) -> Answer:
+    async def _services(self, request: web.Request, query: Query) -> Answer:
         fits = row_filter(query, shapes.SERVICE)
-        found = (service_of(self._follower, it) for it in await self._own())
+        own = await meant_last(asker_of(request), self._follower.own())
+        found = (service_of(self._follower, it) for it in own)
         return Answer(self._follower.index, await by_key("ID", found, fits) + b"\n")
 
     async def _service(self, request: web.Request, query: Query) -> Answer:
         wanted, known = named(request, "service ID"), query.one("hash")
         end = time.monotonic() + blocking.longest(query)
         while True:
-            found = self._by_id(wanted)
+            found = self._by_id(request, wanted)
             if found is None:
                 raise NoInstance(f"unknown service ID: {shorten(wanted)}")
             digest = hashlib.sha256(dump(shapes.service_json(found, 0))).hexdigest()[:16]
@@ -103,15 +105,18 @@ class Agent:
 
     async def _checks(self, request: web.Request, query: Query) -> Answer:
         fits = row_filter(query, shapes.CHECK)
-        found, readable = self._node_checks(), dict[str, bool]()
-        if found and not self._follower.stale_ms and sees_output(request, None):
+        asker, readable = asker_of(request), dict[str, bool]()
+        of_node, of_asker, of_others = self._node_checks(), list[Json](), list[Json]()
+        if of_node and not self._follower.stale_ms and sees_output(request, None):
             with suppress(DiscoError):
                 held = await self._follower.disco.node_checks()
-                found += checks.of_node(self._follower.node, held, None)  # these replace the others
-        async for it in in_turns(await self._own()):
+                of_node += checks.of_node(self._follower.node, held, None)  # with their output
+        async for it in in_turns(await meant_last(asker, self._follower.own())):
             if (owner := owner_of(it)) not in readable:
                 readable[owner] = sees_output(request, it)
-            found += checks.of_service(await self._with_output(it) if readable[owner] else it)
+            rows = checks.of_service(await self._with_output(it) if readable[owner] else it)
+            (of_asker if owner == asker else of_others).extend(rows)
+        found = chain(of_others, of_node, of_asker)  # the last one with an id counts
         return Answer(self._follower.index, await by_key("CheckID", found, fits) + b"\n")
 
     async def _with_output(self, instance: Instance) -> Instance:
@@ -125,7 +130,7 @@ class Agent:
 
     async def _health_by_id(self, request: web.Request, query: Query) -> Answer:
         wanted = named(request, "service ID")
-        found = self._by_id(wanted)
+        found = self._by_id(request, wanted)
         if found is None:
             nothing = {"AggregatedStatus": shapes.CRITICAL, "Service": None, "Checks": None}
             return self._health(request, query, nothing, None)
@@ -178,12 +183,7 @@ class Agent:
         member = self._member()
         return [] if member is None else checks.of_node(member.node, member.checks, member.maint)
 
-    def _by_id(self, wanted: str) -> Instance | None:
-        """Return the instance that `agent/services` shows under an id."""
+    def _by_id(self, request: web.Request, wanted: str) -> Instance | None:
+        """Return the instance that `agent/services` shows to this asker under an id."""
         found = self._index.with_service_id(wanted)
-        return max(reversed(found), key=lambda it: VIA in it.meta, default=None)
-
-    async def _own(self) -> list[Instance]:
-        """Return this node's instances; those from HTTP last, so that they keep a shared id."""
-        found = [(VIA in it.meta, it) async for it in in_turns(self._follower.own())]
-        return [it for _, it in sorted(found, key=itemgetter(0))]
+        return meant(asker_of(request) if len(found) > 1 else None, found)

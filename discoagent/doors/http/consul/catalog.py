@@ -19,6 +19,7 @@ from discoagent.doors.http.consul.lists import (
 )
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.service_list import ServiceList
+from discoagent.doors.http.consul.shared_ids import meant_last
 from discoagent.doors.http.consul.source import Source
 from discoagent.model.instance import Instance, Json
 
@@ -109,7 +110,9 @@ class Catalog:
                 index, dump({"Node": None, "Services": None} if as_list else None) + b"\n"
             )
         node = dump(self._nodes.by_name[name])
-        rows = (service_of(self._source, it) for it in self._source.of_node(name))
+        found = self._source.of_node(name)
+        found = found if as_list else await meant_last(None, found)
+        rows = (service_of(self._source, it) for it in found)
         services = array(await encoded(rows, fits)) if as_list else await by_key("ID", rows, fits)
         return Answer(index, b'{"Node":%b,"Services":%b}\n' % (node, services))
 

@@ -1,7 +1,7 @@
 """The routes that write: services, checks, maintenance, reload.
 
 In Consul an id is unique on its agent. Here that holds for each user, so that no user's
-registration ends another's.
+registration ends another's. `shared_ids.py` decides which instance an id means.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -20,13 +20,13 @@ from discoagent.doors.http.body import body_of
 from discoagent.doors.http.consul import released
 from discoagent.doors.http.consul.checks import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from discoagent.doors.http.consul.own_index import OwnIndex
+from discoagent.doors.http.consul.shared_ids import Claim, claim, meant
 from discoagent.doors.http.refusals import without_excerpts
 from discoagent.doors.http.registrations import (
     Change,
     Registrar,
     check_root,
     is_registered_by,
-    owner_of,
 )
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model.instance import Instance
@@ -135,7 +135,7 @@ class Writes:
         await self._registrar.deregister(requester, found.service, found.id)
 
     def _service(self, requester: str, service_id: str) -> Instance:
-        found = _meant(requester, self._index.with_service_id(service_id))
+        found = meant(requester, self._index.with_service_id(service_id))
         if found is None:
             raise NoInstance(
                 f"Unknown service ID {shorten(service_id)}: it must be an id, not a name"
@@ -156,7 +156,7 @@ class Writes:
         add, key = partial(self._disco.add_check, check=check), None
         if service_id is None:
             await self._registrar.change_node(requester, NODE_CHECK, partial(add, None))
-        elif found := _meant(requester, self._index.with_service_id(service_id)):
+        elif found := meant(requester, self._index.with_service_id(service_id)):
             await self._change(requester, found, add)
             key = found.service, found.id
         else:
@@ -180,7 +180,7 @@ class Writes:
             return
         if given.startswith(SERVICE_MAINTENANCE):
             same = self._index.with_service_id(given.removeprefix(SERVICE_MAINTENANCE))
-            if found := _meant(requester, same):
+            if found := meant(requester, same):
                 await self._set_maintenance(requester, found, on=False)
             return
         check_id = names.check_id(given)
@@ -223,10 +223,11 @@ class Writes:
 
     async def _holder(self, requester: str, check_id: str) -> Instance | None:
         """Return the instance that has a check, or None for the node. Raises NoInstance."""
-        found = _meant(requester, self._index.with_check_id(check_id))
-        if found is not None and owner_of(found) == requester:
+        found = meant(requester, self._index.with_check_id(check_id))
+        its_claim = Claim.OTHER if found is None else claim(requester, found)
+        if its_claim <= Claim.OWN:
             return found
-        if not self._node_has(check_id) and found is None:
+        if its_claim is Claim.OTHER and not self._node_has(check_id):
             await self._follower.refresh_own_member()  # another program may have just added it
         if self._node_has(check_id):
             return None
@@ -267,15 +268,6 @@ class Writes:
         check_root(requester, "a reload changes the whole node")
         if problems := (await self._disco.reload())["problems"]:
             raise DiscoError("\n".join(f"{it['file']}: {it['message']}" for it in problems))
-
-
-def _meant(requester: str, instances: Iterable[Instance]) -> Instance | None:
-    """Return the instance that a user means among those with the same id: rather its own."""
-    return min(
-        instances,
-        key=lambda it: (owner_of(it) != requester, names.VIA not in it.meta),
-        default=None,
-    )
 
 
 def _has(instance: Instance, check_id: str) -> bool:

@@ -1,0 +1,50 @@
+"""Which instance an id means if several have it: here an id is unique only for each user.
+
+It means the asker's own instance, else that of root or of a service file, and only then another
+user's. The same holds for the ids of checks, where those of the node come after the asker's own.
+"""
+
+from collections.abc import Iterable, Sequence
+from enum import IntEnum
+from functools import partial
+from operator import itemgetter
+
+from discoagent.doors.http.answers import in_turns
+from discoagent.doors.http.registrations import ROOT, is_registered_by, owner_of
+from discoagent.model.instance import Instance, is_of_a_file, row_of
+
+
+class Claim(IntEnum):
+    """The claim of an instance to an id. The lowest one wins."""
+
+    OWN_BY_DOOR = 0
+    OWN = 1
+    ROOT = 2
+    FILE = 3  # after root, because the user of a file's instance can change its ids
+    OTHER = 4
+
+
+def claim(asker: str | None, instance: Instance) -> Claim:
+    """Return the claim of an instance for the user who asks; None: an unknown one."""
+    owner = owner_of(instance)
+    if owner == asker:
+        return Claim.OWN_BY_DOOR if is_registered_by(instance, owner) else Claim.OWN
+    if owner == ROOT:
+        return Claim.ROOT
+    return Claim.FILE if is_of_a_file(row_of(instance)[4]) else Claim.OTHER
+
+
+def meant(asker: str | None, instances: Sequence[Instance]) -> Instance | None:
+    """Return the instance that a user means among those with one id."""
+    return min(instances, key=partial(_rank, asker), default=None)
+
+
+async def meant_last(asker: str | None, instances: Iterable[Instance]) -> list[Instance]:
+    """Sort instances so that, of those with one id, the one that a user means is the last."""
+    ranked = [(_rank(asker, it), it) async for it in in_turns(instances)]
+    return [it for _, it in sorted(ranked, key=itemgetter(0), reverse=True)]
+
+
+def _rank(asker: str | None, instance: Instance) -> tuple[Claim, str, str, str]:
+    """Among equal claims the oldest instance keeps the id."""
+    return claim(asker, instance), instance.registered_at, instance.service, instance.id
