@@ -50,11 +50,12 @@ def test_an_invalid_policy(text: str, said: str, tmp_path: Path) -> None:
 
 def test_a_registration_compiles_no_pattern(monkeypatch):
     """Thousands of them would stall the event loop for seconds."""
-    table = {"literal-name": ["root"], "uncommon-*": ["root"], "uncommon?": ["root"]}
+    table = {"literal-name": ["root"], "Uncommon-*": ["root"], "uncommon?": ["root"]}
     rules = policy.Policy(register=policy.grants(table))
     monkeypatch.delattr(fnmatch, "translate")
 
     assert rules.grant("uncommon1") == ("uncommon?", ("root",))
+    assert list(rules.further_grants("a.uncommon-1")) == [("Uncommon-1", "Uncommon-*", ("root",))]
 
 
 def test_too_many_patterns_with_wildcards():

@@ -4,11 +4,11 @@ Root and the agent's own user may do everything. If permissions depend on names 
 yet, each method raises NamesUnknownError.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.user_names import UserNames
-from discoagent.config.policy import EVERYBODY, Policy
+from discoagent.config.policy import EVERYBODY, Policy, srv_service
 from discoagent.errors import Refused
 from discoagent.model.instance import unpack_owner
 
@@ -50,18 +50,49 @@ class Privileges:
                 kind="permission",
             )
 
-    def check_register(self, asker: ClientCredentials, service: str) -> None:
-        """Raise Refused unless the client may register a service with this name."""
-        grant = self.policy.grant(service)
-        if grant is not None and not self._may(asker, grant[1]):
-            glob, names = grant
-            whose = f"is for {', '.join(names)}" if names else "is for root only"
+    def check_register(self, asker: ClientCredentials, service: str, *, held: bool = False) -> None:
+        """Raise Refused unless the client may register a service with this name.
+
+        `held`: it repeats the registration of an instance that it has, maybe from an agent up to
+        0.4.0. A refusal for the spelling would make its library give that instance up.
+        """
+        why = self.refusal(asker, service)
+        if why is None and not held:
+            why = self.further_refusal(asker, service)
+        if why is not None:
             raise Refused(
-                f"service: {service} may not be registered by uid {asker.uid}: by this node's "
-                f"policy {glob!r} {whose}",
+                f"service: {service} may not be registered by uid {asker.uid}: {why}",
                 kind="policy",
                 field="service",
             )
+
+    def check_tags(self, asker: ClientCredentials, service: str, tags: Iterable[str]) -> None:
+        """Raise Refused if a tag poses as a refused service, as `_db` of `_tcp` does in DNS."""
+        for tag in tags:
+            name = srv_service(f"{tag}.{service}")
+            if name is not None and (why := self.further_refusal(asker, name)):
+                raise Refused(
+                    f"tags: uid {asker.uid} may not give {service} the tag {tag}: {why}",
+                    kind="policy",
+                    field="tags",
+                )
+
+    def refusal(self, asker: ClientCredentials, service: str) -> str | None:
+        """Return why the first pattern that matches a name refuses it to the client, if it does."""
+        grant = self.policy.grant(service)
+        return None if grant is None or self._may(asker, grant[1]) else _reserved(*grant)
+
+    def further_refusal(self, asker: ClientCredentials, service: str) -> str | None:
+        """Return why a name would get the client into the answers for one that it is refused."""
+        if self._may(asker, self.policy.listed(service)):
+            return None
+        for name, glob, users in self.policy.further_grants(service):
+            if not self._may(asker, users):
+                return (
+                    f"the doors can take it for {name}, and {_reserved(glob, users)}; "
+                    "a name that `register` has letter for letter keeps its own users"
+                )
+        return None
 
     def sees_output(self, asker: ClientCredentials, owner: bytes) -> bool:
         """Return whether the client may see the output of this owner's checks (maybe secrets)."""
@@ -75,3 +106,7 @@ class Privileges:
         if self.is_trusted(asker.uid) or EVERYBODY in names:
             return True
         return bool(names) and not self._names.of(asker).isdisjoint(names)
+
+
+def _reserved(glob: str, users: Sequence[str]) -> str:
+    return f"by this node's policy {glob!r} is for {', '.join(users) or 'root only'}"

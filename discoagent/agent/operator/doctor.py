@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from discoagent import __version__
 from discoagent.agent.driver import Driver
+from discoagent.agent.host.access import Privileges
 from discoagent.agent.operator.diagnosis import diagnose
 from discoagent.agent.operator.doors import examine_doors
 from discoagent.agent.operator.findings import (
@@ -18,6 +19,7 @@ from discoagent.agent.operator.findings import (
     StateFacts,
 )
 from discoagent.agent.operator.inbound import never_connected
+from discoagent.agent.operator.refused_names import examine_names
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.registry.service_files import ServiceFiles
 from discoagent.config.config import DoorPlace
@@ -48,6 +50,7 @@ class Doctor:
     def __init__(
         self,
         *,
+        privileges: Privileges,
         driver: Driver,
         status: AgentStatus,
         store: Store,
@@ -64,6 +67,7 @@ class Doctor:
         `datacenters` examines the gateways. `bad_paths` returns the peers behind a wrong MTU.
         `next_start` examines whether the agent would start again.
         """
+        self._privileges = privileges
         self._driver = driver
         self._replica = driver.replica
         self._status = status
@@ -96,12 +100,13 @@ class Doctor:
         # First, or these connections would look like those of a peer at an unknown address.
         advertised, publisher = await _both_ports(self._replica.endpoint, limit)
         alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
-        peers, missed, doors, gateways, restart = await asyncio.gather(
+        peers, missed, doors, gateways, restart, refused = await asyncio.gather(
             asyncio.gather(*(self._peer(view, limit) for view in views[:PEERS_MAX])),
             never_connected(alive, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
             self._datacenters(),
             self._next_start(),
+            examine_names(self._privileges, self._replica.own),
         )
         found = diagnose(
             Facts(
@@ -136,7 +141,7 @@ class Doctor:
                 troubles=tuple(troubles.current()),
             )
         )
-        return [*found, *restart, *gateways, *doors]
+        return [*found, *refused, *restart, *gateways, *doors]
 
     async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
         answer, (router, publisher) = await asyncio.gather(

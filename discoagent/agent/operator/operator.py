@@ -52,6 +52,7 @@ class Operator:
         self._examined: list[Caller] = []  # they wait for the examination in progress
         self.monitors = LogStreams(loop=loop, send=send_here, listen=logs.listen)
         self.doctor = Doctor(
+            privileges=privileges,
             driver=driver,
             status=status,
             store=store,

@@ -1,17 +1,20 @@
 """Admission: further conditions for a registration, besides the owner of the process."""
 
+from collections.abc import Iterable
+
 from discoagent.agent.health.exec_check import may_run_as
 from discoagent.agent.health.port_check import Look
 from discoagent.agent.host import capabilities, credentials
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RegisterCall
+from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Ownership
 from discoagent.api import check_rules
 from discoagent.core.entry import Entry
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
-from discoagent.model.instance import is_of_a_file, unpack_owner
+from discoagent.model.instance import Body, is_of_a_file, unpack_owner
 from discoagent.system.extras import missing
 
 PORT_INTERVAL_MS = 250  # interval of checks whether the process listens
@@ -25,10 +28,21 @@ class Admission:
         self._uid = uid
         self._privileges = privileges
 
-    def admit(self, call: RegisterCall, ownership: Ownership, asker: ClientCredentials) -> None:
-        """Raise an exception if a registration is not permitted. Its port is checked later."""
+    def admit(
+        self,
+        call: RegisterCall,
+        ownership: Ownership,
+        asker: ClientCredentials,
+        before: Entry | None = None,
+    ) -> None:
+        """Raise an exception if a registration is not permitted. Its port is checked later.
+
+        `before` is the present entry with its id.
+        """
         check_rules.together(call.checks, "checks")
-        self._privileges.check_register(asker, call.service)
+        is_held = before is not None and ownership.owns(before)
+        self._privileges.check_register(asker, call.service, held=is_held)
+        self.check_tags(asker, call.service, call.tags, before if is_held else None)
         self.check_checks(
             call.checks, unpack_owner(ownership.owner).uid, call.port, here=ownership.here
         )
@@ -42,6 +56,14 @@ class Admission:
                 "to find its ports",
                 field="verify",
             )
+
+    def check_tags(
+        self, asker: ClientCredentials, service: str, tags: Iterable[str], before: Entry | None
+    ) -> None:
+        """Raise Refused if the policy forbids a tag that the instance did not have `before`."""
+        if self._privileges.policy.register:
+            had = () if before is None else Body.unpack(body_of(before)).tags
+            self._privileges.check_tags(asker, service, (it for it in tags if it not in had))
 
     def relays_reports(self, asker: ClientCredentials, entry: Entry) -> bool:
         """Return whether the client may report to the `ttl` checks of another user's instance.

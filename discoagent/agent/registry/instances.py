@@ -160,7 +160,7 @@ class Instances:
         before = self._entries.get(key)
         if before is not None and (call.keep_checks or call.ref):
             call = call._replace(checks=self._wanted_checks(call, before, ownership))
-        self._admission.admit(call, ownership, asker)
+        self._admission.admit(call, ownership, asker, before)
         restated = call.ref if call.ref and call.ref[0] != self._entries.incarnation else None
         if restated and deregistered(key, restated) in self._entries.tombstones:
             raise _ended(key, "deregistered")
@@ -446,6 +446,7 @@ class Instances:
             tags=_changed_tags(held.tags, call),
             meta=_changed_meta(held.meta, call),
         )
+        self._admission.check_tags(asker, entry.name, changed.tags, entry)
         private = self._entries.private.get(entry.key)
         if call.checks is not KEEP:
             private = private_of(call.checks)

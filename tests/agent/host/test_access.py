@@ -12,11 +12,12 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import NamesUnknownError, UserNames
 from discoagent.agent.local_api.operations import RegisterCall
+from discoagent.agent.operator.refused_names import examine_names
 from discoagent.api.rules import LifetimeRequest
-from discoagent.config.policy import Policy
+from discoagent.config.policy import Policy, grants
 from discoagent.errors import DiscoError, Refused
 from tests.agent.harness import Raw, scratch_directory, start_agent
-from tests.agent.local_world import STRANGER, World, in_world, refusal
+from tests.agent.local_world import ROOT, STRANGER, World, in_world, refusal
 from tests.agent.users import as_user
 
 ALICE = ClientCredentials(1_001, 100, 0)
@@ -93,11 +94,77 @@ def test_the_first_glob_that_fits_decides() -> None:
     assert {service for (uid, service), may in decided.items() if uid == 1_002 and may} == {
         "db12",
         "all",
-        "WEB-1",
     }
     assert all(may for (uid, _), may in decided.items() if uid in (0, 99))
     # The kernel reports its group.
     assert may_register(policy, ClientCredentials(1_002, 100, 0), "queue")
+
+
+DB = {"db": ["root"]}
+
+
+@pytest.mark.parametrize(
+    ("table", "refused", "permitted"),
+    [
+        (
+            DB,
+            "db DB Db primary.db a.b.DB _db._tcp _DB._primary env_prod.db-0123456789ab",
+            "db2 db.eu mydb db-0123456789ab a.db-0123456789ab _db",
+        ),
+        (DB | {"*": ["*"]}, "DB primary.db", "web web.eu"),
+        ({"*": ["*"]} | DB, "", "db DB primary.db"),
+        ({"DB*": []}, "db1 x.Db-2", "xdb"),
+        ({"db[0-9]": [], "x[!a]": []}, "DB1 a.dB2 a.xA", "dbx"),
+        ({"web*": ["alice"], "*": []}, "WEB1 eu.web eu", "web.eu web1"),
+        (DB | {"DB": ["alice"], "backup.db": ["@staff"]}, "Db x.DB x.backup.db", "DB backup.db"),
+        ({"*.db": ["*"], "b.db": ["bob"]} | DB, "a.db b.db", "web"),
+        ({"D*": ["alice"], "db*": []}, "DB1 x.DB1", "Dx"),
+        ({"d*": ["alice"], "DB": []}, "db", "db1"),
+        ({"Web-Dev*": ["*"], "*-test": ["*"], "Web*": []}, "web1", "Web-Dev1 x.Web-Dev Web-test"),
+    ],
+)
+def test_no_other_spelling_passes_the_policy(table, refused, permitted):
+    policy = Policy(register=grants(table))
+    names = f"{refused} {permitted}".split()
+
+    assert [it for it in names if may_register(policy, ALICE, it)] == permitted.split()
+    assert may_register(policy, ROOT, "primary.db")
+
+
+def test_an_instance_that_the_policy_now_refuses_stays_and_is_named():
+    async def story(world):
+        bob = ClientCredentials(1_002, 1_002, 0)
+        for asker, service in ((bob, "DB"), (bob, "db"), (bob, "web"), (ALICE, "x.db")):
+            world.ask("register", asker, service=service, lifetime=["static"])
+        world.privileges.policy = Policy(register=grants({"db": ["@staff"]}))
+
+        findings = await examine_names(world.privileges, world.replica.own)
+        assert [it.text.partition(",")[0] for it in findings] == [
+            "uid 1002 has DB/DB",
+            "uid 1002 has db/db",
+        ]
+        assert not await permitted(lambda: world.privileges.check_register(bob, "DB"))
+        assert world.ask("register", bob, service="DB", lifetime=["static"]).id == "DB"
+        error = refusal(world, "register", bob, service="DB", id="new", lifetime=["static"])
+        assert error.kind == "policy"
+        assert "for db, and by this node's policy 'db' is for @staff" in error.message
+        assert "letter for letter keeps its own users" in error.message
+
+    in_world(story)
+
+
+def test_no_tag_poses_as_a_refused_service():
+    """DNS can read `_db._tcp` as the tag `_db` of the service `_tcp`."""
+
+    async def story(world):
+        world.privileges.policy = Policy(register=grants({"db": []}))
+        what = {"service": "_tcp", "lifetime": ["static"]}
+
+        assert refusal(world, "register", STRANGER, **what, tags=["_DB"]).kind == "policy"
+        world.ask("register", STRANGER, **what, tags=["db", "_web"])
+        assert refusal(world, "update", STRANGER, id="_tcp", tag=["_db"]).kind == "policy"
+
+    in_world(story)
 
 
 def test_operators() -> None:
