@@ -15,6 +15,7 @@ them.
 Faults drop frames in the switch: no RST, no FIN, no ICMP, no change of carrier.
 """
 
+import ctypes
 import functools
 import itertools
 import shutil
@@ -28,6 +29,7 @@ from typing import Any, Self
 ROOT = Path(__file__).resolve().parents[2]
 RELAY = Path(__file__).with_name("relay.py")
 SWITCH = 0  # the number of the namespace that the switch is in
+CLONE_NEWNET = 0x40000000
 PACKAGE_OF = {
     "ip": "iproute2",
     "nft": "nftables",
@@ -195,6 +197,12 @@ class NetLab:
             timeout=30,
         )
         return done.stdout
+
+    def enter(self, host: int) -> None:
+        """Move the calling thread into the host's network, for good; other threads stay."""
+        with Path(f"/proc/{self._holders[host].pid}/ns/net").open("rb") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), f"cannot enter the network of host {host}")
 
     def path(self, host: int, path: str) -> str:
         """Return where the machine sees a path of the host's private directories."""
