@@ -57,19 +57,22 @@ def read_request(message: str | bytes) -> Request:
 
 def _parse(text: str) -> Any:
     try:
-        value = json.loads(text, parse_constant=_refuse_constant)
+        value = _load(text)
     except ValueError:
         raise SocketError(INVALID_DATA, "a frame must be JSON") from None
     except RecursionError:
         pass
     else:
-        if not _too_deep(value):
+        if text.count("[") + text.count("{") <= FRAME_DEPTH_MAX or not _too_deep(value):
             return value
     raise SocketError(INVALID_DATA, f"a frame must be nested at most {FRAME_DEPTH_MAX} deep")
 
 
 def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(name)
+
+
+_load = json.JSONDecoder(parse_constant=_refuse_constant).decode
 
 
 def _too_deep(value: object) -> bool:

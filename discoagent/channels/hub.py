@@ -52,6 +52,8 @@ class Hub:
     def __init__(self, disco: AsyncDisco, faults: Faults | None = None) -> None:
         """`faults`: for a server that has several hubs, at once or in turn."""
         self.disco = disco
+        # With `require=False`, the client returns a handle before the agent has the meta.
+        self.has_drafts = not disco._pool.require  # noqa: SLF001 - not for the users of the library
         self.faults = faults or Faults()
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
         self.turns = Turns()

@@ -50,7 +50,8 @@ class Metas:
                 return
         track = await self._call(lambda: self._hub.disco.track(self._topic, key, meta))
         try:
-            await _confirmed(track)
+            if self._hub.has_drafts:  # a handle keeps what `ref` has unpacked
+                await _confirmed(track)
         except BaseException:
             self._hub.untrack([track])
             raise
@@ -76,7 +77,7 @@ class Metas:
 
 
 async def _confirmed(track: AsyncTrack) -> str:
-    """Return the ref. A client with `require=False` returns a handle before the agent has it."""
+    """Wait until the agent has the meta, and return its ref."""
     while track.lost is None:
         with suppress(AgentUnavailable):
             return track.ref

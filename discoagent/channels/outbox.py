@@ -3,7 +3,9 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
+from discoagent.channels.deadline import Deadline, deadline
 from discoagent.channels.frames import POLICY_VIOLATION, SocketError
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
@@ -30,7 +32,7 @@ class Outbox:
         self._bytes = self._state_bytes = 0
         self._filled = asyncio.Event()
         self._state_sent = asyncio.Event()
-        self._sending: asyncio.Timeout | None = None
+        self._sending: Deadline | None = None
         self._overflown = False
 
     def put(self, frame: str) -> None:
@@ -39,10 +41,10 @@ class Outbox:
             self._bytes += len(frame)
             self._frames.append((frame, False))
             self._filled.set()
-        else:
+        elif not self._overflown:
             self._overflown = True
-            if self._sending is not None and not self._sending.expired():
-                self._sending.reschedule(0)
+            if self._sending is not None:
+                self._sending.start(0)
 
     async def room(self) -> None:
         """Wait until a state may be queued."""
@@ -58,19 +60,24 @@ class Outbox:
 
     async def run(self) -> None:
         """Send the frames. Raises NotReadingError, and what `send` raises."""
-        while not self._overflown:
-            if not self._frames:
-                self._filled.clear()
-                await self._filled.wait()
-                continue
-            try:
-                async with asyncio.timeout(SEND_SECONDS_MAX) as self._sending:
-                    await self._send(self._take())
-            except TimeoutError:
-                break
-            finally:
-                self._sending = None
+        with suppress(TimeoutError):
+            async with deadline() as limit:
+                while not self._overflown:
+                    if self._frames:
+                        await self._send_next(limit)
+                    else:
+                        self._filled.clear()
+                        await self._filled.wait()
         raise NotReadingError
+
+    async def _send_next(self, limit: Deadline) -> None:
+        self._sending = limit
+        limit.start(SEND_SECONDS_MAX)
+        try:
+            await self._send(self._take())
+        finally:
+            self._sending = None
+            limit.stop()
 
     def _take(self) -> str:
         frame, is_state = self._frames.popleft()

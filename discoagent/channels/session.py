@@ -7,13 +7,14 @@ no reply in time, and joins again; the work for such a join is skipped.
 
 import asyncio
 import time
-from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from discoagent.api import rules
 from discoagent.channels import frames
+from discoagent.channels.deadline import deadline
 from discoagent.channels.frames import Ref, Request, SocketError
 from discoagent.channels.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
 from discoagent.channels.metas import Metas, Presence
@@ -32,6 +33,14 @@ LEFT = "left before the join was answered"
 
 class _LeftError(Exception):
     """The client has left the channel whose join is being answered."""
+
+
+class _Join(NamedTuple):
+    """A join that waits for its turn, or has it. A reply from `late_at` on may be too late."""
+
+    request: Request
+    turn: Turn
+    late_at: float
 
 
 class Transport(Protocol):
@@ -126,10 +135,10 @@ class Session:
         self._outbox = Outbox(transport.send)
         self._channels: dict[str, Channel] = {}
         self._joining = self._metas = 0  # counted before the agent is asked, to keep the limits
-        self._queues: dict[str, deque[Request]] = {}  # of the topics that have a task
+        self._queues: dict[str, list[Request]] = {}  # behind the first request of each topic
         self._tasks: set[asyncio.Task[None]] = set()
         self._open = self._open_bytes = 0  # requests without a reply
-        self._joins: dict[str, tuple[Request, Turn]] = {}  # that wait for their turn, or have it
+        self._joins: dict[str, _Join] = {}
         self._answered = asyncio.Event()
         self._stuck_at = 0.0
 
@@ -145,28 +154,34 @@ class Session:
         finally:
             for task in (*ends, *self._tasks):
                 task.cancel()
+            for topic in list(self._joins):
+                self._end_turn(topic)
             for channel in list(self._channels.values()):
                 self._close(channel)
 
     # -- reading -----------------------------------------------------------------------------------
 
     async def _read(self) -> None:
-        while True:
-            try:
-                async with asyncio.timeout(self._idle):
+        try:
+            async with deadline() as silence:
+                while True:
+                    silence.start(self._idle)
                     message = await self._transport.receive()
-            except TimeoutError:
-                raise SocketError(frames.GOING_AWAY, f"no message for {self._idle:g} s") from None
-            request = frames.read_request(message)
-            if (request.topic, request.event) == ("phoenix", "heartbeat"):
-                self.had_heartbeat = True
-                self._reply(request)
-            elif await self._has_room():
-                self._queue(request)
-            else:
-                self._hub.faults.stuck(self._open)
-                self._reply(request, "too many requests are waiting")
-            await asyncio.sleep(0)  # `receive` does not pause while messages are buffered
+                    silence.stop()
+                    await self._take(frames.read_request(message))
+                    await asyncio.sleep(0)  # `receive` does not pause while messages are buffered
+        except TimeoutError:
+            raise SocketError(frames.GOING_AWAY, f"no message for {self._idle:g} s") from None
+
+    async def _take(self, request: Request) -> None:
+        if (request.topic, request.event) == ("phoenix", "heartbeat"):
+            self.had_heartbeat = True
+            self._reply(request)
+        elif await self._has_room():
+            self._queue(request)
+        else:
+            self._hub.faults.stuck(self._open)
+            self._reply(request, "too many requests are waiting")
 
     async def _has_room(self) -> bool:
         """Slow a burst down while requests are answered; return False if they are stuck."""
@@ -184,16 +199,28 @@ class Session:
             self._note_progress()
         self._open += 1
         self._open_bytes += request.size
-        if request.topic not in self._queues:
-            self._queues[request.topic] = deque()
-            task = asyncio.create_task(self._work(request.topic))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-        self._queues[request.topic].append(request)
-        if request.topic in self._joins:
-            join, turn = self._joins[request.topic]
-            if self._is_left(join) and not turn.begun.done():
-                self._hub.turns.end(turn)
+        if request.topic in self._queues:
+            self._queues[request.topic].append(request)
+            join = self._joins.get(request.topic)
+            if join and self._is_left(join.request) and not join.turn.begun.done():
+                self._hub.turns.end(join.turn)
+            return
+        self._queues[request.topic] = []
+        if request.event == "phx_join":
+            # It waits without a task, whose objects would keep the garbage collector busy in a
+            # crowd. The callback has this socket's context variables, which `authorize` may read.
+            self._ask_turn(request).turn.begun.add_done_callback(partial(self._start_join, request))
+        else:
+            self._start(request)
+
+    def _start_join(self, request: Request, _: object) -> None:
+        if request.topic in self._joins:  # else the socket has ended
+            self._start(request)
+
+    def _start(self, request: Request) -> None:
+        task = asyncio.create_task(self._work(request))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def _note_progress(self) -> None:
         self._stuck_at = asyncio.get_running_loop().time() + STUCK_SECONDS
@@ -201,10 +228,9 @@ class Session:
 
     # -- answering ---------------------------------------------------------------------------------
 
-    async def _work(self, topic: str) -> None:
-        queue = self._queues[topic]
-        while queue:
-            request = queue.popleft()
+    async def _work(self, request: Request) -> None:
+        topic, queue = request.topic, self._queues[request.topic]
+        while True:
             try:
                 await self._answer(request)
             except _LeftError:
@@ -216,22 +242,25 @@ class Session:
             except Exception as error:  # noqa: BLE001 - its text is not for the client
                 self._hub.faults.bug(request.event, topic, error)
                 self._reply(request, INTERNAL)
+            self._end_turn(topic)  # of a join that was refused at once
             self._open -= 1
             self._open_bytes -= request.size
             self._note_progress()
+            if not queue:
+                break
+            request = queue.pop(0)
         del self._queues[topic]
 
-    @contextmanager
-    def _turn(self, request: Request) -> Iterator[asyncio.Future[None]]:
-        """Queue a request among those of all sockets; the block must first await the value."""
-        turn = self._hub.turns.ask(self, request.topic)
-        if request.event == "phx_join":
-            self._joins[request.topic] = request, turn
-        try:
-            yield turn.begun
-        finally:
-            self._joins.pop(request.topic, None)
-            self._hub.turns.end(turn)
+    def _ask_turn(self, request: Request) -> _Join:
+        """Queue a join among the requests of all sockets."""
+        turns = self._hub.turns
+        late_at = time.monotonic() + (0 if turns.crowded else LATE_SECONDS)
+        join = self._joins[request.topic] = _Join(request, turns.ask(self, request.topic), late_at)
+        return join
+
+    def _end_turn(self, topic: str) -> None:
+        if (join := self._joins.pop(topic, None)) is not None:
+            self._hub.turns.end(join.turn)
 
     def _is_left(self, join: Request) -> bool:
         """Return whether the next request of its topic leaves a join that has no reply yet."""
@@ -261,10 +290,13 @@ class Session:
         elif channel is None:
             raise InvalidRequest(f"topic: {shorten(request.topic)} is not joined", field="topic")
         else:
-            with self._turn(request) as begun:
-                await begun
+            turn = self._hub.turns.ask(self, request.topic)
+            try:
+                await turn.begun
                 change = await self._policy.change(request.topic, request.event, request.payload)
                 await self._change(channel, change)
+            finally:
+                self._hub.turns.end(turn)
             self._reply(request)
 
     async def _join(self, request: Request) -> None:
@@ -273,35 +305,35 @@ class Session:
         if further and len(self._channels) + self._joining >= most:
             raise InvalidRequest(f"topic: a socket may join at most {most}", field="topic")
         self._joining += further
-        began, crowded = time.monotonic(), self._hub.turns.crowded
+        join = self._joins.get(topic) or self._ask_turn(request)
         try:
-            channel = await self._prepare(request)
+            channel = await self._prepare(request, join.turn)
         finally:
             self._joining -= further
         if topic in self._channels:
             self._close(self._channels[topic])
         self._channels[topic] = channel
         self._metas += len(channel.metas)
-        channel.late = crowded or time.monotonic() - began >= LATE_SECONDS
+        channel.late = time.monotonic() >= join.late_at
         self._reply(request)
         channel.subscribe()
 
-    async def _prepare(self, request: Request) -> Channel:
+    async def _prepare(self, request: Request, turn: Turn) -> Channel:
         """Return the channel of a join, ready to send its state; after an error nothing is left."""
         self._check_wanted(request)
         channel = None
         try:
-            with self._turn(request) as begun:
-                await begun
+            await turn.begun
+            self._check_wanted(request)
+            change = await self._policy.join(request.topic, request.payload)
+            self._check_wanted(request)
+            channel = Channel(self._hub, self._outbox, request, self._close)
+            async with waiting_for_agent():
+                await channel.topic.current()
                 self._check_wanted(request)
-                change = await self._policy.join(request.topic, request.payload)
-                self._check_wanted(request)
-                channel = Channel(self._hub, self._outbox, request, self._close)
-                async with waiting_for_agent():
-                    await channel.topic.current()
-                    self._check_wanted(request)
-                    if change is not None and change.presence is not None:
-                        await channel.metas.put(change.id, change.presence)
+                if change is not None and change.presence is not None:
+                    await channel.metas.put(change.id, change.presence)
+            self._end_turn(request.topic)
             await self._outbox.room()
             channel.topic.check()
         except BaseException:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import signal
 from contextlib import AsyncExitStack, ExitStack, nullcontext, suppress
+from contextvars import ContextVar
 
 import pytest
 
@@ -460,7 +461,7 @@ class Gate:
 def gate(app, monkeypatch):
     """Only one request has its turn at a time."""
     monkeypatch.setattr(turns, "TURNS_MAX", 1)
-    monkeypatch.setattr(turns, "TURN_SECONDS_MAX", DEADLINE)
+    monkeypatch.setattr(turns, "TURN_SECONDS_MAX", 2 * DEADLINE)
     return Gate()
 
 
@@ -574,6 +575,47 @@ async def test_a_crowd_joins_in_turns_and_topic_by_topic(gate):
         assert [await client.reply(ref) for client, ref in sent] == [OK] * 12
 
     assert gate.calls[1::2] == gate.calls[2::2]
+
+
+@in_loop
+async def test_authorize_has_the_context_of_its_socket_after_a_wait(gate):
+    user, seen = ContextVar("user"), []
+
+    async def noting(scope, topic, payload):
+        seen.append((user.get(), payload["name"]))
+        return await gate(scope, topic, payload)
+
+    inner, names = PresenceApp(noting), iter("ab")
+
+    async def middleware(scope, receive, send):
+        user.set(next(names))
+        await inner(scope, receive, send)
+
+    async with connected(middleware) as first, connected(middleware) as second:
+        await first.send("context:1", "phx_join", {"name": "a"})
+        await until(lambda: gate.calls)
+        join = await second.send("context:2", "phx_join", {"name": "b"})
+        await second.beat()
+        gate.open.set()
+        assert await second.reply(join) == OK
+
+    assert seen == [("a", "a"), ("b", "b")]
+
+
+@in_loop
+async def test_no_turn_is_kept_by_a_closed_socket_or_a_refused_join(gate):
+    app = PresenceApp(gate)
+    async with connected(app) as client:
+        await client.send("kept:1", "phx_join", {"name": "first"})
+        await until(lambda: gate.calls)
+        async with connected(app) as closed:
+            await closed.send("kept:2", "phx_join", {"name": "gone"})
+            await closed.beat()
+        gate.open.set()
+        assert await client.ask("x" * 1_000, "phx_join", {"name": "refused"}) != OK
+        assert await client.ask("kept:3", "phx_join", {"name": "last"}) == OK
+
+    assert gate.calls == ["first", "last"]
 
 
 @in_loop

@@ -10,12 +10,12 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import mesh
+from tests.benchmarks import browsers, mesh
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 1_800  # for each benchmark, except `soak`
-OPTIONS = {"soak": ("minutes", "seed"), "mesh": ("agents", "factor")}
+OPTIONS = {"soak": ("minutes", "seed"), "mesh": ("agents", "factor"), "browsers": ("authorize",)}
 
 
 def names() -> list[str]:
@@ -57,8 +57,15 @@ def descriptions() -> str:
     show_default=True,
     help="By which `mesh` lengthens every time in [timing].",
 )
+@click.option(
+    "--authorize",
+    type=click.Choice(browsers.AUTHORIZE),
+    multiple=True,
+    default=browsers.AUTHORIZE,
+    help="The servers of `browsers`; by default all.",
+)
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
-def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: float | None) -> None:
+def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: object) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""
     for package in (discoagent.__path__[0], Path(__file__).parents[1]):
         compileall.compile_dir(package, quiet=2)  # as an installer does

@@ -12,7 +12,7 @@ import resource
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -25,6 +25,7 @@ from tests.npm import MODULES
 from tests.processes import DEADLINE, Running
 
 PATIENCE = 400.0  # seconds for each step
+AUTHORIZE = ("quick", "waiting", "blocking")  # the applications of `kit.rooms`
 MIB = 2**20
 TABS = Path(__file__).with_name("kit") / "tabs.js"
 NODE = {"NODE_PATH": str(MODULES), "UV_THREADPOOL_SIZE": "1"}  # it leaves the server a core
@@ -56,15 +57,23 @@ class Crowd(NamedTuple):
         return json.loads(self.tabs.line(f"^{name} (.*)", after=after)[1])
 
 
-def main(*, sockets: int = 1_000, topics: int = 2_000, each: int = 20) -> None:
+def main(
+    *,
+    sockets: int = 1_000,
+    topics: int = 2_000,
+    each: int = 20,
+    authorize: Collection[str] = AUTHORIZE,
+) -> None:
     """Measure, and print each figure beside its floor."""
     size = Size(sockets, topics, each)
     title(f"browsers: {size.joins:,} presences on {sockets:,} sockets in {topics:,} topics")
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    _quick(size)
-    for factory in ("waiting", "blocking"):
-        _slow(factory, size)
+    for factory in authorize:
+        if factory == "quick":
+            _quick(size)
+        else:
+            _slow(factory, size)
 
 
 @contextmanager
@@ -106,7 +115,10 @@ def _quick(size: Size) -> None:
 
 def _slow(factory: str, size: Size) -> None:
     with Cluster("a") as cluster, _connected(factory, size, cluster["a"].socket) as crowd:
+        before = ran(crowd.server)
         _join(f"all join, {factory} 8 ms in authorize", crowd, cluster["a"].socket)
+        server_ms = (ran(crowd.server) - before) * 1000 / size.joins
+        row(f"the server then, for a join ({factory})", f"{server_ms:.2f} ms")
 
 
 def _join(figure: str, crowd: Crowd, agent: str, goal: float | None = None) -> None:
