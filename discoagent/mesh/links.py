@@ -48,6 +48,7 @@ KEYS_INTERVAL = 0.5  # seconds until all keys are offered again to a peer that a
 REFUSAL_INTERVAL = 1.0  # seconds between two reports of such a peer
 ACK_SECONDS = 0.25  # a kernel delays its acknowledgement by at most 0.2 s
 OUTCOME_LIFE = 30.0  # seconds for which acknowledgements confirm the outcome of a dial
+STUCK_TIMEOUTS = 4  # in a row, which take 3 s or more; TCP then waits as long again
 HUNG_UP = (errno.EPIPE, errno.ECONNRESET)
 
 Publishers = defaultdict[tuple[str, int], dict[str, str]]
@@ -159,6 +160,10 @@ class Link:
         return self._descriptor
 
     @property
+    def _connection(self) -> TcpConnection:
+        return TcpConnection(self._descriptor, self.address or ("", 0))
+
+    @property
     def watched(self) -> bool:
         """True if the DEALER has a monitor."""
         return self._monitor is not None
@@ -184,15 +189,19 @@ class Link:
         if not self.up or outcome not in ACCEPTING or began - self._dialled_at > OUTCOME_LIFE:
             return None
         await asyncio.sleep(ACK_SECONDS)
-        if self._current is None:
-            return None
-        host, port = _plain(self._current)
-        connection = TcpConnection(self._descriptor, (host, port - 1))
-        return outcome if connection.acknowledged_within(time.monotonic() - began) else None
+        return outcome if self._connection.acknowledged_within(time.monotonic() - began) else None
 
     def dialled(self, outcome: DialOutcome) -> None:
-        """Rest while no process listens, and connect as soon as one does."""
+        """Rest while no process listens, and connect as soon as one does.
+
+        A connection that is stuck is replaced: TCP repeats lost data ever more slowly, so it would
+        stay silent for seconds after a split has ended.
+        """
         before, self._outcome, self._dialled_at = self._outcome, outcome, time.monotonic()
+        if self.up and self._connection.timeouts() >= STUCK_TIMEOUTS:
+            self._set_up(up=False)
+            self._dial_again()
+            return
         if self.up or self.shaking_hands:
             return
         if outcome is DialOutcome.REFUSED:

@@ -40,6 +40,7 @@ FAREWELL_LINGER_MS = 300  # for sending the last messages to a connected peer
 CONNECT_TIMEOUT_MS = 2_500  # the default is 134 s
 HANDSHAKE_TIMEOUT_MS = 60_000  # for a listener that sends nothing
 UNACKNOWLEDGED_MS_MAX = 5000  # closes connections to a vanished host, even with full buffers
+PROBE_AFTER, PROBE_INTERVAL, PROBES = 5, 1, 5  # keepalive: seconds, seconds, and unanswered ones
 RECONNECT_INTERVAL_MS = 200  # libzmq draws each wait from [interval, 2 x interval)
 SMALL_FRAME_BYTES_MAX = 4096  # for heartbeats and handshakes
 SUBSCRIBER_FRAME_BYTES_MAX = 512  # the largest command of a handshake has about 280
@@ -90,12 +91,17 @@ def _tcp_options(socket: "zmq.Socket[bytes]") -> None:
 
 
 def _keep_alive(socket: "zmq.Socket[bytes]") -> None:
-    # The kernel detects a dead idle connection in 7 to 11 s. Our own heartbeats detect a dead peer
-    # long before.
+    """Let the kernel end an idle connection to a vanished host, after 10 s.
+
+    TCP_MAXRT is Linux's TCP_USER_TIMEOUT, which overrides the count of probes (tcp(7)). So it must
+    last for all of them, or one lost packet would end the connection. It also applies to
+    unacknowledged data, for which `Link.dialled` does not wait so long.
+    """
     socket.set(zmq.TCP_KEEPALIVE, 1)
-    socket.set(zmq.TCP_KEEPALIVE_IDLE, 5)
-    socket.set(zmq.TCP_KEEPALIVE_INTVL, 2)
-    socket.set(zmq.TCP_KEEPALIVE_CNT, 3)
+    socket.set(zmq.TCP_KEEPALIVE_IDLE, PROBE_AFTER)
+    socket.set(zmq.TCP_KEEPALIVE_INTVL, PROBE_INTERVAL)
+    socket.set(zmq.TCP_KEEPALIVE_CNT, PROBES)
+    socket.set(zmq.TCP_MAXRT, 1000 * (PROBE_AFTER + PROBES * PROBE_INTERVAL))
 
 
 def _question_options(socket: "zmq.Socket[bytes]") -> None:
@@ -116,7 +122,10 @@ def new_router(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]"
 
 
 def new_dealer(context: "zmq.Context[zmq.Socket[bytes]]") -> "zmq.Socket[bytes]":
-    """Create the socket for messages to one peer. They wait until it is connected."""
+    """Create the socket for messages to one peer. They wait until it is connected.
+
+    It needs probes of its own: nothing else shows that the ROUTER has given the connection up.
+    """
     socket = context.socket(zmq.DEALER)
     _question_options(socket)
     socket.set(zmq.IMMEDIATE, 0)
@@ -195,6 +204,7 @@ def tcp(socket: "zmq.Socket[bytes]", host: str, port: int | str) -> str:
 
 
 _BYTES_ACKED, _BYTES_RECEIVED = 120, 128  # their places in `struct tcp_info`, <linux/tcp.h>
+_TIMEOUTS = 2  # `tcpi_retransmits`
 _LAST_ACK = 56  # `tcpi_last_ack_recv`, in milliseconds
 _REPEATED = 100  # `tcpi_total_retrans`
 _NO_ADDRESS = bytes(16)  # a sockaddr of the family AF_UNSPEC
@@ -255,6 +265,11 @@ class TcpConnection(NamedTuple):
         """Return whether the peer's kernel has sent an acknowledgement in the last seconds."""
         info = self.info(_LAST_ACK + 4)
         return bool(info) and struct.unpack_from("=I", info, _LAST_ACK)[0] <= seconds * 1000
+
+    def timeouts(self) -> int:
+        """Return how often in a row the kernel has waited in vain for an acknowledgement."""
+        info = self.info(_TIMEOUTS + 1)
+        return info[_TIMEOUTS] if info else 0
 
     def has_repeated(self) -> bool:
         """Return whether the kernel has had to send a packet again."""

@@ -88,6 +88,21 @@ async def test_an_acknowledged_message_stands_in_for_a_dial(monkeypatch):
 
 
 @run
+async def test_a_dial_replaces_a_connection_only_if_it_is_stuck(monkeypatch):
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        await a.until_linked(b)
+        link = a.transport._links[b.endpoint]
+        link.dialled(DialOutcome.SILENT)
+        assert a.links == [(b.endpoint, True)]
+
+        monkeypatch.setattr(links.TcpConnection, "timeouts", lambda _: links.STUCK_TIMEOUTS)
+        link.dialled(DialOutcome.SILENT)
+
+        await a.until(lambda: len(a.links) >= 3)
+        assert [up for _, up in a.links[:3]] == [True, False, True]
+
+
+@run
 async def test_the_gauge_shows_an_io_thread_that_is_stuck():
     """It is stuck while it reports an event to a monitor that has no reader."""
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
