@@ -88,17 +88,17 @@ def test_the_connections_to_a_vanished_host_end():
 
 @pytest.mark.soak
 def test_a_stuck_connection_is_replaced_before_the_kernel_gives_it_up():
-    """Host 3 keeps its peers, because it may be the one that is cut off."""
-    with Cluster(3, arp_passes=True) as cluster:
+    """Host 5 keeps the links to its four peers, because it assumes that it is cut off itself."""
+    with Cluster(5, arp_passes=True) as cluster:
         cluster.start()
         watched(lambda: False, 2)  # the last handshakes
-        cluster.lab.isolate(3)
+        cluster.lab.isolate(5)
 
         until(
-            lambda: not connections(cluster[3], PORT) + connections(cluster[3], PORT + 1),
-            "all eight connections to end",
+            lambda: not connections(cluster[5], PORT) + connections(cluster[5], PORT + 1),
+            "all connections to end",
         )
-        assert aborts(cluster)[2] == 4, "only those that the peers have made"
+        assert aborts(cluster)[4] == 2 * 4, "only those that the peers have made"
 
 
 @pytest.mark.soak
