@@ -45,6 +45,7 @@ def test_both_ends_and_a_newcomer_name_the_mtu():
         h3.disco.register("large", id="3", tags=TAGS, static=True)
         h3.disco.deregister("web/dead")
         h4.start(cluster.seeds)
+        until(lambda: lines(h4, "node h1: unknown -> alive"), "the newcomer to have started")
 
         named = {
             h1: "the heartbeats of h3 arrive",
@@ -55,7 +56,7 @@ def test_both_ends_and_a_newcomer_name_the_mtu():
         until(
             lambda: all(lines(host, text) for host, text in named.items()),
             "a warning on each host",
-            began + NAMED_WITHIN - now(),
+            NAMED_WITHIN,
         )
         for host, text in named.items():
             found = not_ok(cluster, host.number)
@@ -111,7 +112,8 @@ def test_on_the_wan_the_mtu_is_named_instead_of_the_key():
 
         (problem,) = until(named, "doctor to name the MTU", NAMED_WITHIN)
         assert problem["subject"] == "datacenter west"
-        assert len(lines(east, "MTU")) == 1
+        # The later warning that west is silent quotes the cause.
+        assert len([it for it in lines(east, "MTU") if "is silent" not in it]) == 1
 
         lab.heal()
         until(lambda: len(listed() or ()) == 2, "the large instance")
