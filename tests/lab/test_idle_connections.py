@@ -4,6 +4,7 @@ The short form runs with `-m lab`, the rest with `-m soak`.
 """
 
 import contextlib
+import re
 from pathlib import Path
 from typing import NamedTuple
 
@@ -53,11 +54,22 @@ def aborts(cluster):
     return [int(dict(zip(*table, strict=True))["TCPAbortOnTimeout"]) for table in tables]
 
 
+def wait_until_idle(cluster, number):
+    """Wait for the last messages of the start: a connection with data under way sends no probes."""
+
+    def is_idle():
+        table = cluster.lab.run(number, ["ss", "-tin", "sport", "=", f":{PORT}"])
+        return min(map(int, re.findall(r"lastrcv:(\d+)", table)), default=0) > 4_000
+
+    until(is_idle, "the connection to the host's port to be idle")
+
+
 @pytest.mark.lab
 def test_two_probes_in_a_row_are_lost():
     """An outage of a second can do that. Heartbeats pass, so that no message replaces a probe."""
     with Cluster(2) as cluster:
         cluster.start()
+        wait_until_idle(cluster, 1)
 
         def unanswered():
             found = (it.unanswered for host in cluster.hosts for it in connections(host, PORT))
@@ -106,7 +118,7 @@ def test_a_connection_that_only_its_listener_has_given_up_is_replaced():
     """Heartbeats pass all the time, so the peer has no reason to send a message."""
     with Cluster(2) as cluster:
         cluster.start()
-        watched(lambda: False, 6)  # for the last messages of the start
+        wait_until_idle(cluster, 1)
 
         def is_accepted():
             return any(it.ports[0] == PORT for it in connections(cluster[1], PORT))
