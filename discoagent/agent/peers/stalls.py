@@ -22,10 +22,13 @@ from discoagent.core.timing import CALM_TICK
 from discoagent.mesh.traffic import Traffic
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
+# These four times are for a heartbeat every second. A slower one lengthens them by its factor.
 STALL_SECONDS = 15.0  # without progress
 MEASURE_AFTER = 3.0  # seconds of a stall; nearly all syncs have ended by then
 MEASURE_INTERVAL = 1.0
 ASKS_AGAIN_WITHIN = 20.0  # seconds; a peer asks every 6 s, and a reset connection loses a request
+MEASURE_SHARE = 0.02  # of the agent's time: a measurement examines all its connections
+MEASUREMENTS_MIN = 3  # in STALL_SECONDS, however long each takes
 PROGRESS_BYTES = 4096  # between two measurements: more than a handshake and some small answers
 DISTURBANCES_MAX = 2  # late and lost heartbeats in STALL_SECONDS, on a path that is otherwise good
 CHECK_MTU = (
@@ -73,7 +76,9 @@ class Stalls:
         self._now = now
         self._measure = measure
         self._stalls: dict[_Key, _Stall] = {}
-        self._checked_at = self._measured_at = NEVER
+        self._slowdown = max(replica.timing.heartbeat_interval, 1.0)
+        self._stall_seconds = STALL_SECONDS * self._slowdown
+        self._checked_at = self._measure_at = NEVER
         self._large_lost = Troubles("path", is_problem=True, lasts=UNTIL_ENDED, now=now)
         self._disturbed = Troubles("path", lasts=UNTIL_ENDED, now=now)
 
@@ -110,11 +115,12 @@ class Stalls:
             return
         self._follow_syncs(missing, now)
         contacts = self._follow_heartbeats(now, paused=paused)
-        if now - self._measured_at >= MEASURE_INTERVAL:
-            self._measured_at = now
+        if now >= self._measure_at:
             self._follow_traffic(contacts, now)
+            pause = min((self._now() - now) / MEASURE_SHARE, self._stall_seconds / MEASUREMENTS_MIN)
+            self._measure_at = now + max(pause, MEASURE_INTERVAL * self._slowdown)
             for key, stall in self._stalls.items():
-                if now - stall.since >= STALL_SECONDS and not stall.is_late:
+                if now - stall.since >= self._stall_seconds and not stall.is_late:
                     self._report(key, stall, now)
 
     def close(self) -> None:
@@ -137,12 +143,13 @@ class Stalls:
         """End the stalls that are over, or that silence explains; return the others' contacts."""
         timing, contacts = self._replica.timing, {}
         late_after = timing.heartbeat_interval + max(timing.heartbeat_interval / 2, CALM_TICK)
+        asks_again_within = ASKS_AGAIN_WITHIN * self._slowdown
         for key, stall in list(self._stalls.items()):
             contact = self._replica.contact(key.node)
-            asked_at = max(stall.since, stall.asked_again_at)
+            unasked = now - max(stall.since, stall.asked_again_at)
             if contact is None or contact.silence > timing.down_after:
                 self._end(key, f"the heartbeats of {key.node} no longer arrive either")
-            elif key.way is _Way.OUT and (contact.agrees or now - asked_at > ASKS_AGAIN_WITHIN):
+            elif key.way is _Way.OUT and (contact.agrees or unasked > asks_again_within):
                 self._end(key)
             else:
                 contacts[key] = contact
@@ -161,7 +168,7 @@ class Stalls:
         endpoints = {
             key: contacts[key].endpoint
             for key, stall in self._stalls.items()
-            if now - stall.since >= MEASURE_AFTER
+            if now - stall.since >= MEASURE_AFTER * self._slowdown
             and (key.way is _Way.IN or stall.asked_again_at > NEVER)
         }
         measured = self._measure(set(endpoints.values()))
@@ -174,7 +181,7 @@ class Stalls:
                 self._end(key)  # a large answer is on its way over a slow path
 
     def _report(self, key: _Key, stall: _Stall, now: float) -> None:
-        node, horizon = key.node, now - STALL_SECONDS
+        node, horizon = key.node, now - self._stall_seconds
         is_calm = sum(at > horizon for at in stall.disturbances) <= DISTURBANCES_MAX
         stall.blames_mtu |= is_calm and (key.way is _Way.IN or stall.stuck_at > horizon)
         if key.way is _Way.IN:

@@ -1,11 +1,12 @@
 """Stalled syncs, on the replicas of a simulated mesh whose network loses chosen messages."""
 
 import logging
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
-from discoagent.agent.peers.stalls import PROGRESS_BYTES, STALL_SECONDS, Stalls
+from discoagent.agent.peers.stalls import MEASURE_AFTER, PROGRESS_BYTES, STALL_SECONDS, Stalls
 from discoagent.core.messages import SyncRequest, Want
 from discoagent.mesh.traffic import Traffic
 from discoagent.system import troubles
@@ -64,6 +65,50 @@ def test_a_stall_is_logged_once_a_minute_and_so_is_its_end(mesh, caplog):
     mesh.loses = lambda _: False
     mesh.run(6)
     assert (caplog.messages[2:], found()) == (["the changes of b arrive again"], [])
+
+
+def test_a_slower_heartbeat_lengthens_the_times(caplog):
+    mesh = Mesh("a")
+    replica, asked = mesh.world.replica("a"), []
+    mesh.stalls = Stalls(
+        Slower(replica),
+        now=mesh.world.hosts["a"].clock,
+        measure=lambda endpoints: asked.extend(endpoints) or {},
+    )
+    with closing(mesh.stalls):
+        mesh.run(8 * MEASURE_AFTER - 1)
+        assert asked == []
+        mesh.run(8 * (STALL_SECONDS - MEASURE_AFTER))
+        assert (found(), 0 < len(asked) <= STALL_SECONDS) == ([], True)
+        mesh.run(12)
+        assert found() == [(True, True)]
+
+
+class Slower:
+    """A replica that states eight times the default interval of heartbeats."""
+
+    def __init__(self, replica):
+        self._replica = replica
+        self.timing = replace(replica.timing, heartbeat_interval=8.0)
+
+    def __getattr__(self, name):
+        return getattr(self._replica, name)
+
+
+def test_a_costly_measurement_is_repeated_less_often():
+    """Among a thousand peers it takes a tenth of a second."""
+    mesh, spent = Mesh("a"), []
+    clock = mesh.world.hosts["a"].clock
+    mesh.stalls = Stalls(
+        mesh.world.replica("a"),
+        now=lambda: clock() + sum(spent),
+        measure=lambda endpoints: spent.extend(0.1 for _ in endpoints) or {},
+    )
+    with closing(mesh.stalls):
+        mesh.run(60)
+
+        assert found() == [(True, True)]
+        assert sum(spent) <= 60 * 0.025
 
 
 def test_lost_heartbeats_show_a_lossy_path(mesh, caplog):
