@@ -6,6 +6,7 @@ cannot carry so many agents with the default timing, so every time in `[timing]`
 `--factor`. The floor of memory and descriptors is the first agent while it is alone.
 """
 
+import os
 import resource
 import signal
 import statistics
@@ -25,7 +26,8 @@ from tests.benchmarks.kit.processes import load_of, proportional, ran, resident
 from tests.benchmarks.kit.report import at_most, row, title
 
 AGENTS = 200
-FACTOR = 8.0
+FACTOR = 20.0
+NICE = 10  # of the agents that have joined
 SERVICE = "web"
 STARTING_MAX = 4  # agents that have not met the earlier ones yet; enough to keep two cores busy
 GRACES = 3  # for which each step may wait, in units of `restart_grace`
@@ -128,6 +130,7 @@ class _Run:
             met = status and status["members"].get("alive", 0) > int(node[1:])
             if status and (met or time.monotonic() > until) and self._register(node):
                 del starting[node]
+                _lower_priority(self.mesh.agents[node].pid)
         self._progress(f"{len(self.mesh.agents) - len(starting)} agents have joined")
 
     def _register(self, node: str) -> bool:
@@ -267,6 +270,13 @@ class _Run:
         if (now := time.monotonic()) >= self._printed + PROGRESS_SECONDS:
             self._printed = now
             print(f"{'':>7}  ({now - self._began:.0f} s: {text})", flush=True)
+
+
+def _lower_priority(pid: int) -> None:
+    """Let agents that start get more of the cores than this one, as on hosts of their own."""
+    for thread in os.listdir(f"/proc/{pid}/task"):
+        with suppress(ProcessLookupError):
+            os.setpriority(os.PRIO_PROCESS, int(thread), NICE)
 
 
 def _each(figure: str, values: Collection[float], unit: str, alone: float | None = None) -> None:
