@@ -22,10 +22,10 @@ Connect = Callable[[Callable[[socket], Awaitable[H2Protocol]]], Awaitable[H2Prot
 
 
 async def ask_health(
-    where: tuple[str, int], name: str, tls: Mapping[str, Any], connect: Connect
+    authority: tuple[str, int], name: str, tls: Mapping[str, Any], connect: Connect
 ) -> CheckOutcome:
     """Ask a server about a service. Raises an exception if there is no valid response."""
-    async with _Channel(where, tls, connect) as channel:
+    async with _Channel(authority, tls, connect) as channel:
         try:
             status = await UnaryUnaryMethod(channel, METHOD, str, str)(name)
         except GRPCError as error:
@@ -76,8 +76,10 @@ class _Protocol(H2Protocol):
 class _Channel(Channel):
     """A channel that does not connect by itself, so that the rules for addresses hold."""
 
-    def __init__(self, where: tuple[str, int], tls: Mapping[str, Any], connect: Connect) -> None:
-        super().__init__(*where, codec=_Codec(), ssl=tls.get("ssl"))
+    def __init__(
+        self, authority: tuple[str, int], tls: Mapping[str, Any], connect: Connect
+    ) -> None:
+        super().__init__(*authority, codec=_Codec(), ssl=tls.get("ssl"))
         self._tls = tls
         self._connect = connect
 

@@ -42,8 +42,14 @@ class GrpcChecks:
             return CheckOutcome.failed(str(error))
         tls = await connector.tls(check, where[0], "h2") if check.tls else {}
         name = (check.target or "").partition("/")[2]
+        # A proxy routes by the authority, so it has the name that the certificate has.
+        authority = (
+            (tls["server_hostname"] if tls and check.tls_server_name else where[0]),
+            where[1],
+        )
+        connect = partial(connector.connect, where, barred, workers)
         async with asyncio.timeout(check.timeout_ms / 1000):
-            return await call(where, name, tls, partial(connector.connect, where, barred, workers))
+            return await call(authority, name, tls, connect)
 
 
 def _load() -> Callable[..., Awaitable[CheckOutcome]]:

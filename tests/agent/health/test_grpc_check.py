@@ -18,7 +18,7 @@ from discoagent.agent.host.threads import Workers
 from discoagent.client import Disco
 from discoagent.model.check import Check
 from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
-from tests.agent.health.servers import PRIVATE_CA, never_answers, says, serving
+from tests.agent.health.servers import PRIVATE_CA, certified, never_answers, says, serving
 from tests.agent.health.test_headers import command
 from tests.agent.local_world import in_world
 from tests.agent.registry.test_changes import refusal
@@ -93,6 +93,30 @@ def test_tls(server, monkeypatch, trusted, options, said):
 
     assert said in outcome.output
     assert (outcome.state == "passing") == (said == "SERVING")
+
+
+@pytest.mark.parametrize(("name", "host"), [("shop.example.", "shop.example"), (None, "127.0.0.1")])
+def test_the_server_name_is_the_authority(name, host):
+    """A proxy routes by it."""
+    headers = {}
+
+    async def notes_the_headers(reader, _):
+        h2 = H2Connection(H2Configuration(client_side=False, header_encoding="ascii"))
+        h2.initiate_connection()
+        while not headers:
+            for event in h2.receive_data(await reader.readexactly(1)):
+                headers.update(getattr(event, "headers", ()))
+
+    async def story():
+        tls = certified()
+        tls.set_alpn_protocols(["h2"])
+        async with serving(notes_the_headers, tls) as port:
+            await asked(port, tls=True, tls_skip_verify=True, tls_server_name=name)
+            return port
+
+    port = asyncio.run(story())
+
+    assert headers[":authority"] == f"{host}:{port}"
 
 
 def test_a_barred_address(server):
