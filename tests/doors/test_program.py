@@ -124,6 +124,14 @@ def test_a_token(host: Host, tmp_path: Path, listen: str) -> None:
         for headers in ({"Authorization": "bearer s3cret"}, {"X-Consul-Token": "s3cret"}):
             assert door.ask("/v1/services", Host="discovery.example:80", **headers).status == 200
             assert door.ask("/v1/agent/service/deregister/none", "PUT", **headers).status == 404
+        for token, accepted in {"s3cret": True, "s3cre": False, "": False, "%FF": False}.items():
+            asked = [
+                door.ask(f"/v1/catalog/services?token={token}"),
+                door.ask(f"/v1/agent/service/deregister/none?token={token}", "PUT"),
+                door.ask(f"/v1/session/create?token={token}", "PUT"),
+            ]
+            assert [it.status for it in asked] == ([200, 404, 501] if accepted else [403] * 3)
+        assert door.ask("/v1/services?token=s3cret").status == 403  # only on Consul's routes
         door.signal(signal.SIGTERM)
         assert door.code() == 0
 

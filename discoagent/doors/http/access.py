@@ -23,6 +23,7 @@ from aiohttp import web
 from discoagent import endpoints
 from discoagent.channels.frames import bearer_token
 from discoagent.config.settings import DnsSettings
+from discoagent.doors.http.consul.missing import REASONS
 from discoagent.errors import InvalidRequest, Refused
 from discoagent.system import file_rights
 from discoagent.system.text_files import TextFileError, read_text
@@ -30,6 +31,10 @@ from discoagent.system.text_files import TextFileError, read_text
 UNIT = "discoagent-http"
 TOKEN_BYTES_MAX = 4_096
 OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
+# Only these take the token from the query, because some of Consul's clients can send no header.
+OF_CONSUL = tuple(
+    f"/v1/{it}" for it in ("acl/", "agent/", "catalog/", "health/", "status/", *REASONS)
+)
 
 _FIXED = re.compile(
     r"(([0-9a-f]{8}|[0-9a-f]{32})[.]addr|(?P<node>.+)[.]node)[.]"
@@ -111,6 +116,8 @@ class Access:
         given = given or request.headers.get("X-Consul-Token", "")
         offered = ",".join(request.headers.getall("Sec-WebSocket-Protocol", ())).split(",")
         given = given or bearer_token(offered) or ""
+        if not given and request.path.startswith(OF_CONSUL):
+            given = request.query.get("token", "")
         return hmac.compare_digest(given.encode(errors="replace"), self.token.encode())
 
 
