@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from discoagent.api import check_rules, rules
 from discoagent.consul import names
-from discoagent.consul.fields import Fields
+from discoagent.consul.fields import Fields, is_empty
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import CRITICAL, WORDS, Check
 
@@ -79,8 +79,11 @@ def read_service(value: object, *, allow_exec: bool) -> ServiceDefinition:
     service, instance = names.service_name(name), names.instance_id(given)
     tags = fields.get("Tags") or []
     if isinstance(tags, list):
-        tags = [it for it in tags if it != ""]  # of a list with a comma at its end
-    meta = rules.meta(fields.get("Meta") or {}, "Meta")
+        tags = [it for it in tags if it not in ("", None)]  # of a list with a comma at its end
+    texts = fields.get("Meta") or {}
+    if isinstance(texts, dict):
+        texts = {key: "" if it is None else it for key, it in texts.items()}
+    meta = rules.meta(texts, "Meta")
     if instance != given:
         meta |= rules.meta({names.ID: given}, "ID")
     address = fields.text("Address")
@@ -123,7 +126,7 @@ def read_status(value: object) -> str:
 
 
 def _weights(value: object) -> dict[str, int] | None:
-    if value is None:
+    if is_empty(value):
         return None
     fields = Fields(value, ("passing", "warning"), "Weights")
     weights = {

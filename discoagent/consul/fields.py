@@ -20,6 +20,25 @@ def folded(key: str) -> str:
     return key.strip().lower().replace("_", "")
 
 
+def is_empty(value: object) -> bool:
+    """Return whether a value is empty, or an object or a list of nothing but empty values.
+
+    `SidecarService` is the exception: even an empty one asks for a proxy.
+    """
+    left = [value]
+    while left:
+        each = left.pop()
+        if isinstance(each, dict):
+            if any(folded(key) == "sidecarservice" for key, it in each.items() if it is not None):
+                return False
+            left += each.values()
+        elif isinstance(each, list):
+            left += each
+        elif each:
+            return False
+    return True
+
+
 class Fields:
     """An object. Each method takes Consul's name of a field; an empty value counts as none.
 
@@ -34,7 +53,7 @@ class Fields:
         for key, each in value.items():
             if (name := folded(key)) in known:
                 self._values[name] = each
-            elif each and name not in WITHOUT_EFFECT:
+            elif name not in WITHOUT_EFFECT and not is_empty(each):
                 shown = key if len(key) <= 60 else shorten(key)
                 raise InvalidRequest(f"{shown}: is not supported", field=key)
 
@@ -77,4 +96,4 @@ class Fields:
         value = self.get(name) or []
         if not isinstance(value, list | dict):
             rules.refuse(name, "an object or a list of objects", value)
-        return [it for it in value if it] if isinstance(value, list) else [value]
+        return [it for it in (value if isinstance(value, list) else [value]) if not is_empty(it)]

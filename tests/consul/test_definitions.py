@@ -131,3 +131,44 @@ def test_a_check_by_itself():
     )
     with pytest.raises(InvalidRequest, match="Name: must be given"):
         read_check(TTL, allow_exec=True)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"Check": {"TLSSkipVerify": False, "GRPCUseTLS": False, "Header": {}}},
+        {"Checks": [{"TLSSkipVerify": False}, None]},
+        {"Connect": {"Native": False, "SidecarService": None}},
+        {"Proxy": {"Expose": {"Paths": []}, "MeshGateway": {"Mode": ""}, "Upstreams": [{}]}},
+        {"Weights": {"Passing": 0, "Warning": 0}},
+        {"Tags": [None]},
+    ],
+)
+def test_an_object_of_empty_values_is_empty(fields):
+    assert service(**fields) == service()
+
+
+def test_null_in_meta_is_the_empty_text():
+    assert service(Meta={"zone": None, "rack": ""}).meta == {"zone": "", "rack": ""}
+
+
+@pytest.mark.parametrize(
+    ("fields", "said"),
+    [
+        ({"Connect": {"SidecarService": {}}}, "Connect: is not supported"),
+        ({"connect": [{"sidecar_service": [{}]}]}, "connect: is not supported"),
+        ({"Proxy": {"Expose": {"Checks": True}}}, "Proxy: is not supported"),
+        ({"Check": {"Interval": "10s", "TLSSkipVerify": False}}, "must have TTL"),
+    ],
+)
+def test_an_object_with_a_value_or_a_sidecar_is_not_empty(fields, said):
+    with pytest.raises(InvalidRequest, match=said):
+        service(**fields)
+
+
+def test_a_deeply_nested_value_is_judged_without_recursion():
+    nested = {}
+    for _ in range(5_000):
+        nested = {"a": nested}
+
+    assert service(Proxy=nested) == service()

@@ -7,6 +7,7 @@ The shapes are those of Consul 1.x, as its Go client decodes them: lists and map
 import uuid
 from collections.abc import Mapping
 
+from discoagent import endpoints
 from discoagent.api import rules
 from discoagent.consul.filters import MapOf
 from discoagent.consul.names import OWN_KEYS, service_id, shown_name
@@ -17,6 +18,9 @@ from discoagent.model.instance import Instance, Json, Member
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 NODES = uuid.UUID("5b5e8a9c-6f0e-4d5a-9f57-3d1f0a6a7f10")  # the namespace of the UUIDs
 SHOWN = frozenset({"alive", "suspect", "restarting"})
+# Those of Consul's members. They mean nothing here, but its client for Java requires them.
+GOSSIP_VERSIONS = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
+GOSSIP_VERSIONS |= {"DelegateMin": 2, "DelegateMax": 5, "DelegateCur": 4}
 
 _IN_CATALOG = (
     *("ID", "Tags", "Address", "TaggedAddresses"),
@@ -64,11 +68,18 @@ def node_json(
         "Node": name,
         "Address": address,
         "Datacenter": datacenter,
-        "TaggedAddresses": {"lan": address, "wan": address},
+        "TaggedAddresses": dict.fromkeys(("lan", "wan", *_tags_of_family(address)), address),
         "Meta": dict(labels),
         "CreateIndex": 1,
         "ModifyIndex": 1,
     }
+
+
+def _tags_of_family(address: str) -> tuple[str, ...]:
+    """Return the further tags under which Consul shows an IP address; a host name has none."""
+    if not endpoints.is_literal(address):
+        return ()
+    return ("lan_ipv6", "wan_ipv6") if ":" in address else ("lan_ipv4", "wan_ipv4")
 
 
 def service_json(instance: Instance, index: int) -> Json:
@@ -115,4 +126,5 @@ def member_json(member: Member, datacenter: str) -> Json:
         "Port": int(port),
         "Tags": {**member.labels, "dc": datacenter, "role": "node", "build": member.version},
         "Status": states.get(member.state, 1),
+        **GOSSIP_VERSIONS,
     }
