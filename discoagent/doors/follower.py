@@ -1,7 +1,7 @@
 """The follower: a copy of the agent's instances and members in this process, updated by a watch.
 
-The *index* is the number of the last change. It starts from the wall clock, so that a restart of
-the door never decreases it. Each service has the index of its own last change, even after its last
+The *index* rises with each change. It starts from the wall clock, so that a restart of the door
+never decreases it. Each service has the index of its own last change, even after its last
 instance is gone; services whose names differ only by case share one, because Consul ignores case.
 A node that becomes `suspect` or `restarting` causes no event: the follower reads these states from
 the members, which it requests once a second, with the status of the agent.
@@ -25,8 +25,14 @@ from discoagent.system.troubles import UNTIL_ENDED, Troubles
 MEMBERS_SECONDS = 1.0  # between two requests for the members
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that has never answered
 GONE_MAX = 10_000  # services without instances whose own index is remembered
+INDEX_STEP = 100  # an index has 16 digits, and Lua in nginx keeps only 14
 
 Subscriber = Callable[[Event], None]
+
+
+def index_of_now() -> int:
+    """Return the wall clock in microseconds, rounded up to a step of the index."""
+    return -(-time.time_ns() // (1_000 * INDEX_STEP)) * INDEX_STEP
 
 
 class Follower:
@@ -49,8 +55,10 @@ class Follower:
         self.disco = disco
         self.hindrance = ""
         """The last reason why the agent did not answer, for the log, or an empty text."""
-        self.index = self._floor = time.time_ns() // 1_000
-        """The number of the last change; greater than 0."""
+        self.index = self._floor = index_of_now()
+        """The index of the last change, for Consul's clients."""
+        self.sequence = self.index
+        """The number of the last change, which rises by one."""
         self.members: Sequence[Member] = ()
         """The nodes of the cluster, sorted, as of a second ago."""
         self.status: JsonView = {}
@@ -228,7 +236,9 @@ class Follower:
 
     def _advance(self, service: str | None) -> None:
         """Count a change, of a service or of the members, and wake the callers that wait for it."""
-        self.index += 1
+        self.sequence += 1
+        if self._synced:  # a large first load would take the index past the clock
+            self.index += INDEX_STEP
         key = None if service is None else service.lower()
         if key is not None:
             self._indexes[key] = self.index

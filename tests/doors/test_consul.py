@@ -235,7 +235,7 @@ def test_an_id_moves_to_another_service(host: Host) -> None:
 
 
 def test_lists_change_only_with_their_content(host: Host) -> None:
-    """A query that waits for new services or nodes is not answered for another port or state."""
+    """A query that waits for new services or nodes is not answered for other meta."""
     paths = ["/v1/catalog/services", "/v1/catalog/nodes"]
 
     def indexes() -> list[str]:
@@ -243,13 +243,13 @@ def test_lists_change_only_with_their_content(host: Host) -> None:
 
     assert register(host, Name="listed", Port=1, Tags=["a"]).status == 200
     services, nodes = indexes()
-    assert register(host, Name="listed", Port=2, Tags=["a"]).status == 200
+    assert register(host, Name="listed", Port=1, Tags=["a"], Meta={"k": "v"}).status == 200
     assert indexes() == [services, nodes]
     path = f"{paths[0]}?index={services}&wait="
     assert host.door.ask(f"{path}10ms").headers["X-Consul-Index"] == services
     with ThreadPoolExecutor(1) as client:
         waiting = client.submit(host.door.ask, f"{path}1m")
-        assert register(host, Name="listed", Port=3, Tags=["b"]).status == 200
+        assert register(host, Name="listed", Port=1, Tags=["b"]).status == 200
         found = waiting.result(DEADLINE)
     assert (found.json["listed"], indexes()) == (["b"], [found.headers["X-Consul-Index"], nodes])
 

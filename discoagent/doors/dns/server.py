@@ -62,7 +62,7 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
             return None
         zone.take_members(follower.members)
         reverse.take_members(follower.members)
-        return follower.index
+        return follower.sequence
 
     resolver = HostResolver()
     responder = Responder(

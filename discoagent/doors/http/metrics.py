@@ -71,7 +71,7 @@ class Metrics:
                 "Seconds without an answer from the agent; 0 while it answers.",
                 stale,
             ),
-            ("index", "Sequence number of the last change.", self._follower.index),
+            ("index", "Sequence number of the last change.", self._follower.sequence),
         ):
             yield Family(f"discoagent_door_{name}", "gauge", text, [(DOOR, value)])
 

@@ -27,9 +27,11 @@ OWNER = pack_owner(Owner(0), None, ())
 class Door:
     """The routes of the node `a` with a follower that the test fills; `b` has the others."""
 
-    def __init__(self, others):
+    def __init__(self, others, *, synced=True):
         self.follower = follower = Follower(None, max_stale=1)
         follower.status = {"node": "a"}
+        if synced:
+            follower._take(Event("synced", ""))
         follower.members = [
             Member(it, 1, "127.0.0.1:1", "alive", 0, 0, 1, "", {"k": "v"}) for it in "ab"
         ]
@@ -43,11 +45,18 @@ class Door:
             path.partition("/{")[0]: read for it in subjects for path, read in it.routes().items()
         }
 
-    def put(self, service, instance_id, node, port=1, checks=()):
-        body = Body("127.0.0.1", port, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
+    def put(self, service, instance_id, node, port=1, *, checks=(), address="127.0.0.1"):
+        before = self.follower.instance(service, instance_id, node)
+        body = Body(address, port, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
         body = body._replace(checks=checks)
         row = self.follower._held.rows.put((service, instance_id, node, "", OWNER, body.pack()))
-        self.follower._take(Event("added", "", Instance.from_row(row)))
+        kind = "added" if before is None else "updated"
+        self.follower._take(Event(kind, "", Instance.from_row(row), before))
+
+    def remove(self, service, instance_id, node):
+        before = self.follower.instance(service, instance_id, node)
+        self.follower._held.rows.pop((service, instance_id, node))
+        self.follower._take(Event("removed", "", None, before))
 
     def query(self, asked):
         """Return the coroutine that answers `ROUTE NAME?QUERY`."""
@@ -117,11 +126,7 @@ def test_a_change_while_a_client_waits_for_the_services(selection, monkeypatch):
         with counting() as lines:
             door.put("other-1", "1", "b", port=2)
             door.put("other-1", "new", "b")
-            for _ in range(5):
-                await asyncio.sleep(0)
-        assert not waiting.done()
-        door.put("new", "new", "b")
-        assert b'"new"' in (await waiting).body
+            assert (await waiting).as_of > first.as_of
         return next(lines)
 
     assert_no_growth(work)

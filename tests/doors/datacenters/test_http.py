@@ -183,18 +183,19 @@ def test_blocking_queries_wake_for_their_change_alone(east, patient):
     with ThreadPoolExecutor(8) as pool:
         _, unchanged = blocked(pool, patient, "health/service/web")
         _, nodes = blocked(pool, patient, "catalog/nodes")
-        for path, service in {
-            "health/service/new": "NEW",
-            "health/service/one": "one",
-            "catalog/service/two": "two",
-            "catalog/services": "newer",
-            "catalog/node/a": "one",
-        }.items():
+        for path, service in [
+            ("health/service/new", "NEW"),
+            ("health/service/one", "one"),
+            ("catalog/service/two", "two"),
+            ("catalog/services", "newer"),
+            ("catalog/services", "one"),  # the list stays as it is
+            ("catalog/node/a", "one"),
+        ]:
             index, woken = blocked(pool, patient, path)
             with east.there.register(service, id="more", port=2):
                 after = woken.result(DEADLINE)
                 assert index_of(after) > index
-                assert b'"more"' in after.body or b'"newer"' in after.body
+                assert (f'"{service}"' if "services" in path else '"more"') in after.body.decode()
                 index, woken = blocked(pool, patient, path)
             assert index_of(woken.result(DEADLINE)) > index
         assert not unchanged.done()

@@ -1,6 +1,7 @@
 """Blocking queries, and the answer of a reading route."""
 
 import random
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple
@@ -14,6 +15,8 @@ from discoagent.errors import InvalidRequest, shorten
 
 WAIT_SECONDS, WAIT_SECONDS_MAX = 300.0, 600.0
 JITTER = 16  # a wait is longer by up to one part in so many, so that clients spread
+# As Lua writes a large number. A `+` that the client has not escaped arrives as a space.
+_WITH_EXPONENT = re.compile(r"([0-9](?:[.][0-9]{1,19})?)[eE][+ ]?([01]?[0-9])")
 
 
 class Answer(NamedTuple):
@@ -24,6 +27,8 @@ class Answer(NamedTuple):
     status: int = 200
     content_type: str = JSON_TYPE
     headers: Mapping[str, str] = {}
+    unshown: int = 0
+    """A hash of what changes the index, although the body does not show it."""
 
 
 Read = Callable[[web.Request, Query], Awaitable[Answer]]
@@ -63,6 +68,10 @@ def longest(query: Query) -> float:
 def known_index(query: Query) -> int:
     """Return the index that the client has; 0 if it has none."""
     index = query.one("index") or "0"
-    if not (index.isascii() and index.isdigit() and len(index) <= 20):
-        raise InvalidRequest(f"index: must be a number, not {shorten(index)}", field="index")
-    return int(index)
+    if index.isascii() and index.isdigit() and len(index) <= 20:
+        return int(index)
+    if found := _WITH_EXPONENT.fullmatch(index):
+        digits, exponent = found[1].replace(".", ""), int(found[2]) + 1
+        if len(digits) <= exponent:
+            return int(digits.ljust(exponent, "0"))
+    raise InvalidRequest(f"index: must be a number, not {shorten(index)}", field="index")

@@ -12,7 +12,7 @@ from collections.abc import Callable, Hashable, Sequence
 from aiohttp import web
 
 from discoagent.consul.names import service_name
-from discoagent.doors.follower import Subscriber
+from discoagent.doors.follower import INDEX_STEP, Subscriber, index_of_now
 from discoagent.doors.http.answers import STALE_HEADER, Query, dump, in_turns
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
@@ -41,7 +41,7 @@ class Indexes:
         key = hash(subject)  # a filter may be long
         known = self._known.pop(key, None)
         if known is None or known[0] != content:
-            self._last = max(self._last + 1, time.time_ns() // 1_000)  # also over a restart
+            self._last = max(self._last + INDEX_STEP, index_of_now())  # also over a restart
             known = content, self._last
         self._known[key] = known
         if len(self._known) > INDEXES_MAX:
@@ -121,7 +121,8 @@ class RemoteReads:
             answer = await self._route(snapshot, dc, path)(request, query)
             if name is None:
                 subject = dc, request.path, *(tuple(query.all(it)) for it in SELECTING)
-                answer = answer._replace(as_of=self._indexes.of(subject, hash(answer.body)))
+                content = hash((answer.body, answer.unshown))
+                answer = answer._replace(as_of=self._indexes.of(subject, content))
             if answer.as_of != after or time.monotonic() >= end or self._changes.closed.is_set():
                 return answer._replace(headers=_age(snapshot))
             # Changes that leave the answer as it is must not keep the door busy.

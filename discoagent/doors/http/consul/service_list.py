@@ -1,4 +1,8 @@
-"""The answer of `catalog/services`, kept up to date at a cost that each change alone decides."""
+"""The answer of `catalog/services`, kept up to date at a cost that each change alone decides.
+
+Its index also rises when an instance comes, goes, or gets another address or port. The body does
+not show that, but Spring Cloud Consul and others look for instances only after a new index.
+"""
 
 import asyncio
 from collections import Counter
@@ -19,6 +23,7 @@ class ServiceList:
         self._unread: set[str] = set()
         self._counts: dict[str, Counter[str | None]] = {}  # of each tag; under None, of instances
         self._changed = True  # since `_answer`
+        self._places = 0  # the sum of a hash for each instance and its address
         self._answer = Answer(0, b"")
         self._read_for: int | None = None
         self._reading = asyncio.Lock()
@@ -32,17 +37,19 @@ class ServiceList:
                 self._read_for = None  # until the end, because the request may be cancelled
                 await self._read()
                 self._read_for = basis
+        body = self._answer.body
         if self._changed:
             self._changed = False
             tags = {name: sorted(filter(None, it)) for name, it in sorted(self._counts.items())}
-            if (body := dump(tags) + b"\n") != self._answer.body:
-                self._answer = Answer(self._source.index, body)
+            body = dump(tags) + b"\n"
+        if (self._places, body) != (self._answer.unshown, self._answer.body):
+            self._answer = Answer(self._source.index, body, unshown=self._places)
         return self._answer
 
     async def _read(self) -> None:
         """Count all instances in turns. Changes count from the moment that a service is taken."""
         self._counts.clear()
-        self._changed = True
+        self._changed, self._places = True, 0
         names = self._source.names()
         self._unread = set(names)
 
@@ -64,6 +71,9 @@ class ServiceList:
         if not self._fits(instance):
             return
         name = shown_name(instance)
+        place = name, instance.id, instance.node, instance.address, instance.port
+        # The hash of a tuple is nearly additive, so that two changes could cancel each other.
+        self._places += step * hash(repr(place))
         counts = self._counts.setdefault(name, Counter())
         for tag in (None, *instance.tags):
             self._changed |= tag not in counts
