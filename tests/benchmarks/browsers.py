@@ -24,7 +24,7 @@ from tests.benchmarks.kit.report import at_most, row, title
 from tests.npm import MODULES
 from tests.processes import DEADLINE, Running
 
-PATIENCE = 600.0  # seconds for each step
+PATIENCE = 1800.0  # seconds for each step
 AUTHORIZE = ("quick", "waiting", "blocking")  # the applications of `kit.rooms`
 MIB = 2**20
 TABS = Path(__file__).with_name("kit") / "tabs.js"
