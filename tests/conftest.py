@@ -46,6 +46,7 @@ os.environ.pop("PYTHONUNBUFFERED", None)
 
 # A shell has what it runs in the background ignore SIGINT, and so would all that the tests start.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the same under `nohup`
 
 gc.set_threshold(20_000, 10, 100)
 

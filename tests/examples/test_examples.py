@@ -199,7 +199,7 @@ def test_the_documented_commands_exist() -> None:
 
 def test_the_documented_configuration_is_valid(tmp_path: Path) -> None:
     """As it stands in the manual."""
-    text, service = _toml("operating")
+    text, service, policy = _toml("operating")
     doors = "".join(_toml("integrations"))
     file = tmp_path / "agent.toml"
     write_new(tmp_path / "cluster.key", ClusterKey.new())
@@ -208,6 +208,7 @@ def test_the_documented_configuration_is_valid(tmp_path: Path) -> None:
     for part, content in (("agent.d", "".join(_toml("consul"))), ("services.d", service)):
         (tmp_path / part).mkdir()
         (tmp_path / part / "web.toml").write_text(content)
+    (tmp_path / "agent.d" / "policy.toml").write_text(policy)
     ran = subprocess.run(
         agent("--config", str(file), "--check-config"),
         cwd=ROOT,
