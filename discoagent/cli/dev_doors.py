@@ -9,6 +9,18 @@ HTTP_PORT, DNS_PORT = 8500, 8600  # as in the examples of the documentation
 ANSWER_SECONDS = 1.0  # after which a door is asked again
 
 
+def reserve_port(port: int = 0) -> socket.socket:
+    """Return a socket whose port the kernel gives to no other, but a server can listen on."""
+    holder = socket.socket()
+    try:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", port))
+    except OSError:
+        holder.close()
+        raise
+    return holder
+
+
 class DoorPort:
     """A port on loopback that is free for UDP and TCP: the usual one if it is.
 
@@ -19,12 +31,9 @@ class DoorPort:
     def __init__(self, usual: int) -> None:
         for wanted in itertools.chain([usual], itertools.repeat(0)):
             with contextlib.ExitStack() as held, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
-                holder = held.enter_context(socket.socket())
                 claim = held.enter_context(socket.socket(socket.AF_UNIX))
-                holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 try:
-                    holder.bind(("127.0.0.1", wanted))
-                    self.port: int = holder.getsockname()[1]
+                    self.port: int = held.enter_context(reserve_port(wanted)).getsockname()[1]
                     # An abstract name has one owner, and is free again when its process ends.
                     claim.bind(f"\0discoagent-dev-port-{self.port}")
                     datagrams.bind(("127.0.0.1", self.port))

@@ -1,9 +1,9 @@
 """The configuration that makes the agents of `dev` several datacenters."""
 
 import json
-import socket
 from pathlib import Path
 
+from discoagent.cli.dev_doors import reserve_port
 from discoagent.model.cluster_key import ClusterKey, write_new
 
 GATEWAYS = 2  # of each datacenter, if it has as many agents
@@ -16,7 +16,7 @@ class Sites:
         """Write the key of the WAN, and reserve the gateways' ports until `close`."""
         self._key_file = directory / "wan.key"
         write_new(self._key_file, ClusterKey.new())
-        self._ports = {name: [_reserved() for _ in range(min(size, GATEWAYS))] for name in names}
+        self._ports = {name: [reserve_port() for _ in range(min(size, GATEWAYS))] for name in names}
 
     def config(self, name: str, index: int) -> str:
         """Return the configuration of an agent of a datacenter; `index` counts from 0."""
@@ -43,11 +43,3 @@ class Sites:
 
     def _addresses(self, name: str) -> list[str]:
         return [f"127.0.0.1:{it.getsockname()[1]}" for it in self._ports[name]]
-
-
-def _reserved() -> socket.socket:
-    """Return a socket whose port the kernel gives to no other, but a gateway can listen on."""
-    holder = socket.socket()
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    return holder
