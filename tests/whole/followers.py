@@ -2,13 +2,14 @@
 
 import threading
 import traceback
+from abc import ABC, abstractmethod
 
 from discoagent import Event
 from tests.lab.waiting import DEADLINE
 from tests.whole import readers
 
 
-class Follower:
+class Follower(ABC):
     """Keeps what a client shows, and what has come and gone since `take_changes`."""
 
     def __init__(self):
@@ -26,8 +27,9 @@ class Follower:
         except Exception:  # noqa: BLE001 - `look` raises it in the driver's thread
             self._failure = traceback.format_exc()
 
+    @abstractmethod
     def _follow(self):
-        raise NotImplementedError
+        """Update `_shown` and `_changes` until `stop`."""
 
     def look(self):
         assert self._failure is None, self._failure

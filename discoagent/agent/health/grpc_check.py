@@ -43,13 +43,10 @@ class GrpcChecks:
         tls = await connector.tls(check, where[0], "h2") if check.tls else {}
         name = (check.target or "").partition("/")[2]
         # A proxy routes by the authority, so it has the name that the certificate has.
-        authority = (
-            (tls["server_hostname"] if tls and check.tls_server_name else where[0]),
-            where[1],
-        )
+        host = tls["server_hostname"] if tls and check.tls_server_name else where[0]
         connect = partial(connector.connect, where, barred, workers)
         async with asyncio.timeout(check.timeout_ms / 1000):
-            return await call(authority, name, tls, connect)
+            return await call((host, where[1]), name, tls, connect)
 
 
 def _load() -> Callable[..., Awaitable[CheckOutcome]]:

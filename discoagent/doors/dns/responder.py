@@ -394,9 +394,8 @@ class Packer:
         selected = self._selected(ports, _ANSWER_HEAD.size + (0 if hosts.names else len(below)))
         contents = [it + below if it[-1] else it for it in selected]
         place = self._place
-        self._complete &= self._add_all(ANSWER, self._answers(RdataType.SRV, contents)) == len(
-            ports
-        )
+        added = self._add_all(ANSWER, self._answers(RdataType.SRV, contents))
+        self._complete &= added == len(ports)
         if not self._complete:
             return
         targets: dict[bytes, bytes] = {}

@@ -95,10 +95,8 @@ class Zone:
         named = [tuple(it.lower().split(".")) for it in location.names]
         self._suffixes = [suffix for it in named for suffix in (it, (*it, "dc"))]
         self._gateway = location.gateway
-        for name in [
-            *self._large,
-            *self._small,
-        ]:  # cached answers may be for another datacenter now
+        # Cached answers may be for another datacenter now.
+        for name in [*self._large, *self._small]:
             self._drop(name)
 
     # -- queries -----------------------------------------------------------------------------------
