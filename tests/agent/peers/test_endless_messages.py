@@ -30,6 +30,18 @@ def limited_agent(**options):
         yield agent
 
 
+def accept_zeromq(listener):
+    """Return the first connection that greets. The agent also dials its seed, and sends nothing."""
+    listener.settimeout(DEADLINE)
+    while True:
+        end, _ = listener.accept()
+        end.settimeout(DEADLINE)
+        with contextlib.suppress(ConnectionError):
+            if end.recv(1, socket.MSG_PEEK):
+                return end
+        end.close()
+
+
 def is_cut_off(end, piece, bytes_a_second):
     """Send the piece again and again at this rate, for five seconds at most."""
     try:
@@ -59,9 +71,7 @@ def test_parts_without_a_last_one(role, size, rate):
         if role == "router":
             end = socket.create_connection(endpoints.parse(agent.bind))
         else:
-            listener = seed.router if role == "dealer" else seed.publisher
-            listener.settimeout(DEADLINE)
-            end, _ = listener.accept()
+            end = accept_zeromq(seed.router if role == "dealer" else seed.publisher)
         stack.enter_context(end)
         greet(end, {"router": b"DEALER", "dealer": b"ROUTER", "sub": b"PUB"}[role])
         one = part(bytes(size), more=True)
