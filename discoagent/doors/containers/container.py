@@ -3,7 +3,7 @@
 Engines send null, "" or nothing for a field without a value.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import NamedTuple, Self
 
@@ -13,12 +13,17 @@ from discoagent.model.instance import JsonView
 PREFIX = "SERVICE_"
 RUNNING, PAUSED, STOPPING = "running", "paused", "stopping"  # only podman has the last
 WITH_PROCESS = frozenset({RUNNING, PAUSED, STOPPING})
-STARTING, UNHEALTHY = "starting", "unhealthy"
+STARTING, HEALTHY, UNHEALTHY = "starting", "healthy", "unhealthy"
 NOT_HEALTHY = (STARTING, UNHEALTHY)
+VERDICTS = (UNHEALTHY, HEALTHY)  # the worse one first
+ONE_OFF = "com.docker.compose.oneoff"  # a label, which `docker compose run` sets to True
 
 
 class Binding(NamedTuple):
-    """A published port: `inner` in the container, `address` and `port` on the host."""
+    """A published port: `inner` in the container, `address` and `port` on the host.
+
+    `address` is "" for all addresses of IPv4 and IPv6.
+    """
 
     inner: int
     protocol: str
@@ -48,7 +53,8 @@ class Container(NamedTuple):
     """An inspected container.
 
     `started` is in seconds since the epoch. `health` is "" without a HEALTHCHECK. `settings` are
-    the labels and variables that begin with PREFIX, without it and in upper case.
+    the labels and variables that begin with PREFIX, without it and in upper case. `requested` are
+    the inner ports of `-p`, and `exposed` also those of EXPOSE, each with its protocol.
     """
 
     id: str
@@ -60,14 +66,18 @@ class Container(NamedTuple):
     settings: Mapping[str, str]
     bindings: tuple[Binding, ...]
     host_network: bool
+    requested: Mapping[int, str]
+    exposed: Mapping[int, str]
+    is_one_off: bool
 
     @classmethod
-    def of(cls, answer: JsonView) -> Self:
+    def of(cls, answer: JsonView, *, is_podman: bool = False) -> Self:
         """Read the answer of `/containers/ID/json`."""
         state, config = answer["State"], answer.get("Config") or {}
         health = (state.get("Health") or {}).get("Status") or ""
         variables = (it.partition("=")[::2] for it in config.get("Env") or ())
-        given = (*variables, *(config.get("Labels") or {}).items())  # a label wins
+        labels, host = config.get("Labels") or {}, answer.get("HostConfig") or {}
+        given = (*variables, *labels.items())  # a label wins
         ports = (answer.get("NetworkSettings") or {}).get("Ports") or {}
         started = state.get("StartedAt")
         return cls(
@@ -83,12 +93,15 @@ class Container(NamedTuple):
                 if name.startswith(PREFIX)
             },
             bindings=tuple(
-                _binding(inner, it)
+                _binding(inner, it, is_podman=is_podman)
                 for inner, published in ports.items()
                 for it in published or ()
                 if int(it.get("HostPort") or 0)
             ),
-            host_network=(answer.get("HostConfig") or {}).get("NetworkMode") == "host",
+            host_network=host.get("NetworkMode") == "host",
+            requested=_protocols(host.get("PortBindings") or ()),
+            exposed=_protocols(config.get("ExposedPorts") or ()),
+            is_one_off=labels.get(ONE_OFF) == "True",
         )
 
     @property
@@ -104,7 +117,19 @@ class Container(NamedTuple):
         return PENDING if self.health == STARTING else PASSING
 
 
-def _binding(inner: str, published: JsonView) -> Binding:
+def _protocols(ports: Iterable[str]) -> dict[int, str]:
+    """Read ports such as `80/tcp`. If a number has several protocols, TCP counts."""
+    found: dict[int, str] = {}
+    for number, _, protocol in (it.partition("/") for it in ports):
+        # An image may expose any text, such as a range.
+        if number.isdecimal() and found.get(int(number)) != "tcp":
+            found[int(number)] = protocol or "tcp"
+    return found
+
+
+def _binding(inner: str, published: JsonView, *, is_podman: bool) -> Binding:
     number, _, protocol = inner.partition("/")
     address = published.get("HostIp") or ""
+    if is_podman and address == "0.0.0.0":  # noqa: S104 - some versions report it for none
+        address = ""
     return Binding(int(number), protocol or "tcp", address, int(published["HostPort"]))

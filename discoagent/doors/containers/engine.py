@@ -38,6 +38,7 @@ class Engine:
         self._paths = paths
         self._session: aiohttp.ClientSession | None = None
         self._version = ""
+        self._is_podman = False
 
     def __str__(self) -> str:
         return " or ".join(f"unix://{it}" for it in self._paths)
@@ -54,6 +55,7 @@ class Engine:
         # Docker refuses old versions, and deprecates requests without one. All have our fields.
         async with self._get("/_ping") as response:
             version = response.headers.get("Api-Version", "")
+            self._is_podman = "Libpod-Api-Version" in response.headers
         self._version = f"/v{version}" if _is_version(version) else ""
 
     async def close(self) -> None:
@@ -73,7 +75,8 @@ class Engine:
     async def inspect(self, container_id: str) -> Container:
         """Return a container. Raises GoneError if it has been removed."""
         with _understood():
-            return Container.of(await self._json(f"/containers/{container_id}/json"))
+            answer = await self._json(f"/containers/{container_id}/json")
+            return Container.of(answer, is_podman=self._is_podman)
 
     async def changes(self) -> AsyncIterator[None]:
         """Yield whenever a container may have changed, until the engine ends the stream."""

@@ -8,7 +8,9 @@ import asyncio
 from collections import Counter, defaultdict
 from contextlib import suppress
 
+from discoagent import endpoints
 from discoagent.aio import AsyncDisco
+from discoagent.client.calls import Greeting
 from discoagent.doors.containers.container import NOT_HEALTHY, WITH_PROCESS, Summary
 from discoagent.doors.containers.engine import Engine, EngineError, GoneError
 from discoagent.doors.containers.registrar import Held, Registrar
@@ -34,6 +36,8 @@ class Reconciler:
         self._busy: dict[str, asyncio.Task[None]] = {}
         self._woken = asyncio.Event()
         self._held: Held = {}
+        self._agent: Greeting | None = None
+        self._agent_host = ""  # the address of an instance that has none of its own
         self._absences = Troubles(None, lasts=UNTIL_ENDED)  # the doctor has them from `/health`
         self._no_events = Troubles("engine", lasts=UNTIL_ENDED, repeats=NEVER)
         self._problems = Troubles(
@@ -140,10 +144,10 @@ class Reconciler:
 
     async def _update(self, key: str, summary: Summary, held: Held) -> None:
         self._applied.pop(key, None)
-        registrar = self._registrars[key]
+        registrar, agent_host = self._registrars[key], self._agent_host
         try:
             container = await self._engine.inspect(key)
-            await registrar.apply(container, held)
+            await registrar.apply(container, held, agent_host)
         except (GoneError, TimeoutExpired):
             return  # the next round finds out
         except AgentUnavailable as error:
@@ -152,6 +156,8 @@ class Reconciler:
             return
         except EngineError as error:
             registrar.complain(f"cannot be inspected: {error}")
+            return
+        if agent_host != self._agent_host:
             return
         # The inspection is newer than the list. If they differ, the next round looks again.
         health = container.health if container.health in NOT_HEALTHY else ""
@@ -173,7 +179,11 @@ class Reconciler:
 
     async def _instances(self) -> Held | None:
         try:
-            found = await self._disco.list(node=(await self._disco.hello()).node, all=True)
+            agent = await self._disco.hello()
+            if agent != self._agent:
+                await self._read_agent_host()
+                self._agent = agent
+            found = await self._disco.list(node=agent.node, all=True)
         except (AgentUnavailable, TimeoutExpired) as error:
             self._lost("agent", f"the agent: {error.message}")
             return None
@@ -182,6 +192,13 @@ class Reconciler:
         for it in found:
             held[it.lifetime.pid].append(it)
         return dict(held)
+
+    async def _read_agent_host(self) -> None:
+        """Ask a restarted agent for its address, which decides what ports can be registered."""
+        host = endpoints.parse((await self._disco.status())["advertise"]).host
+        if host != self._agent_host:
+            self._agent_host = host
+            self._applied.clear()
 
     def _lost(self, side: str, description: str) -> None:
         self._absences.report(side, f"waiting for {description}")

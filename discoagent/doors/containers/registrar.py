@@ -14,7 +14,14 @@ from contextlib import suppress
 
 from discoagent.aio import AsyncDisco
 from discoagent.doors.containers import processes, settings
-from discoagent.doors.containers.container import STOPPING, WITH_PROCESS, Container
+from discoagent.doors.containers.container import (
+    HEALTHY,
+    STARTING,
+    STOPPING,
+    VERDICTS,
+    WITH_PROCESS,
+    Container,
+)
 from discoagent.doors.containers.settings import Wanted
 from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, of
@@ -70,13 +77,15 @@ class Registrar:
         """Forget the container, which may start again."""
         self.container, self.problems, self._no_process_since = None, set(), None
 
-    async def apply(self, container: Container, held: Held) -> None:
+    async def apply(self, container: Container, held: Held, agent_host: str) -> None:
         """Register, change and deregister instances until they are as the container asks."""
         if container.status not in WITH_PROCESS or not container.pid:
             self.stopped()
             return
+        if container.health == STARTING:
+            container = container._replace(health=self._last_verdict(container, held) or STARTING)
         self.container, self._name, self.problems = container, container.name, set()
-        self._wanted, problems = settings.instances(container)
+        self._wanted, problems = settings.instances(container, agent_host)
         for problem in problems:
             self.complain(problem)
         shown = self.shown(held)
@@ -95,6 +104,19 @@ class Registrar:
             with suppress(NoInstance):
                 await self._disco.deregister(left.name)
         self._reported = time.monotonic()
+
+    def _last_verdict(self, container: Container, held: Held) -> str | None:
+        """Return the last verdict of the HEALTHCHECK on the container's present process, if any.
+
+        From 25.0 on, a restart of Docker sets the health of running containers back to `starting`.
+        If the door has restarted too, the verdict is read from the instances of that process.
+        """
+        last = self.container
+        is_same = last and (last.pid, last.started) == (container.pid, container.started)
+        if last and is_same and last.health in VERDICTS:
+            return last.health
+        shown = {_condition(_own_check(it)) for it in held.get(container.pid, ())}
+        return next((it for it in VERDICTS if it in shown), None)
 
     def _process(self, container: Container) -> int | None:
         """Return the start time of the container's process; None if this host does not have it."""
@@ -191,6 +213,13 @@ def _own_check(instance: Instance) -> Json:
         if is_marked and it.get("id", CHECK_PREFIX).startswith(CHECK_PREFIX):
             return it
     return {}
+
+
+def _condition(own: Json) -> str:
+    """Return the condition of a container that the door's check shows; "" if it does not tell."""
+    if "id" in own:
+        return str(own["id"]).removeprefix(CHECK_PREFIX)
+    return HEALTHY if own.get("state") == PASSING else ""
 
 
 def _check_for(container: Container) -> Check:

@@ -17,7 +17,10 @@ VERSION = "1.52"
 
 
 def inspection(name="box", labels=None, *, env=None, ports=None, health=None, network="bridge"):
-    """Return an answer of `/containers/ID/json`. `ports`: {"80/tcp": ["ADDRESS:PORT"] or None}."""
+    """Return an answer of `/containers/ID/json`.
+
+    `ports`: {"80/tcp": ["ADDRESS:PORT"]}, with None for a port that is only exposed.
+    """
     published = {
         inner: outer
         and [dict(zip(("HostIp", "HostPort"), it.rsplit(":", 1), strict=True)) for it in outer]
@@ -27,9 +30,12 @@ def inspection(name="box", labels=None, *, env=None, ports=None, health=None, ne
         "Id": secrets.token_hex(32),
         "Name": f"/{name}",
         "State": {"Status": "running"} | ({} if health is None else {"Health": {"Status": health}}),
-        "Config": {"Labels": labels, "Env": env},
-        "HostConfig": {"NetworkMode": network},
-        "NetworkSettings": {"Ports": published or None},
+        "Config": {"Labels": labels, "Env": env, "ExposedPorts": {it: {} for it in published}},
+        "HostConfig": {
+            "NetworkMode": network,
+            "PortBindings": {inner: outer for inner, outer in published.items() if outer},
+        },
+        "NetworkSettings": {"Ports": published if published and network != "host" else None},
     }
 
 
@@ -41,6 +47,7 @@ class MockEngine:
         self.containers = {}  # by their first names
         self.requests = []
         self.has_events = True
+        self.headers = {"Api-Version": VERSION}
         self.failing = set()  # ids whose inspection is an error
         self.hanging = set()  # ids whose inspection gets no answer
         self.streams = []
@@ -78,6 +85,13 @@ class MockEngine:
             with contextlib.suppress(OSError):
                 self.connections.pop().shutdown(socket.SHUT_RDWR)
         server.server_close()
+
+    def restore(self):
+        """Start as Docker does from 25.0 on with `live-restore`: every health is `starting`."""
+        for it in self.containers.values():
+            if "Health" in it["State"]:
+                it["State"]["Health"] = {"Status": "starting"}
+        self.start()
 
     def run(self, name, labels=None, *, user=None, **options):
         """Start a container, and return its process."""
@@ -176,7 +190,8 @@ class _Handler(BaseHTTPRequestHandler):
     def _answer(self, status, value):
         body = json.dumps(value).encode()
         self.send_response(status)
-        self.send_header("Api-Version", VERSION)
+        for name, text in self.server.engine.headers.items():
+            self.send_header(name, text)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -149,6 +149,54 @@ def test_restarts_are_no_events(host):
     host.shows(**states | {"early": "passing", "new": "passing"})
 
 
+def test_a_verdict_outlasts_a_restart_of_the_engine(host):
+    engine = host.engine
+    for name, health in (("up", "healthy"), ("early", "starting"), ("sick", "unhealthy")):
+        engine.run(name, WEB, health=health)
+    states = {"up": "passing", "early": "pending", "sick": "critical"}
+    door = host.door().ready()
+    host.rounds()
+    before = host.shows(**states)
+
+    engine.stop()
+    engine.restore()
+    host.rounds()
+    assert {it.id: it for it in host.raw.list()} == before
+    door.stop()
+    host.door().ready()
+    host.rounds()
+    assert {it.id: it for it in host.raw.list()} == before
+
+    inspections = engine.count(f"{engine.containers['up']['Id']}/json")
+    host.rounds()
+    assert engine.count(f"{engine.containers['up']['Id']}/json") == inspections
+    engine.change("up", Status="paused")
+    host.shows(**states | {"up": "critical"})
+    engine.change("up", Status="running")
+    host.shows(**states)
+    engine.change("sick", Health={"Status": "healthy"})
+    engine.restart("up")
+    host.shows(up="pending", early="pending", sick="passing")
+
+
+def test_a_port_must_be_published_for_the_agents_address(host):
+    for name, address in (("four", "0.0.0.0"), ("six", "::")):
+        host.engine.run(name, WEB, ports={"80/tcp": [f"{address}:8080"]})
+    door = host.door()
+    door.line("container six: port 80 is published only for IPv6, .* 127.0.0.1")
+    host.shows(**{"four-80": "passing"})
+
+    host.agent.stop()
+    host.start_agent(arguments=["--advertise", "[::1]:7800"])
+    door.line("container four: port 80 is published only for IPv4")
+    assert host.shows(**{"six-80": "passing"})["six-80"].address == "::1"
+
+    door.stop()
+    host.engine.headers["Libpod-Api-Version"] = "5.0.0"
+    host.door()
+    host.shows(**{"four-80": "passing", "six-80": "passing"})
+
+
 def test_it_waits_for_engine_and_agent():
     with Host() as host:
         host.engine.run("box", WEB)
