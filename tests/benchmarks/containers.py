@@ -19,6 +19,7 @@ from tests.benchmarks.kit.report import Pair, Rounds, at_most, row, times, title
 from tests.doors.containers.door import ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.lab import netlab, podman
+from tests.lab.engine import Beside
 
 WEB = ("-l", "SERVICE_NAME=web")
 HEALTH = ("--health-cmd", "/bin/busybox test ! -e /sick", "--health-retries", "1")
@@ -34,11 +35,11 @@ def main(*, containers=200, idle_seconds=20.0, deaths=15, lives=3):
     if lacking := netlab.missing() + podman.missing():
         row("real containers", f"missing: {', '.join(lacking)}")
         return
-    with podman.Podman() as engine:
-        a = engine.agent("a", 7800)
-        b = engine.agent("b", 7810, "--join", "127.0.0.1:7800")
+    with podman.Podman() as engine, Beside(engine) as host:
+        a = host.agent("a", 7800)
+        b = host.agent("b", 7810, "--join", "127.0.0.1:7800")
         engine.serve()
-        engine.enter_context(ContainersDoor(a.socket, engine.socket)).ready()
+        host.enter_context(ContainersDoor(a.socket, engine.socket)).ready()
         with load.Watcher(b, "web") as watcher:
             _deaths(engine, watcher, deaths)
         with Raw(b.socket) as asker:

@@ -1,4 +1,4 @@
-"""Real containers of podman, as the agent of another node shows them."""
+"""Real containers of Docker and podman, as the agent of another node shows them."""
 
 import os
 import signal
@@ -7,77 +7,105 @@ import sys
 import pytest
 
 from tests.agent.harness import Raw
-from tests.doors.containers.door import ContainersDoor, command
-from tests.lab import podman
+from tests.doors.containers.door import QUICK, ContainersDoor, command
+from tests.lab import docker, netlab, podman
+from tests.lab.engine import Beside, DoorInside
 from tests.lab.waiting import until
 from tests.processes import Running
 
 pytestmark = pytest.mark.lab
 
 WEB = ("-l", "SERVICE_NAME=web")
-HEALTH = ("--health-cmd", "/bin/busybox test ! -e /sick", "--health-retries", "1")
+# The first probe waits for the file /well, so the health is `starting` until then.
+PROBE = "until test -e /well; do /bin/busybox sleep 0.1; done; test ! -e /sick"
+HEALTH = ("--health-cmd", PROBE, "--health-retries", "1", "--health-timeout", "1h")
+HEALTH += ("--health-interval", "300ms")
 
 
-class Host(podman.Podman):
-    """An engine beside the agent `a`, and a client of the agent `b`."""
+class Host(Beside):
+    """The agent `a` beside an engine, and a client of the agent `b`."""
 
     def start_agents(self):
         self.a = self.agent("a", 7800)
         self.b = self.enter_context(Raw(self.agent("b", 7810, "--join", "127.0.0.1:7800").socket))
 
     def door(self):
-        return self.enter_context(ContainersDoor(self.a.socket, self.socket)).ready()
+        at = self.engine, self.a.socket, self.engine.socket
+        door = DoorInside(*at, module=QUICK, environ={"DISCO_TEST_ROUND_SECONDS": "0.3"})
+        return self.enter_context(door).ready()
 
     def shows(self, **states):
         until(lambda: {it.id: it.state for it in self.b.list()} == states, f"{states}")
         return {it.id: it for it in self.b.list()}
 
 
-@pytest.fixture
-def host():
-    if lacking := podman.missing():
+def _started(kind, lacking):
+    if lacking := netlab.missing() + lacking:
         pytest.skip(f"missing: {', '.join(lacking)}")
-    with Host() as host:
+    with kind() as engine:
+        yield engine
+
+
+@pytest.fixture(scope="module")
+def with_docker():
+    yield from _started(docker.Docker, docker.missing())
+
+
+@pytest.fixture(scope="module")
+def with_podman():
+    yield from _started(podman.Podman, podman.missing())
+
+
+@pytest.fixture(scope="module", params=["docker", "podman"])
+def engine(request):
+    return request.getfixturevalue(f"with_{request.param}")
+
+
+@pytest.fixture
+def host(engine):
+    with Host(engine) as host:
+        host.callback(engine.remove_all)
+        engine.serve()
         host.start_agents()
         yield host
 
 
-def test_the_life_of_a_container(host):
-    host.serve()
+def test_the_life_of_a_container(engine, host):
     door = host.door()
-    host.run("box", *WEB, *HEALTH)
+    engine.run("box", *WEB, *HEALTH)
     host.shows(box="pending")
-    for words, state in ((["true"], "passing"), (["touch", "/sick"], "critical")):
-        host("exec", "box", "/bin/busybox", *words)
-        host("healthcheck", "run", "box", check=False)  # without systemd no timer does
+    for file, state in (("/well", "passing"), ("/sick", "critical")):
+        engine("exec", "box", "/bin/busybox", "touch", file)
+        engine.probe("box")
         host.shows(box=state)
-    host("rm", "-f", "box")
+    engine("rm", "-f", "box")
     host.shows()
 
-    first = host.run("box", *WEB)
+    first = engine.run("box", *WEB)
     host.shows(box="passing")
     for word, states in (("pause", {"box": "critical"}), ("unpause", {"box": "passing"})):
-        host(word, "box")
+        engine(word, "box")
         host.shows(**states)
-    host("restart", "box")
-    second = host.pid("box")
+    engine("restart", "box")
+    second = engine.pid("box")
     assert second != first
     until(lambda: [it.lifetime.pid for it in host.b.list()] == [second], "the new process")
-    host("stop", "box")
+    engine("stop", "box")
     host.shows()
-    host("start", "box")
+    engine("start", "box")
     host.shows(box="passing")
 
     door.signal(signal.SIGKILL)
     door.code()
-    os.kill(host.pid("box"), signal.SIGKILL)
+    engine.kill(engine.pid("box"), "KILL")
     host.shows()
 
 
-def test_restarts_are_no_events(host):
-    host.serve()
-    for name in ("still", "changed"):
-        host.run(name, *WEB)
+def test_restarts_are_no_events(engine, host):
+    engine.run("changed", *WEB)
+    engine.run("still", *WEB, *HEALTH, "--health-retries", "1000")  # a restart may cut a probe off
+    engine("exec", "still", "/bin/busybox", "touch", "/well")
+    engine.probe("still")
     door = host.door()
     states = {"still": "passing", "changed": "passing"}
     host.shows(**states)
@@ -93,49 +121,47 @@ def test_restarts_are_no_events(host):
         )
 
     door.stop()
-    host("pause", "changed")
+    engine("pause", "changed")
     door = host.door()
     one_event("critical")
 
-    host.stop_serving()
+    engine.stop_serving()
     door.line("waiting for the engine")
-    host("unpause", "changed")
-    host.serve()
+    engine.serve()
+    engine("unpause", "changed")
     one_event("passing")
 
     host.a.signal(signal.SIGTERM)
     host.a.code()
-    host("pause", "changed")
+    engine("pause", "changed")
     host.agent("a", 7800)
     one_event("critical")
-    host("unpause", "changed")
+    engine("unpause", "changed")
     one_event("passing")
 
 
-def test_settings_are_not_trusted(host):
+def test_settings_are_not_trusted(engine, host):
     marker = host.directory / "ran"
     with Raw(host.a.socket) as root:
         theirs = root.register("web", id="taken", lifetime=["static"])
-    user = host.enter_context(
-        Running(["setpriv", "--reuid", "4242", "sh", "-c", "echo; exec sleep 600"])
-    )
-    user.line("^$")
-    with Raw(host.a.socket) as root:
-        users = root.register("web", id="users", lifetime=["process", user.process.pid])
-    host.run("taken", *WEB)
-    host.run("users", *WEB)
-    host.run("bad", *WEB, "-p", "8081:80", "-l", f"SERVICE_CHECK_HTTP=exec:touch {marker}")
-    host.run(
+    user = host.start(["setpriv", "--reuid", "4242", "sh", "-c", "echo $$; exec sleep 600"])
+    pid = int(user.line("^[0-9]+$")[0])
+    code = f"Disco({host.a.socket!r}).register('web', id='users', pid={pid}, hold=False)"
+    engine.execute(sys.executable, "-c", f"from discoagent import Disco; {code}")  # with its pids
+    users = host.shows(taken="passing", users="passing")["users"]
+    engine.run("taken", *WEB)
+    engine.run("users", *WEB)
+    engine.run("bad", *WEB, "-p", "8081:80", "-l", f"SERVICE_CHECK_HTTP=exec:touch {marker}")
+    engine.run(
         "good",
         *("-p", "8080:80", "--user", "4243", "--sysctl", "net.ipv4.ip_unprivileged_port_start=0"),
         *("-e", "SERVICE_NAME=shop", "-e", "SERVICE_PASSWORD=secret", "-e", "SERVICE_META_ZONE=a"),
         *("-l", "SERVICE_CHECK_HTTP=/index.html", "-l", f"SERVICE_CHECK_SCRIPT=touch {marker}"),
     )
-    host.serve()
     door = host.door()
 
     found = host.shows(**{"taken": "passing", "users": "passing", "good-80": "passing"})
-    host("pause", "good")  # so that the door has made further rounds
+    engine("pause", "good")  # so that the door has made further rounds
     host.shows(**{"taken": "passing", "users": "passing", "good-80": "critical"})
 
     good = found["good-80"]
@@ -143,25 +169,44 @@ def test_settings_are_not_trusted(host):
     assert [it["kind"] for it in good.checks] == ["ttl", "http"]
     assert "secret" not in str(good.to_json())
     assert (found["taken"], found["users"], users.owner.uid) == (theirs, users, 4242)
-    assert [len(door.about(it)) for it in ("taken", "users", "bad", "good")] == [1, 1, 1, 0]
+    assert [len(door.about(it)) for it in ("taken", "users", "bad", "good")] == [1, 1, 1, 1]
+    assert "SERVICE_CHECK_SCRIPT: ignored" in door.about("good")[0]
     assert not marker.exists()
 
 
-def test_the_search_for_the_engine(host):
+def test_ports_and_labels(engine, host):
+    engine.run("random", *WEB, "-p", "80", "-l", "SERVICE_CHECK_HTTP=/index.html")
+    engine.run("six", *WEB, "-p", "[::]:8081:80")
+    engine.run("host", *WEB, "--net=host", "-p", "80:80", "-l", r"SERVICE_TAGS=a\,b,c")
+    engine.run("once", *WEB, "--net=none", "-l", "com.docker.compose.oneoff=True")
+    door = host.door()
+
+    door.line("container six: port 80 is published only for IPv6")
+    if isinstance(engine, docker.Docker):
+        found = host.shows(**{"random-80": "passing", "host-80": "passing"})["host-80"]
+        assert found.port == 80
+    else:  # podman forgets the `-p`
+        found = host.shows(**{"random-80": "passing", "host": "passing"})["host"]
+    assert found.tags == ("a,b", "c")
+
+
+def test_the_search_for_the_engine(with_podman):
     """/run is a private one here, and /var/run leads to it."""
-
-    def search(named=""):
-        argv = host.inside(*command(host.a.socket))
-        return host.enter_context(Running(argv, {"DOCKER_HOST": named}))
-
     assert os.path.realpath("/var/run") == "/run"
-    waiting = search()
-    waiting.line("waiting for the engine at unix:///var/run/docker.sock or unix:///run/podman/")
-    host.serve("/run/podman/podman.sock")
-    waiting.line("^ready engine=unix:///run/podman/podman.sock ")
-    host.serve("/run/docker.sock")
-    search("unix:///run/docker.sock").line("^ready engine=unix:///run/docker.sock ")
-    search().line("^ready engine=unix:///var/run/docker.sock ")
+    with Beside(with_podman) as host:
+        host.callback(with_podman.stop_serving)
+        socket = host.agent("a", 7800).socket
+
+        def search(named=""):
+            return host.start(command(socket), {"DOCKER_HOST": named})
+
+        waiting = search()
+        waiting.line("waiting for the engine at unix:///var/run/docker.sock or unix:///run/podman/")
+        with_podman.serve("/run/podman/podman.sock")
+        waiting.line("^ready engine=unix:///run/podman/podman.sock ")
+        with_podman.serve("/run/docker.sock")
+        search("unix:///run/docker.sock").line("^ready engine=unix:///run/docker.sock ")
+        search().line("^ready engine=unix:///var/run/docker.sock ")
 
 
 def test_an_engine_with_other_pids_is_refused(tmp_path):
