@@ -41,6 +41,7 @@ CheckReport = Literal["pass", "warn", "fail"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 EXAMINATION_SECONDS = 30.0  # the agent dials many peers
 RELOAD_SECONDS = 30.0  # the service files may have thousands of services
+WHOLE_NODE_SECONDS = 30.0  # the agent changes each instance, and other work has turns meanwhile
 CONVERGE_SECONDS = 1.0
 FIRST_VIEW_SECONDS = FIRST_WAIT  # for the CLI, too, which does not import the core
 WITH_PORT = "port > 0"
@@ -408,7 +409,8 @@ def maint(
     """Put an instance, or the node, into maintenance, or end that."""
     for_ms = None if duration is None else milliseconds(duration, "for")
     arguments = {"on": on, "id": name, "reason": reason, "for_ms": for_ms}
-    return Call("maint", arguments | ({"node_only": True} if node_only else {}), _rows)
+    arguments |= {"node_only": True} if node_only else {}
+    return Call("maint", arguments, _rows, extra_seconds=0.0 if name else WHOLE_NODE_SECONDS)
 
 
 def node_checks(operation: str = "node-checks", **arguments: object) -> Call[list[dict[str, Any]]]:
@@ -418,7 +420,7 @@ def node_checks(operation: str = "node-checks", **arguments: object) -> Call[lis
 
 def drain(name: str | None) -> Call[list[Instance]]:
     """Put an instance, or all of the node, into the state `draining`."""
-    return Call("drain", {"id": name}, _rows)
+    return Call("drain", {"id": name}, _rows, extra_seconds=0.0 if name else WHOLE_NODE_SECONDS)
 
 
 def seen(nodes: str | int, timeout: str | float | None) -> "Call[results.SeenResult]":
