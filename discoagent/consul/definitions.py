@@ -8,7 +8,7 @@ import re
 from typing import Any, NamedTuple
 
 from discoagent.api import check_rules, rules
-from discoagent.consul import names
+from discoagent.consul import addresses, names
 from discoagent.consul.fields import Fields, is_empty
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import CRITICAL, WORDS, Check
@@ -87,18 +87,22 @@ def read_service(value: object, *, allow_exec: bool) -> ServiceDefinition:
     if instance != given:
         meta |= rules.meta({names.ID: given}, "ID")
     address = fields.text("Address")
+    host = addresses.read_host(address, "Address") if address else None
+    if host and host != address:
+        meta[names.ADDRESS] = address
     warnings: list[str] = []
+    tagged_addresses = _tagged_addresses(fields.get("TaggedAddresses"), meta, warnings)
     return ServiceDefinition(
         service=service,
         id=instance,
         port=rules.port(fields.get("Port"), "Port"),
-        address=rules.address(address, "Address") if address else None,
+        address=host,
         tags=rules.tags(tags, "Tags"),
         meta=meta,
         checks=_checks_of(fields, name, given, warnings, allow_exec=allow_exec),
         display_name=name,
         weights=_weights(fields.get("Weights")),
-        tagged_addresses=_tagged_addresses(fields.get("TaggedAddresses"), warnings),
+        tagged_addresses=tagged_addresses,
         tag_override=fields.get("EnableTagOverride") is True,
         warnings=warnings,
     )
@@ -136,7 +140,10 @@ def _weights(value: object) -> dict[str, int] | None:
     return None if set(weights.values()) == {1} else weights
 
 
-def _tagged_addresses(value: object, warnings: list[str]) -> dict[str, tuple[str, int | None]]:
+def _tagged_addresses(
+    value: object, meta: dict[str, str], warnings: list[str]
+) -> dict[str, tuple[str, int | None]]:
+    """Return the host and the port under each name, and add the originals of URLs to `meta`."""
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -148,7 +155,11 @@ def _tagged_addresses(value: object, warnings: list[str]) -> dict[str, tuple[str
         try:
             fields = Fields(each, ("address", "port"), what)
             port = rules.port(fields.get("Port"), what)
-            found[rules.name(name, what)] = rules.address(fields.text("Address"), what), port
+            rules.name(name, what)
+            host = addresses.read_host(address := fields.text("Address"), what)
+            if host != address:
+                addresses.carry_tagged(meta, name, address, what)
+            found[name] = host, port
         except InvalidRequest as error:
             warnings.append(error.message)
     return found

@@ -33,7 +33,11 @@ SERVICES = {
         "Service": "Order API",
         "EnableTagOverride": True,
         "Weights": {"Passing": 10, "Warning": 1},
-        "TaggedAddresses": {"wan": {"Address": "192.0.2.1", "Port": 80}},
+        "Address": "https://orders.test/v1",
+        "TaggedAddresses": {
+            "wan": {"Address": "192.0.2.1", "Port": 80},
+            "grpc": {"Address": "grpc://[2001:db8::1]:9000", "Port": 9000},
+        },
     },
     "db": {"Service": "db", "Port": 5432, "Meta": {"role": "primary"}},
     "twice": {"Service": "new"},

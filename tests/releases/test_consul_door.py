@@ -1,4 +1,4 @@
-"""Consul's writing routes, with a door and an agent of which one is up to 0.2.0."""
+"""Consul's routes, with doors and agents of which some are of a release."""
 
 import signal
 
@@ -6,14 +6,16 @@ import pytest
 
 from discoagent.client import Disco
 from tests.agent.harness import wait_until
+from tests.doors.consul.test_addresses import URLS
 from tests.doors.door import ask
 from tests.processes import Running
-from tests.releases.known import UP_TO_0_2
-from tests.releases.running import TODAY, Site
+from tests.releases.known import RELEASES, UP_TO_0_2
+from tests.releases.running import TODAY, Site, send_change
 
 pytestmark = pytest.mark.releases
 
 WITH_DOORS = [it for it in UP_TO_0_2 if it.rollback]
+(V0_4,) = (it for it in RELEASES if it.version == "0.4.0")
 BEAT = {"CheckID": "beat", "TTL": "1h", "DeregisterCriticalServiceAfter": "720h"}
 SERVICE = {"Name": "web", "ID": "web:1", "Port": 80, "Check": BEAT}
 
@@ -33,6 +35,9 @@ class Door:
     def states(self):
         found = ask(self._port, "/v1/health/checks/web").json
         return {it["CheckID"]: it["Status"] for it in found}
+
+    def get(self, path):
+        return ask(self._port, f"/v1/{path}")
 
     def stop(self):
         self._program.signal(signal.SIGTERM)
@@ -117,3 +122,37 @@ def test_reports_after_a_rollback(code_of, release):
         old.put("check/pass/beat")
         assert old.states() == {"beat": "passing"}
         old.put("service/deregister/web:1")
+
+
+def test_an_agent_of_0_4_follows_a_node_with_urls_as_addresses(code_of):
+    """It also passes them on to a new door, and takes them from one."""
+    with Site() as site:
+        new, old = site.cluster(TODAY, code_of(V0_4))
+        doors = [Door(site, it, TODAY) for it in (new, old)]
+        for door in doors:
+            door.put("service/register", {"Name": "web", **URLS})
+        send_change(new, "later", [old])
+
+        assert (old.dropped(), new.dropped()) == ({}, {})
+        for door in doors:
+            wait_until(lambda it=door: len(it.get("health/service/web").json) == 2)
+            for entry in door.get("health/service/web").json:
+                assert entry["Service"] == entry["Service"] | URLS
+        assert [it.address for it in instances(old) if it.service == "web"] == ["192.0.2.5"] * 2
+
+
+def test_the_upgrade_of_a_door_lowers_no_index(code_of):
+    paths = ["catalog/services", "catalog/nodes", "health/service/web", "health/state/any", "kv/k"]
+
+    def indexes(door):
+        return [int(door.get(it).headers["X-Consul-Index"]) for it in paths]
+
+    with Site() as site:
+        host = site.host("a").start(code_of(V0_4))
+        old = Door(site, host, code_of(V0_4))
+        old.put("service/register", SERVICE)
+        before = indexes(old)
+        old.stop()
+        after = indexes(Door(site, host, TODAY))
+
+    assert [it for it in zip(paths, before, after, strict=True) if it[2] < it[1]] == []

@@ -22,11 +22,15 @@ NODES = {
     "a": ("127.0.0.1", {"rack": "1", "zone": "east"}),
     "b": ("127.0.0.2", {"rack": "2", "zone": "east"}),
 }
+TOKEN = "0b8f6c1e-52d7-4a39-9e44-7c1d2f3a5b60"
 OFFLINE = {"CHECKPOINT_DISABLE": "1"}  # HashiCorp's programs would ask for updates
 
 
 class System(NamedTuple):
-    """`http`: the port of each node. `dns`: that of b. `files`: the definition files of a."""
+    """`http`: the port of each node, and under `guarded` one that needs TOKEN.
+
+    `dns`: the port of b. `files`: the definition files of a.
+    """
 
     http: dict[str, int]
     dns: int
@@ -84,9 +88,18 @@ def discoagent() -> Iterator[System]:
         scratch_directory() as directory,
         http_doors(directory) as http,
         DnsDoor(str(directory / "b.sock"), "--config", str(directory / "b/agent.toml")) as dns,
+        _guarded_door(directory) as guarded,
         check_targets() as targets,
     ):
-        yield System(http, dns.ready().port, directory / "a/services.d", targets)
+        ports = http | {"guarded": guarded.port}
+        yield System(ports, dns.ready().port, directory / "a/services.d", targets)
+
+
+def _guarded_door(directory: Path) -> HttpDoor:
+    (token := directory / "token").touch(0o600)
+    token.write_text(TOKEN)
+    variables = {"DISCOAGENT_HTTP__TOKEN_FILE": str(token)}
+    return HttpDoor(str(directory / "b.sock"), variables=variables)
 
 
 @contextmanager
@@ -110,12 +123,37 @@ def consul() -> Iterator[System]:
             (directory / node / "agent.json").write_text(json.dumps(settings | roles[node]))
             flags = ["-dev", "-bind", address, "-config-dir", str(directory / node)]
             stack.enter_context(Running(["consul", "agent", *flags, "-log-level=warn"], OFFLINE))
+        guarded = stack.enter_context(_guarded_consul(directory))
         _wait_acquainted(http)
         for place, node in enumerate(NODES):  # for `near`; the agents would take half a minute
             point = {"Vec": [place / 100] * 8, "Error": 1, "Adjustment": 0, "Height": 1e-5}
             body = {"Node": node, "Coord": point}
             assert ask(http[node], "/v1/coordinate/update", "PUT", body).status == 200
-        yield System(http, 8600, directory / "a", stack.enter_context(check_targets()))
+        ports = http | {"guarded": guarded}
+        yield System(ports, 8600, directory / "a", stack.enter_context(check_targets()))
+
+
+@contextmanager
+def _guarded_consul(directory: Path) -> Iterator[int]:
+    """Run a cluster of its own, because Consul has ACLs for all nodes or none; yield its port."""
+    port, tokens = 8502, {"master": TOKEN, "agent": TOKEN}
+    settings = {
+        "disable_update_check": True,
+        "ports": {"http": port, "dns": -1, "grpc": -1},
+        "primary_datacenter": "dc1",
+        "acl": {"enabled": True, "default_policy": "deny", "tokens": tokens},
+    }
+    (config := directory / "guarded.json").write_text(json.dumps(settings))
+
+    def knows_the_token() -> bool:
+        with suppress(OSError):  # it does not listen yet
+            return ask(port, f"/v1/acl/token/self?token={TOKEN}").status == 200
+        return False
+
+    flags = ["-dev", "-bind", "127.0.0.3", "-config-file", str(config), "-log-level=warn"]
+    with Running(["consul", "agent", *flags], OFFLINE):
+        wait_until(knows_the_token)
+        yield port
 
 
 def _wait_acquainted(http: dict[str, int]) -> None:

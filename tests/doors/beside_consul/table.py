@@ -55,7 +55,13 @@ class Step:
 
     @property
     def reads(self) -> bool:
-        return self.request.removeprefix("b: ").startswith(("GET", "DNS"))
+        return _addressed(self.request)[1].startswith(("GET", "DNS"))
+
+
+def _addressed(request: str) -> tuple[str, str]:
+    """Return the name of the port that gets a request, and the request without it."""
+    found = re.fullmatch(r"(b|guarded): (.*)", request)
+    return (found[1], found[2]) if found else ("a", request)
 
 
 @dataclass
@@ -110,7 +116,7 @@ class Client:
 
     def __init__(self, system: System) -> None:
         self._system = system
-        self._variables = LONG | system.targets
+        self._variables = LONG | system.targets | {"TOKEN": systems.TOKEN}
 
     def send(self, step: Step) -> list[str]:
         try:
@@ -119,9 +125,8 @@ class Client:
             return [repr(error)]  # a difference of this case; the others go on
 
     def _send(self, step: Step) -> list[str]:
-        text = Template(step.request).safe_substitute(self._variables)
-        node = "b" if text.startswith("b: ") else "a"
-        verb, rest = text.removeprefix("b: ").split(" ", 1)
+        node, text = _addressed(Template(step.request).safe_substitute(self._variables))
+        verb, rest = text.split(" ", 1)
         port = self._system.http[node]
         match verb:
             case "DNS":
@@ -147,6 +152,7 @@ class Client:
         waited = time.monotonic() - began >= BLOCKED
         headers = {name.lower(): value for name, value in answer.headers.items()}
         self._variables["HASH"] = headers.get("x-consul-contenthash", "")
+        self._variables["INDEX"] = f"{float(headers.get('x-consul-index', 0)):.14g}"
         if shown == "waited":
             lines = [_word(waited)]
         elif shown == "hash in header":

@@ -4,7 +4,9 @@ services {
   name = "Order API"
   enable_tag_override = true
   weights = { passing = 10, warning = 1 }
+  address = "https://orders.test/v1"
   tagged_addresses "wan" { address = "192.0.2.1" port = 80 }
+  tagged_addresses "grpc" { address = "grpc://[2001:db8::1]:9000" port = 9000 }
 
   /* Consul numbers `check` after `checks`. */
   check { name = "Last" ttl = "1h" }

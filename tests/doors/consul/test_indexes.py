@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from discoagent.consul import names
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.consul.remote import Indexes
 from tests.doors.consul.test_work import Door
@@ -97,6 +98,8 @@ def test_the_list_of_services_has_a_new_index_when_an_instance_comes_goes_or_mov
         assert not await moves(door.put, "web", "second", "b")
         assert await moves(door.put, "web", "second", "b", port=2)
         assert await moves(door.put, "web", "second", "b", port=2, address="127.0.0.2")
+        for url in ("http://127.0.0.1", "https://127.0.0.1"):
+            assert await moves(door.put, "web", "second", "b", meta={names.ADDRESS: url})
         assert await moves(replace)
         assert await moves(door.remove, "web", "third", "b")
         assert await moves(door.put, "web", "other", "b", port=9) != ("filter" in selection)

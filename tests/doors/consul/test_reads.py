@@ -248,6 +248,7 @@ def test_original_names_and_extras(host):
         service_name(name),
         id="o",
         static=True,
+        address="shop.test",
         display_name=name,
         weights={"passing": 10, "warning": 2},
         tagged_addresses={"wan": ["192.0.2.1", 80]},

@@ -45,10 +45,10 @@ class Door:
             path.partition("/{")[0]: read for it in subjects for path, read in it.routes().items()
         }
 
-    def put(self, service, instance_id, node, port=1, *, checks=(), address="127.0.0.1"):
+    def put(self, service, instance_id, node, port=1, *, address="127.0.0.1", **fields):
         before = self.follower.instance(service, instance_id, node)
         body = Body(address, port, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
-        body = body._replace(checks=checks)
+        body = body._replace(**fields)
         row = self.follower._held.rows.put((service, instance_id, node, "", OWNER, body.pack()))
         kind = "added" if before is None else "updated"
         self.follower._take(Event(kind, "", Instance.from_row(row), before))

@@ -2,14 +2,19 @@
 
 import asyncio
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
+from discoagent.client import Disco
+from discoagent.consul.definitions import read_service
 from discoagent.doors.http.consul import remote, remote_changes
 from discoagent.doors.remote import RemoteClient
 from tests.agent.harness import wait_until
+from tests.doors.consul.test_addresses import URLS
+from tests.doors.consul.test_indexes import as_in_lua
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.door import HttpDoor
 from tests.doors.test_api import Stream
@@ -203,6 +208,48 @@ def test_blocking_queries_wake_for_their_change_alone(east, patient):
         patient.signal(signal.SIGTERM)
         assert len(unchanged.result(DEADLINE).json) == 2
     assert patient.code() == 0
+
+
+def test_an_index_of_14_digits_blocks_and_wakes_on_each_route(east):
+    paths = [
+        *("catalog/services", "catalog/service/lua", "catalog/nodes", "catalog/node/g1"),
+        *("catalog/node-services/g1", "health/service/lua", "health/checks/lua"),
+        *("health/node/g1", "health/state/any"),
+    ]
+    east.export("lua", port=1)
+    for path in ("catalog/services", "catalog/service/lua"):
+        wait_until(lambda it=path: b'"lua"' in east.http.ask(f"/v1/{it}?dc=west").body)
+
+    def index_that_blocks(path):
+        index, began = index_of(east.http.ask(f"/v1/{path}?dc=west")), time.monotonic()
+        again = east.http.ask(f"/v1/{path}?dc=west&index={as_in_lua(index)}&wait=100ms")
+        return index_of(again) == index and time.monotonic() - began >= 0.1 and index
+
+    def block(path):
+        index = wait_until(lambda: index_that_blocks(path))
+        asked = f"/v1/{path}?dc=west&index={as_in_lua(index).replace('+', '%2B')}"
+        return index, pool.submit(east.http.ask, asked)
+
+    with ThreadPoolExecutor(2 * len(paths)) as pool, Disco(east.sites["west"]["g1"].socket) as g1:
+        waiting = list(pool.map(block, paths))
+        assert not any(it.done() for _, it in waiting)
+        with g1.register("lua", port=2):  # its node is new in the catalog, too
+            for path, (index, woken) in zip(paths, waiting, strict=True):
+                after = index_of(woken.result(DEADLINE))
+                assert float(as_in_lua(after)) == after > index, path
+        for names in (["lua"], []):
+            wait_until(
+                lambda it=names: "g1" not in {n.node for n in east.here.list(*it, dc="west")}
+            )
+
+
+def test_a_url_as_an_address(east):
+    definition = read_service({"Name": "url", **URLS}, allow_exec=False)
+    fields = ("address", "meta", "tagged_addresses")
+    east.export("url", **{it: getattr(definition, it) for it in fields})
+
+    (entry,) = wait_until(lambda: east.http.ask("/v1/health/service/url?dc=west").json)
+    assert entry["Service"] == entry["Service"] | URLS
 
 
 def test_watches_are_shared_bounded_and_ended(east, monkeypatch):

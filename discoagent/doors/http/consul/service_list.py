@@ -8,6 +8,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator
 
+from discoagent.consul import addresses
 from discoagent.consul.names import shown_name
 from discoagent.doors.http.answers import dump, in_turns
 from discoagent.doors.http.consul.blocking import Answer
@@ -71,7 +72,7 @@ class ServiceList:
         if not self._fits(instance):
             return
         name = shown_name(instance)
-        place = name, instance.id, instance.node, instance.address, instance.port
+        place = name, instance.id, instance.node, addresses.shown(instance), instance.port
         # The hash of a tuple is nearly additive, so that two changes could cancel each other.
         self._places += step * hash(repr(place))
         counts = self._counts.setdefault(name, Counter())

@@ -7,8 +7,8 @@ The shapes are those of Consul 1.x, as its Go client decodes them: lists and map
 import uuid
 from collections.abc import Mapping
 
-from discoagent import endpoints
 from discoagent.api import rules
+from discoagent.consul import addresses
 from discoagent.consul.filters import MapOf
 from discoagent.consul.names import OWN_KEYS, service_id, shown_name
 from discoagent.errors import InvalidRequest
@@ -77,25 +77,29 @@ def node_json(
 
 def _tags_of_family(address: str) -> tuple[str, ...]:
     """Return the further tags under which Consul shows an IP address; a host name has none."""
-    if not endpoints.is_literal(address):
-        return ()
-    return ("lan_ipv6", "wan_ipv6") if ":" in address else ("lan_ipv4", "wan_ipv4")
+    if ":" in address:
+        return "lan_ipv6", "wan_ipv6"
+    # The last label of a valid host name is no number. This is quicker than parsing the address.
+    return ("lan_ipv4", "wan_ipv4") if address.rpartition(".")[2].isdigit() else ()
 
 
 def service_json(instance: Instance, index: int) -> Json:
     """Return an instance for the agent and health routes."""
     weights = instance.weights or {"passing": 1, "warning": 1}
+    address, port = addresses.shown(instance), instance.port or 0
+    tags = _tags_of_family(address) if address == instance.address else ()  # a URL has none
+    tagged = {tag: {"Address": address, "Port": port} for tag in tags}
+    for name, (host, its_port, *_) in instance.tagged_addresses.items():
+        shown = addresses.shown_tagged(instance, name, host)
+        tagged[name] = {"Address": shown, "Port": its_port or 0}
     return {
         "ID": service_id(instance),
         "Service": shown_name(instance),
         "Tags": instance.tags,
-        "Address": instance.address,
-        "TaggedAddresses": {
-            name: {"Address": address, "Port": port or 0}
-            for name, (address, port, *_) in instance.tagged_addresses.items()
-        },
+        "Address": address,
+        "TaggedAddresses": tagged,
         "Meta": {key: value for key, value in instance.meta.items() if key not in OWN_KEYS},
-        "Port": instance.port or 0,
+        "Port": port,
         "Weights": {"Passing": weights["passing"], "Warning": weights["warning"]},
         "EnableTagOverride": instance.tag_override,
         "CreateIndex": index,
