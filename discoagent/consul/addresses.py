@@ -17,7 +17,7 @@ from discoagent.model.instance import Instance
 # The scheme is optional: clients also send HOST:PORT, and IPv6 addresses in brackets.
 _URL = re.compile(
     r"""(?:[A-Za-z][A-Za-z0-9+.-]*://(?:[^/?\#@\\]*@)?)?
-        (?:\[(?P<ipv6>[^\]]*:[^\]]*)\]|(?P<name>[A-Za-z0-9._-]+))
+        (?:\[(?P<ipv6>[^\]:]*:[^\]]*)\]|(?P<name>[A-Za-z0-9._-]+))
         (?::[0-9]{1,5})?
         (?:[/?\#].*)?""",
     re.VERBOSE,

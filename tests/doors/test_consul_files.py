@@ -34,10 +34,7 @@ SERVICES = {
         "EnableTagOverride": True,
         "Weights": {"Passing": 10, "Warning": 1},
         "Address": "https://orders.test/v1",
-        "TaggedAddresses": {
-            "wan": {"Address": "192.0.2.1", "Port": 80},
-            "grpc": {"Address": "grpc://[2001:db8::1]:9000", "Port": 9000},
-        },
+        "TaggedAddresses": {"wan": {"Address": "grpc://[2001:db8::1]:80", "Port": 80}},
     },
     "db": {"Service": "db", "Port": 5432, "Meta": {"role": "primary"}},
     "twice": {"Service": "new"},

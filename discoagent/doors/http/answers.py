@@ -23,7 +23,7 @@ TURN_SECONDS = 0.002  # of work on one answer, before other tasks get their turn
 
 T = TypeVar("T")
 
-_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+_encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 _caches = count()
 _repeated = ContextVar("repeated", default=False)
 

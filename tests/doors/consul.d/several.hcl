@@ -5,8 +5,7 @@ services {
   enable_tag_override = true
   weights = { passing = 10, warning = 1 }
   address = "https://orders.test/v1"
-  tagged_addresses "wan" { address = "192.0.2.1" port = 80 }
-  tagged_addresses "grpc" { address = "grpc://[2001:db8::1]:9000" port = 9000 }
+  tagged_addresses "wan" { address = "grpc://[2001:db8::1]:80" port = 80 }
 
   /* Consul numbers `check` after `checks`. */
   check { name = "Last" ttl = "1h" }
