@@ -4,7 +4,9 @@ import ctypes
 import json
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -125,12 +127,35 @@ def consul() -> Iterator[System]:
             stack.enter_context(Running(["consul", "agent", *flags, "-log-level=warn"], OFFLINE))
         guarded = stack.enter_context(_guarded_consul(directory))
         _wait_acquainted(http)
-        for place, node in enumerate(NODES):  # for `near`; the agents would take half a minute
-            point = {"Vec": [place / 100] * 8, "Error": 1, "Adjustment": 0, "Height": 1e-5}
-            body = {"Node": node, "Coord": point}
-            assert ask(http[node], "/v1/coordinate/update", "PUT", body).status == 200
+        stack.enter_context(_fixed_coordinates(http))
         ports = http | {"guarded": guarded}
         yield System(ports, 8600, directory / "a", stack.enter_context(check_targets()))
+
+
+@contextmanager
+def _fixed_coordinates(http: dict[str, int]) -> Iterator[None]:
+    """Keep Consul's nodes apart, for `near`.
+
+    Its agents send their own coordinates every 15 to 30 s. On a busy machine these may put a node
+    further from itself than from the other one, so ours are set again and again.
+    """
+    ended = threading.Event()
+
+    def keep() -> None:
+        while not ended.is_set():
+            for place, node in enumerate(NODES):
+                point = {"Vec": [place / 100] * 8, "Error": 1, "Adjustment": 0, "Height": 1e-5}
+                body = {"Node": node, "Coord": point}
+                assert ask(http[node], "/v1/coordinate/update", "PUT", body).status == 200
+            ended.wait(1)
+
+    with ThreadPoolExecutor(1) as thread:
+        keeping = thread.submit(keep)
+        try:
+            yield
+        finally:
+            ended.set()
+    keeping.result()
 
 
 @contextmanager
