@@ -310,6 +310,13 @@ def test_a_client_that_ends_takes_its_own_registrations_along(
         disco.deregister(f"ends/{name}")
 
 
+def test_a_short_lease_is_renewed_before_a_long_one_that_came_first(disco: Disco) -> None:
+    with disco.register("long", ttl="1h"), disco.register("short", ttl="1s") as short:
+        registered = short._held.renewed
+
+        wait_until(lambda: short._held.renewed > registered)
+
+
 def test_a_lease_renews_itself_and_one_that_is_not_held_lapses(disco: Disco) -> None:
     """The end of the one that is not renewed is the time at which the other would have ended."""
     watch = disco.watch("leases")

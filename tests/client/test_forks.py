@@ -101,10 +101,7 @@ def test_a_fork_while_other_threads_hold_locks_and_wait_for_answers(agent: Agent
     program = """
 from discoagent.client import registrations
 disco = Disco(sys.argv[1], timeout=30)
-from discoagent.client._sync.connection import _forks
 disco.register("locks", id="parent")
-while len(_forks.connections) < 2:  # a socket that the keeper is just connecting is not known yet
-    os.sched_yield()
 locks = [disco._pool._lock, disco._requests.keeper._lock, disco._state.making]
 locks.append(registrations._newest_lock)
 holding, forked = threading.Event(), threading.Event()
@@ -130,6 +127,64 @@ print(ids(disco.list("locks")))
 disco.close()
 """
     assert lines_of(agent, program) == ["0 child", "['parent']"]
+
+
+def test_no_thread_is_at_work_when_a_call_returns_before_a_fork_in_c(agent: AgentProcess) -> None:
+    program = """
+import ctypes, socket, time
+from discoagent.client._sync import connection, keeper
+connection.RETRY_SECONDS = (60,)
+at_work = []
+
+def slow(work):
+    def slowly(*arguments):
+        at_work.append(work)
+        until = time.monotonic() + 0.03
+        while time.monotonic() < until:
+            pass
+        at_work.pop()
+        return work(*arguments)
+    return slowly
+
+keeper.Keeper._done = slow(keeper.Keeper._done)
+keeper.Keeper._pending_calls = slow(keeper.Keeper._pending_calls)
+connection.Connection._read_overdue = slow(connection.Connection._read_overdue)
+fork = ctypes.CDLL(None).fork  # as in uWSGI: without the GIL, and without Python's hooks
+
+def then_fork(name):
+    if (child := fork()) == 0:
+        os._exit(0)
+    for _ in range(2_000):
+        if ended := os.waitpid(child, os.WNOHANG)[0]:
+            break
+        time.sleep(0.005)
+    else:
+        os.kill(child, signal.SIGKILL)
+    print(name, "hangs" if not ended else "is at work" if at_work else "forks")
+
+disco = Disco(sys.argv[1], timeout=30)
+disco.register("c", id="first"), then_fork("register")
+disco.register("c", id="lease", ttl="1h"), then_fork("lease")
+disco.close()
+with Disco(sys.argv[1], timeout=30) as disco:
+    disco.track("c", "alice"), then_fork("track")
+
+away = Disco(sys.argv[1] + "-none", timeout=30, require=False)
+draft = away.register("c", id="draft")
+then_fork("draft")
+draft.close(), then_fork("close")
+
+with socket.socket(socket.AF_UNIX) as silent:
+    silent.bind(sys.argv[1] + "-silent"), silent.listen()
+    pool = connection.ConnectionPool(silent.getsockname(), 30)
+    with pool.connection() as late:
+        late.exchange([connection.calls.ping()], 0, print)
+    then_fork("timeout")
+    os.unlink(silent.getsockname())
+"""
+    calls = ["register", "lease", "track", "draft", "close", "timeout"]
+
+    assert lines_of(agent, program) == [f"{it} forks" for it in calls]
 
 
 def test_the_workers_of_multiprocessing(agent: AgentProcess) -> None:

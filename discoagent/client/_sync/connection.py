@@ -19,6 +19,7 @@ from discoagent.api import socket_path
 from discoagent.api.protocol import REQUEST_BYTES_MAX
 from discoagent.api.zmtp import CLIENT_OPENING, MessageReader, ProtocolError, framed
 from discoagent.client import calls
+from discoagent.client._sync.threads import wait_until_asleep
 from discoagent.client.calls import Greeting
 from discoagent.client.session import (
     COMPLETE,
@@ -407,6 +408,7 @@ class ConnectionPool:
             kept = usable and connection.broken is None and self._give(connection)
             if not kept and (reader := connection.release()) is not None:
                 self._late_readers.add(reader)
+                wait_until_asleep(reader, self.timeout)
 
     def _wait_for_overdue(self) -> None:
         """Wait for the registrations that timed out: they must not undo a later change."""

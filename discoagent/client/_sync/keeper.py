@@ -7,11 +7,12 @@ decides which calls are due; this module has the thread, the clock and the conne
 
 import threading
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import TypeVar
 
 from discoagent.client._sync.connection import Connection, ConnectionPool, Waker, pause_before
+from discoagent.client._sync.threads import wait_until_asleep
 from discoagent.client.registrations import (
     HeldKey,
     HeldRegistration,
@@ -45,8 +46,10 @@ class Keeper:
         self._waker: Waker | None = None
         self._closed = False
         self._helpless = False  # the thread cannot reach the agent, or has ended
+        self._resting = False  # the thread waits, and not for an answer
+        self._planned: float | None = None  # the time of the renewal for which it will wake
 
-    def hold(self, registrations: Iterable[HeldRegistration]) -> None:
+    def hold(self, registrations: Collection[HeldRegistration]) -> None:
         """Hold registrations and drafts, in place of those of the same id."""
         with self._lock:
             for held in registrations:
@@ -54,8 +57,18 @@ class Keeper:
             if self._closed or self._pool.closed:  # by another thread, while this one registered
                 self._closed = True
                 self._held.close_all()
-            if self._closed or self._waker is None or self._held.pause(0.0) is not None:
-                self._start()  # else the thread waits for the end of the agent, and goes on so
+            due = self._held.pause(0.0)
+            if not self._closed and self._waker is not None and due in (None, self._planned):
+                return  # the thread has nothing to do earlier than it has planned
+            self._start()
+        if all(held.made for held in registrations):  # the agent answers, and would wake the thread
+            wait_until_asleep(self._thread, self._pool.timeout, lambda: self._resting)
+        else:
+            self._settle()
+
+    def _settle(self) -> None:
+        """Wait until the thread sleeps, also if it waits for an agent that hangs."""
+        wait_until_asleep(self._thread, self._pool.timeout)
 
     def _start(self) -> None:
         """Wake the thread, or start it if there is something to do."""
@@ -126,6 +139,7 @@ class Keeper:
                 return False
             self._held.close(held)
             self._start()
+        self._settle()
         return True
 
     def abandon(self, held: HeldRegistration) -> None:
@@ -133,6 +147,7 @@ class Keeper:
         with self._lock:
             self._held.abandon(held)
             self._start()
+        self._settle()
 
     def end_late(self, held: HeldRegistration) -> None:
         """End a registration that came after its timeout. Any thread may call this."""
@@ -159,12 +174,15 @@ class Keeper:
             idle = self._held.idle
         if idle:
             thread.join()
+        else:
+            self._settle()
 
     def finish(self, registrations: HeldRegistrations) -> None:
         """Make the remaining calls of an `AsyncDisco`, then stop."""
         with self._lock:
             self._held, self._closed = registrations, True
             self._start()
+        self._settle()
 
     # -- the thread --------------------------------------------------------------------------------
 
@@ -189,7 +207,7 @@ class Keeper:
                         self._give_up()
                     elif self._closed:  # the next agent may be there by now
                         continue
-                    waker.wait(pause_before(tries))
+                    self._rest(waker.wait, pause_before(tries))
                     tries += 1
         except Exception as bug:  # noqa: BLE001 - the outermost frame
             self._reports.add_crash(bug)
@@ -236,10 +254,15 @@ class Keeper:
         if connection.lost:
             raise connection.gone()
         with self._lock:
-            pause = self._held.pause(time.monotonic())
-        connection.wait(pause)
+            pause, self._planned = self._held.pause(time.monotonic()), self._held.next_renewal()
+        self._rest(connection.wait, pause)
         while connection.receive() is not None:
             pass  # late answers
+
+    def _rest(self, wait: Callable[[T], object], seconds: T) -> None:
+        self._resting = True
+        wait(seconds)
+        self._resting = False
 
     def _pending_calls(self, incarnation: int) -> list[PendingCall]:
         with self._lock:
