@@ -1,18 +1,21 @@
 """Finds the server of which this process is a worker, for `register(shared=True)`.
 
 Workers come and go, and during a reload there may be none. Their master stays, so the instance has
-its lifetime. The master is the parent that has the worker's socket.
+its lifetime. The master is the parent that has the worker's socket, or that keeps the port for
+workers which `multiprocessing` starts.
 """
 
-import _socket
 import os
-import socket
-from collections.abc import Iterator
-from contextlib import suppress
+import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from discoagent.client.sockets import inodes_of, keeps_port, own_sockets
+
 FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags of proc_pid_stat(5)
+# Parts of the programs that `multiprocessing` gives to `python -c`.
+SPAWNED = "from multiprocessing.spawn import "
+FORK_SERVER = "from multiprocessing.forkserver import "
 
 
 class Server(NamedTuple):
@@ -49,14 +52,14 @@ class Server(NamedTuple):
 
 
 def find_server(port: int | None) -> Server:
-    """Return the parent if this process serves `port` as its worker, else this process."""
+    """Return the master if this process is the worker of one, else this process."""
     named = os.environ.get("GUNICORN_PID", "")
     predecessor = int(named) if named.isdecimal() else None
-    parent = os.getppid()
+    master = _starter()
     # A former master and a service manager have the socket, too. 0: outside of this pid namespace.
-    if parent in (0, predecessor) or _is_service_manager(parent) or not _works_for(parent, port):
+    if master in (0, predecessor) or _is_service_manager(master) or not _works_for(master, port):
         return Server(os.getpid(), predecessor=predecessor)
-    return Server(parent, _is_foreign(parent), predecessor)
+    return Server(master, _is_foreign(master), predecessor)
 
 
 class _Process(NamedTuple):
@@ -65,52 +68,42 @@ class _Process(NamedTuple):
     forked: bool
 
 
-class _Bound(NamedTuple):
-    """A socket; `uid` is the user who has made it."""
+def _starter() -> int:
+    """Return the parent; in place of a fork server, the process for which that forks.
 
-    inode: int
-    uid: int
-    reuses_port: bool
+    `multiprocessing.parent_process()` is still None while the child imports the main module.
+    """
+    parent = os.getppid()
+    if _runs(FORK_SERVER) and _is_fork_of(parent):
+        process = _process(parent)
+        if process is not None and not process.forked:
+            return process.parent
+    return parent
 
 
-def _works_for(parent: int, port: int | None) -> bool:
-    ours = list(_bound_to(port))
-    if not ours:
-        return False
-    if any(it.reuses_port for it in ours) and _is_fork_of(parent):
+def _runs(program: str) -> bool:
+    """Return whether this interpreter was started with this program; a fork inherits that."""
+    return any(program in it for it in sys.orig_argv)
+
+
+def _works_for(master: int, port: int | None) -> bool:
+    bound = list(own_sockets())
+    for_port = [it for it in bound if port is not None and it.port == port]
+    ours = for_port or [it for it in bound if it.serves]  # behind a proxy, `port` is the proxy's
+    reuses_port = any(it.reuses_port for it in ours)
+    if reuses_port and _is_fork_of(os.getppid()):
         return True  # each worker has a socket of its own, and the master may have none
     try:
-        theirs = {found.st_ino for _, found in _sockets(parent)}
+        theirs = inodes_of(master)
     except OSError:
         # A fork has its parent's sockets. One that another user has made is not our own work.
-        inherited = not _is_foreign(parent) or any(it.uid != os.geteuid() for it in ours)
-        return inherited and _is_fork_of(parent)
-    return any(it.inode in theirs for it in ours)
-
-
-def _bound_to(port: int | None) -> Iterator[_Bound]:
-    """Yield our sockets with this port. /proc/net would omit those that do not listen yet."""
-    with suppress(OSError):  # there is no /proc
-        for descriptor, found in _sockets("self"):
-            with suppress(OSError):  # another thread has closed it
-                # Otherwise a default timeout, or gevent's class, would make the socket non-blocking
-                # for all workers. With this flag Python assumes that it is, and changes nothing.
-                view = _socket.socket(-1, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, descriptor)
-                try:
-                    internet = view.family in (socket.AF_INET, socket.AF_INET6)
-                    if internet and view.getsockname()[1] == port:
-                        reuses = view.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT)
-                        yield _Bound(found.st_ino, found.st_uid, bool(reuses))
-                finally:
-                    view.detach()
-
-
-def _sockets(pid: int | str) -> Iterator[tuple[int, os.stat_result]]:
-    """Yield descriptor and status of a process's sockets. Raises OSError if they are hidden."""
-    for link in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(FileNotFoundError):  # it was closed
-            if os.readlink(link).startswith("socket:"):  # `stat` of a file could block
-                yield int(link.name), link.stat()
+        foreign = _is_foreign(master)
+        return any(not foreign or it.uid != os.geteuid() for it in ours) and _is_fork_of(master)
+    if any(it.inode in theirs for it in ours):
+        return True
+    # These workers inherit nothing, and bind the port themselves, perhaps only later (granian).
+    may_bind = (_runs(SPAWNED) or _runs(FORK_SERVER)) and (reuses_port or not for_port)
+    return may_bind and port is not None and keeps_port(master, port)
 
 
 def _is_fork_of(parent: int) -> bool:

@@ -24,6 +24,12 @@ import os, socket, sys
 from pathlib import Path
 from discoagent.client.server import find_server
 
+def listen(family=socket.AF_INET, address=("127.0.0.1", 0)):
+    made = socket.socket(family)
+    made.bind(address)
+    made.listen()
+    return made
+
 def bind(port=0, *, reuse=False):
     made = socket.socket()
     made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, reuse)
@@ -31,13 +37,32 @@ def bind(port=0, *, reuse=False):
     return made
 
 master, grandparent = os.getpid(), os.getppid()
+bound = port = None
 exec(sys.argv[1])
 if os.fork():
     sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 exec(sys.argv[2])
-server = find_server(bound.getsockname()[1])
+server = find_server(bound.getsockname()[1] if bound else port)
 print({master: "master", os.getpid(): "itself"}[server.pid], *["takes over"] * server.takes_over())
 """
+# A master whose worker is started by `multiprocessing`. Arguments: the method, and two scripts.
+STARTER = (
+    FAMILY.partition("master,")[0]
+    + """
+if __name__ == "__main__":
+    import multiprocessing
+    exec(sys.argv[2])
+    os.environ.update(MASTER=str(os.getpid()), PORT=str(port))
+    multiprocessing.set_forkserver_preload([])
+    worker = multiprocessing.get_context(sys.argv[1]).Process()
+    worker.start()
+    worker.join()
+else:
+    port = int(os.environ["PORT"])
+    exec(sys.argv[3])
+    print({int(os.environ["MASTER"]): "master", os.getpid(): "itself"}[find_server(port).pid])
+"""
+)
 WORKER = """
 import sys
 from discoagent import Disco
@@ -55,6 +80,10 @@ signal.pause()
 """
 BOUND = "bound = bind()"
 REUSED = "bound = bind(reuse=True)"
+ELSEWHERE = "port = 80; other = listen()"
+UNIX = "port = 80; other = listen(socket.AF_UNIX, '')"
+CONNECTED = ELSEWHERE + "; client = socket.create_connection(other.getsockname())"
+KEPT = "kept = bind(reuse=True); port = kept.getsockname()[1]"
 NOT_DUMPABLE = "import ctypes; ctypes.CDLL(None).prctl(4, 0)"
 AS_OWNER = f"os.setuid({OWNER})"
 ROOT = pytest.mark.root
@@ -88,12 +117,39 @@ ROOT = pytest.mark.root
             BOUND, "os.environ['GUNICORN_PID'] = str(master + 9)", "master", id="old master is gone"
         ),
         pytest.param(f"{BOUND}; {NOT_DUMPABLE}", "", "master", id="hidden descriptors"),
+        pytest.param(ELSEWHERE, "", "master", id="listens elsewhere"),
+        pytest.param(UNIX, "", "master", id="unix socket"),
+        pytest.param(UNIX, "port = None", "master", id="no port"),
+        pytest.param(UNIX, BOUND, "itself", id="own socket beside an inherited one"),
+        pytest.param("", ELSEWHERE, "itself", id="listens elsewhere alone"),
+        pytest.param(CONNECTED, "other.close()", "itself", id="only a connection"),
+        pytest.param(CONNECTED + "; other.close()", "", "itself", id="only a reset connection"),
+        pytest.param("port = 80; pair = socket.socketpair()", "", "itself", id="only a pair"),
+        pytest.param(UNIX, AS_OWNER, "master", id="root master, unix socket", marks=ROOT),
         pytest.param(BOUND, AS_OWNER, "master", id="root master", marks=ROOT),
         pytest.param("", f"{AS_OWNER}; {BOUND}", "itself", id="root launcher", marks=ROOT),
     ],
 )
 def test_the_server_of_a_fork(master, worker, found):
     with Running([sys.executable, "-c", FAMILY, master, worker]) as family:
+        assert (family.code(), family.lines) == (0, [found])
+
+
+@pytest.mark.parametrize(
+    ("method", "master", "worker", "found"),
+    [
+        pytest.param("forkserver", KEPT, "", "master", id="fork server"),
+        pytest.param("spawn", KEPT, "", "master", id="binds later"),
+        pytest.param("spawn", KEPT, "own = bind(port, reuse=True)", "master", id="has bound"),
+        pytest.param("spawn", KEPT + "; kept.listen()", "", "master", id="the master listens"),
+        pytest.param("forkserver", ELSEWHERE, "", "itself", id="shares nothing"),
+        pytest.param("spawn", KEPT + "; port = 0", "", "itself", id="another port is kept"),
+    ],
+)
+def test_the_server_of_a_child_of_multiprocessing(tmp_path, method, master, worker, found):
+    (program := tmp_path / "starter.py").write_text(STARTER)
+
+    with Running([sys.executable, str(program), method, master, worker]) as family:
         assert (family.code(), family.lines) == (0, [found])
 
 

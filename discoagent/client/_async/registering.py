@@ -119,8 +119,8 @@ class AsyncRegistrationMethods:
                 instance; the result is in `seen` of the registration.
             wait_timeout: the longest time for `wait_seen`: "5s", or seconds; None: no limit.
             shared: the instance belongs to the server, such as gunicorn, and each of its workers
-                may make this call. `close` leaves it. The server is the parent process if it has
-                the caller's socket for `port`, else the caller.
+                may make this call. `close` leaves it. The server is the caller's master if they
+                share a listening socket or `port`, else the caller.
             keep_checks: if this user has the instance already, its checks stay with their states;
                 those of `check` are added, or replace the ones with their ids.
             display_name: what Consul's clients call the service, such as "Order API". It counts
