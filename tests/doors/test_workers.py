@@ -1,4 +1,4 @@
-"""An application with `register(shared=True)` is one instance under gunicorn and uvicorn."""
+"""An application with `register(shared=True)` is one instance under real servers."""
 
 import itertools
 import os
@@ -16,6 +16,7 @@ from discoagent.errors import Conflict
 from tests.agent.harness import scratch_directory, start_agent, wait_until
 from tests.agent.users import OWNER
 from tests.doors.programs import get
+from tests.doors.test_phoenix_client import NGINX, NGINX_PROGRAM
 from tests.processes import Running, command_line, free_port
 
 MISSING = [name for name in ("gunicorn", "uvicorn", "fastapi") if find_spec(name) is None]
@@ -26,6 +27,7 @@ pytestmark = [
 
 APP = "tests.doors.worker_app"
 REQUESTS_MAX = 3
+UWSGI = "uwsgi_python{}{}".format(*sys.version_info)  # Debian's, with the plugin for this Python
 SERVERS = ["gunicorn", "gunicorn --preload", "gunicorn --reuse-port", "uvicorn"]
 
 # Like systemd, it keeps the socket that it passes on. Arguments: the port, and a command.
@@ -60,18 +62,41 @@ class Site:
         started = start_agent(self.directory, settings={"socket_mode": "0666"})
         self.agent = self.undo.enter_context(started)
 
-    def gunicorn(self, *flags):
+    def gunicorn(self, *flags, bind=None, workers=4):
         program = shutil.which("gunicorn", path=os.path.dirname(sys.executable))
-        where = ["-b", f"127.0.0.1:{self.port}", "--no-control-socket"]
-        return [program, "-w", "4", *where, "-c", f"python:{APP}", *flags, f"{APP}:wsgi()"]
+        where = ["-w", str(workers), "-b", bind or f"127.0.0.1:{self.port}", "--no-control-socket"]
+        return [program, *where, "-c", f"python:{APP}", *flags, f"{APP}:wsgi()"]
 
     def uvicorn(self, *flags):
         where = ["--host", "127.0.0.1", "--port", str(self.port)]
         return [sys.executable, "-m", "uvicorn", *where, *flags, "--factory", f"{APP}:asgi"]
 
+    def uwsgi(self, *flags):
+        if shutil.which(UWSGI) is None:
+            pytest.skip(f"needs {UWSGI}, of the package uwsgi-plugin-python3")
+        usual = ["--master", "--enable-threads", "--die-on-term", "--virtualenv", sys.prefix]
+        return [UWSGI, *usual, *flags, "--module", "tests.doors.uwsgi_app"]
+
+    def granian(self, method, workers):
+        pytest.importorskip("granian")
+        flags = ["--host", "127.0.0.1", "--port", str(self.port), "--workers", str(workers)]
+        flags += ["--interface", "wsgi", "--blocking-threads", "1", "--respawn-interval", "0"]
+        launcher = [sys.executable, "-m", "tests.doors.granian_with", method]
+        return [*launcher, *flags, "--factory", f"{APP}:reported"]
+
+    def start_nginx(self, passing):
+        """Let nginx have the port, and pass requests on with this directive."""
+        if NGINX_PROGRAM is None:
+            pytest.skip("needs nginx")
+        places, config = f"location / {{ {passing}; }}", self.directory / "nginx.conf"
+        config.write_text(NGINX.format(directory=self.directory, port=self.port, places=places))
+        self.undo.enter_context(Running([NGINX_PROGRAM, "-e", "stderr", "-c", str(config)]))
+
+    def environ(self):
+        return {"DISCO_SOCKET": self.agent.socket, "APP_PORT": str(self.port)}
+
     def start(self, argv, workers=4, **environ):
-        environ |= {"DISCO_SOCKET": self.agent.socket, "APP_PORT": str(self.port)}
-        self.server = self.undo.enter_context(Running(argv, environ))
+        self.server = self.undo.enter_context(Running(argv, environ | self.environ()))
         self.undo.callback(self._stop_all)
         self.await_workers(workers)
         return self.server.process.pid
@@ -111,6 +136,20 @@ class Site:
             if shown is not None and shown.service == "web":
                 found.append((event.kind, shown.owner.pid))
         return found
+
+    def serves(self):
+        wait_until(lambda: get(self.port) == f"web/web-{self.port}@a")
+
+    def is_one_instance_over_a_reload(self, master):
+        assert self.events() == [("added", master)]
+        self.serves()
+        with self.replacing_workers():
+            self.server.signal(signal.SIGHUP)
+        self.serves()
+        assert self.events() == []
+        with pytest.raises(Conflict, match="`shared`"):
+            self.disco.register("web", port=self.port, shared=True)
+        self.ends_with(master)
 
     def ends_with(self, master):
         if master == self.server.process.pid:
@@ -277,3 +316,72 @@ def test_an_activated_server_does_not_belong_to_its_manager(site, server):
 
     assert site.events() == [("added", started)]
     site.ends_with(started)
+
+
+def spawned(uwsgi):
+    return map(int, re.findall(r"spawned uWSGI worker \d+ \(pid: (\d+)", "\n".join(uwsgi.lines)))
+
+
+def kill_workers(server):
+    """Kill the workers, and stop the master until it is killed: uWSGI takes a second to end."""
+    server.signal(signal.SIGSTOP)  # it would replace them
+    for worker in spawned(server):
+        os.kill(worker, signal.SIGKILL)
+
+
+def test_all_workers_of_uwsgi_start_each_time(site):
+    argv = site.uwsgi("-p", "4", "--http-socket", f"127.0.0.1:{site.port}")
+    for _ in range(19):
+        with Running(argv, site.environ()) as server:
+            master = server.process.pid
+            try:
+                server.line("spawned uWSGI worker 4")
+                for worker in spawned(server):
+                    server.line(f"worker {worker} of {master}")
+                assert site.events() == [("added", master)]
+            finally:
+                kill_workers(server)
+        wait_until(lambda: not site.disco.list("web"))
+        assert site.events() == [("removed", master)]
+
+    site.is_one_instance_over_a_reload(site.start(argv))
+
+
+def test_gunicorn_on_a_unix_socket_behind_nginx(site):
+    bind = f"unix:{site.directory}/app.sock"
+    site.start_nginx(f"proxy_pass http://{bind}")
+
+    site.is_one_instance_over_a_reload(site.start(site.gunicorn(bind=bind, workers=2), 2))
+
+
+@pytest.mark.parametrize("flags", ["", "--reuse-port"])
+def test_gunicorn_on_another_port_behind_nginx(site, flags):
+    bind = f"127.0.0.1:{next(it for it in iter(free_port, None) if it != site.port)}"
+    site.start_nginx(f"proxy_pass http://{bind}")
+    argv = site.gunicorn(*flags.split(), bind=bind, workers=2)
+
+    site.is_one_instance_over_a_reload(site.start(argv, 2))
+
+
+def test_uvicorn_on_a_unix_socket(site):
+    path = f"{site.directory}/app.sock"
+    master = site.start(site.uvicorn("--uds", path, "--workers", "2"), 2)
+
+    assert site.events() == [("added", master)]
+
+
+@pytest.mark.parametrize("front", ["its router", "nginx"])
+def test_uwsgi_with_lazy_apps(site, front):
+    where = ["--plugin", "http", "--http", f"127.0.0.1:{site.port}"]
+    if front == "nginx":
+        where = ["--http-socket", f"{site.directory}/app.sock"]
+        site.start_nginx(f"proxy_pass http://unix:{where[1]}")
+
+    site.is_one_instance_over_a_reload(site.start(site.uwsgi("-p", "2", "--lazy-apps", *where), 2))
+
+
+@pytest.mark.parametrize(("method", "workers"), [("forkserver", 2), ("spawn", 1), ("fork", 2)])
+def test_granian(site, method, workers):
+    master = site.start(site.granian(method, workers), workers)
+
+    site.is_one_instance_over_a_reload(master)

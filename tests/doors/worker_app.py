@@ -1,6 +1,6 @@
 """An application that registers as the manual says, for gunicorn (`wsgi`) and uvicorn (`asgi`).
 
-It reports each worker that is ready.
+It reports each worker that is ready. `reported` is for servers without a hook for that.
 """
 
 import os
@@ -26,6 +26,12 @@ def wsgi():
         start_response("200 OK", [])
         return [DISCO.list("web")[0].name.encode()]
 
+    return application
+
+
+def reported():
+    application = wsgi()
+    post_worker_init()
     return application
 
 
