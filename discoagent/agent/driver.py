@@ -23,7 +23,7 @@ from types import MappingProxyType
 from typing import Any
 
 from discoagent.agent.effect_log import EffectLog
-from discoagent.agent.persistence import Persistence
+from discoagent.agent.stored.persistence import Persistence
 from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, MemberRecord, ReplicaId
 from discoagent.core.evidence import Explanation

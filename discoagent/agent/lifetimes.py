@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, TypeVar
 
 from discoagent.agent.host.processes import Process, Processes
-from discoagent.agent.node_health import StoredNode
-from discoagent.agent.private_options import PrivateOptions
-from discoagent.agent.tombstones import Tombstones
+from discoagent.agent.stored.local_state import PrivateOptions
+from discoagent.agent.stored.node_health import StoredNode
+from discoagent.agent.stored.tombstones import Tombstones
 from discoagent.core.entry import CauseWord, Entry, Key
 
 WRAPPER_PATIENCE = 0.025  # seconds for a running wrapper to report how its process ended

@@ -66,7 +66,7 @@ class StoredEntry(NamedTuple):
     wrapper_start: int | None = None
     uptime_ms: int | None = None
     boot: int | None = None
-    private: Sequence[dict[str, Any]] | None = None  # see `agent/private_options.py`
+    private: Sequence[dict[str, Any]] | None = None  # see `agent/stored/local_state.py`
     address_given: bool | None = None
 
     @property

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.tombstones import TOMBSTONES_MAX
+from discoagent.agent.stored.tombstones import TOMBSTONES_MAX
 from discoagent.client import Disco
 from discoagent.core.entry import RANDOM_BELOW
 from discoagent.model.check import Check

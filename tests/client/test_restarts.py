@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from discoagent.agent.tombstones import TOMBSTONES_MAX
+from discoagent.agent.stored.tombstones import TOMBSTONES_MAX
 from discoagent.client import Disco, Registration, Spec
 from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Event

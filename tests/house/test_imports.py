@@ -21,9 +21,8 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 AGENT: tuple[tuple[str, ...], ...] = (
     ("state_log",),
     ("effect_log", "host", "key_files"),
-    ("node_health", "private_options", "stored_checks", "tombstones"),
     ("lifetimes",),
-    ("persistence",),
+    ("stored",),
     ("driver",),
     ("local_api", "settling"),
     ("health",),

@@ -10,7 +10,7 @@ from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Name, Watches
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.persistence import Persistence, clock_of
+from discoagent.agent.stored.persistence import Persistence, clock_of
 from discoagent.api.protocol import Streams
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterable
 
 from discoagent.agent.driver import Driver
-from discoagent.agent.persistence import Persistence
+from discoagent.agent.stored.persistence import Persistence
 from discoagent.core.effects import StateChanged
 from discoagent.core.entry import ReplicaId
 from discoagent.core.peer import PRESENT

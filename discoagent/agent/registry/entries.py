@@ -16,8 +16,8 @@ from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import Row, RowFormat
-from discoagent.agent.node_health import without_copy
 from discoagent.agent.registry.quotas import UserShares, size_of
+from discoagent.agent.stored.node_health import without_copy
 from discoagent.api import rules
 from discoagent.api.rules import LifetimeRequest
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind

@@ -23,10 +23,10 @@ from discoagent.agent.local_api.operations import (
 )
 from discoagent.agent.local_api.queries import Queries, body_of, name_of
 from discoagent.agent.local_api.rows import Row
-from discoagent.agent.private_options import Private
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_entry_size
-from discoagent.agent.tombstones import deregistered, replaced
+from discoagent.agent.stored.local_state import Private
+from discoagent.agent.stored.tombstones import deregistered, replaced
 from discoagent.api import rules
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind

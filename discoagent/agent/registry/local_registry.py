@@ -19,8 +19,6 @@ from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.node_health import NODE_KEY, as_stored
-from discoagent.agent.persistence import TOMBSTONE, boot_of, marks_given_addresses
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
@@ -30,7 +28,9 @@ from discoagent.agent.registry.node_checks import NodeChecks
 from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
-from discoagent.agent.stored_checks import from_store
+from discoagent.agent.stored.node_health import NODE_KEY, as_stored
+from discoagent.agent.stored.persistence import TOMBSTONE, boot_of, marks_given_addresses
+from discoagent.agent.stored.rows import from_store
 from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.endpoints import parse

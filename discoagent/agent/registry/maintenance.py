@@ -10,10 +10,10 @@ from discoagent.agent.local_api.operations import DrainCall, MaintCall
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.local_api.rows import Row
-from discoagent.agent.node_health import NODE_KEY
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.node_state import TURN, NodeState
+from discoagent.agent.stored.node_health import NODE_KEY
 from discoagent.core.entry import Cause, CauseWord, Entry, Key
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import DRAINING, MAINT, Body, Mode

@@ -17,10 +17,10 @@ from discoagent.agent.local_api.operations import (
     RemoveNodeCheckCall,
 )
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.node_health import NodeCheck
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.node_state import NodeState
+from discoagent.agent.stored.node_health import NodeCheck
 from discoagent.core.entry import Cause, CauseWord, Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX, NODE_CHECKS_MAX
 from discoagent.errors import Conflict, InvalidRequest, shorten

@@ -9,9 +9,9 @@ import msgpack
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api.queries import HERE, body_of
-from discoagent.agent.node_health import NodeCheck, has_copy
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
+from discoagent.agent.stored.node_health import NodeCheck, has_copy
 from discoagent.core.entry import Cause, CauseWord, Key, Kind
 from discoagent.model.instance import HEALTHY, Mode
 

@@ -14,7 +14,7 @@ from discoagent.agent.local_api.operations import RetrackCall, TrackCall, Untrac
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
-from discoagent.agent.tombstones import untracked
+from discoagent.agent.stored.tombstones import untracked
 from discoagent.api.rules import MetaName
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused, shorten

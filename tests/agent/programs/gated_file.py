@@ -7,9 +7,9 @@ no change, as after slow writes; otherwise it takes each, however busy the machi
 import time
 from pathlib import Path
 
-from discoagent.agent import persistence
 from discoagent.agent.command import main
 from discoagent.agent.events import event_stream
+from discoagent.agent.stored import persistence
 from discoagent.store import ledger
 from discoagent.store.store import Store
 

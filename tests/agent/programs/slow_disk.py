@@ -2,8 +2,8 @@
 
 import time
 
-from discoagent.agent import persistence
 from discoagent.agent.command import main
+from discoagent.agent.stored import persistence
 from discoagent.store.database import Database
 from discoagent.store.ledger import Ledger
 

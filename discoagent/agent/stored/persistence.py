@@ -8,10 +8,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from discoagent.agent import stored_checks
 from discoagent.agent.host import credentials
 from discoagent.agent.lifetimes import Lifetimes
-from discoagent.agent.node_health import NODE_KEY, as_stored
+from discoagent.agent.stored import rows as stored_checks
+from discoagent.agent.stored.node_health import NODE_KEY, as_stored
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent, NodeState

@@ -1,0 +1,8 @@
+"""What this node stores about its own entries. `discoagent/store` has the files themselves.
+
+local_state  the four tables that are stored, but not replicated
+tombstones   one of them: entries that have ended, which their clients must not register again
+node_health  another one: the maintenance and the checks of the node
+rows         an entry as a stored row and back; the mark; the forms for earlier releases
+persistence  when to write, and the answers that wait for it
+"""
