@@ -10,10 +10,14 @@ driver          the replica with its clock: runs its effects, and ends each turn
 keyring         the cluster keys and the node's own, and the distribution of changes
 api_server      passes each request of the local API to the part that executes it
 local_api/      the local socket: requests are parsed and answered
-registry/       this node's own entries: registered, changed, expired, persisted
+registry/       this node's own entries: registered, changed, expired
+lifetimes       the processes and leases with which these entries end
+stored/         what this node stores about them, and when it is written
 health/         the health checks of these entries
 events/         events for watches, and the log of past events
 peers/          the other agents: discovery and replication acknowledgements
+datacenters     passes requests about other datacenters on, and loads `remote/` at the first one
+remote/         other datacenters: the driver of their protocol, views and queries
 operator/       status, diagnosis, and the log as a stream
 host/           processes, credentials and ports, as the kernel reports them
 """

@@ -140,6 +140,7 @@ class Incarnation:
             replica=self._replica,
             queries=self._queries,
             lifetimes=self.registry.lifetimes,
+            local_state=self.registry.local_state,
             send=self._socket.send,
             stream=self._socket.stream,
             store=store,
@@ -362,6 +363,7 @@ class Incarnation:
             self._former.entries,
             driver=self._driver,
             lifetimes=self.registry.lifetimes,
+            local_state=self.registry.local_state,
             revive=self.registry.revive,
             losses=self.registry.instances.losses,
         )

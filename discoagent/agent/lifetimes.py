@@ -9,9 +9,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Generic, TypeVar
 
 from discoagent.agent.host.processes import Process, Processes
-from discoagent.agent.stored.local_state import PrivateOptions
-from discoagent.agent.stored.node_health import StoredNode
-from discoagent.agent.stored.tombstones import Tombstones
 from discoagent.core.entry import CauseWord, Entry, Key
 
 WRAPPER_PATIENCE = 0.025  # seconds for a running wrapper to report how its process ended
@@ -133,23 +130,6 @@ class Leases(Generic[K]):
             self._on_expired(expired)
 
 
-class GivenAddresses:
-    """The instances that were given an address; all others have that of the node.
-
-    This is stored, but never replicated.
-    """
-
-    def __init__(self) -> None:
-        self.keys: set[Key] = set()
-        self.changed: set[Key] = set()  # since they were last persisted
-
-    def note(self, key: Key, address: str | None) -> None:
-        """Record the address that was requested for an instance."""
-        if bool(address) != (key in self.keys):
-            self.keys ^= {key}
-            self.changed.add(key)
-
-
 class Lifetimes:
     """Detects the end of each entry's process or lease, and reports it."""
 
@@ -167,11 +147,7 @@ class Lifetimes:
         self._on_process_end = on_process_end
         self.processes = Processes(loop, self._process_ended, boot)
         self.leases = Leases[Key](loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
-        self.tombstones = Tombstones()
-        self.given = GivenAddresses()
         self._wrappers: dict[Key, Process] = {}
-        self.private = PrivateOptions()
-        self.node = StoredNode()
         self._waiting: dict[Key, asyncio.TimerHandle] = {}
 
     def bind(self, key: Key, process: Process, wrapper: Process | None) -> None:

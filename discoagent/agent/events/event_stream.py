@@ -10,6 +10,7 @@ from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Name, Watches
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
+from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.persistence import Persistence, clock_of
 from discoagent.api.protocol import Streams
 from discoagent.core.effects import EntryEvent
@@ -30,6 +31,7 @@ class EventStream:
         replica: Replica,
         queries: Queries,
         lifetimes: Lifetimes,
+        local_state: LocalState,
         send: Callable[[Name, bytes], bool],
         stream: Streams,
         store: Store,
@@ -46,7 +48,12 @@ class EventStream:
         self._store = store
         self._life = StoredIncarnation(replica.id.incarnation, wall_ms())
         self.persistence = Persistence(
-            store=store, lifetimes=lifetimes, own=self._own, loop=loop, wall_ms=wall_ms
+            store=store,
+            lifetimes=lifetimes,
+            local_state=local_state,
+            own=self._own,
+            loop=loop,
+            wall_ms=wall_ms,
         )
         continues = continued(former, self._me, clock_of(former.entries))
         self._event_log = EventLog(replica, wall_ms, continues)

@@ -17,6 +17,7 @@ from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import Row, RowFormat
 from discoagent.agent.registry.quotas import UserShares, size_of
+from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.node_health import without_copy
 from discoagent.api import rules
 from discoagent.api.rules import LifetimeRequest
@@ -80,6 +81,7 @@ class Entries:
         *,
         driver: Driver,
         lifetimes: Lifetimes,
+        local_state: LocalState,
         uid: int,
         gone: Callable[[Key], None],
         rows: RowFormat,
@@ -88,11 +90,11 @@ class Entries:
         self._driver = driver
         self._replica = driver.replica
         self._lifetimes = lifetimes
-        self.tombstones = lifetimes.tombstones
-        self.given = lifetimes.given
+        self.tombstones = local_state.tombstones
+        self.given = local_state.given
         self.wall_ms = driver.wall_ms
-        self.private = lifetimes.private
-        self.stored_node = lifetimes.node
+        self.private = local_state.private
+        self.stored_node = local_state.node
         self._uid = uid
         self._gone = gone
         self._rows = rows

@@ -28,6 +28,7 @@ from discoagent.agent.registry.node_checks import NodeChecks
 from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
+from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.node_health import NODE_KEY, as_stored
 from discoagent.agent.stored.persistence import TOMBSTONE, boot_of, marks_given_addresses
 from discoagent.agent.stored.rows import from_store
@@ -66,6 +67,7 @@ class LocalRegistry:
         """
         replica = driver.replica
         self.lifetimes = Lifetimes(loop, self._ended, boot=boot)
+        self.local_state = LocalState()
         environment = {"DISCO_NODE": replica.id.node, "DISCO_SOCKET": socket}
         self.checking = Checker(
             loop,
@@ -81,6 +83,7 @@ class LocalRegistry:
             rows=queries.rows,
             driver=driver,
             lifetimes=self.lifetimes,
+            local_state=self.local_state,
             uid=uid,
             gone=self._gone,
         )
@@ -131,14 +134,14 @@ class LocalRegistry:
         """Continue the checks and the maintenance of the node from the previous incarnation."""
         self._node.revive()
         self._node_checks.revive()
-        self.maintenance.end_in_time(NODE_KEY, self.lifetimes.node.maint)
+        self.maintenance.end_in_time(NODE_KEY, self.local_state.node.maint)
 
     def revive(self, entry: Entry) -> None:
         """Continue the checks and the mode of an entry from the previous incarnation."""
         raw = entry.body
         if entry.kind is Kind.SERVICE and isinstance(raw, bytes) and not is_plain(raw):
             body = Body.unpack(raw)
-            uid, private = unpack_owner(entry.owner).uid, self.lifetimes.private.get(entry.key)
+            uid, private = unpack_owner(entry.owner).uid, self.local_state.private.get(entry.key)
             self.checking.bind(entry.key, uid, body, Hurry.NONE, private)
             self.maintenance.end_in_time(entry.key, body.mode)
 
@@ -179,6 +182,7 @@ def restore(
     *,
     driver: Driver,
     lifetimes: Lifetimes,
+    local_state: LocalState,
     revive: Callable[[Entry], None],
     losses: Troubles,
 ) -> Restored:
@@ -195,16 +199,16 @@ def restore(
     all_given = not marks_given_addresses(rows)  # any address may have been given, so each stays
     node = next((row for row in rows if row.key == NODE_KEY), None)
     if node is not None:
-        lifetimes.node.restore(node)
+        local_state.node.restore(node)
         restored.kept.append(node)
     for row in rows:
         if row.kind == Kind.MEMBER:
             if row[:2] == TOMBSTONE:
-                lifetimes.tombstones.restore(row.id)
+                local_state.tombstones.restore(row.id)
                 restored.kept.append(row)
             continue
         body = from_store(row).body
-        body = lifetimes.node.restored(body) if row.kind == Kind.SERVICE else body
+        body = local_state.node.restored(body) if row.kind == Kind.SERVICE else body
         entry = Entry(Kind(row.kind), row.name, row.id, row.owner, body)
         try:
             bound = _bound(row, entry, lifetimes, boot, wall_ms)
@@ -213,12 +217,12 @@ def restore(
             losses.report(entry.key, text, "it is missing until its program registers it again")
             bound = False
         if bound:
-            lifetimes.private.restore(entry.key, row.private)
+            local_state.private.restore(entry.key, row.private)
             driver.restore(entry, back)
             revive(entry)
             given = entry.kind is Kind.SERVICE and (all_given or row.address_given)
             if given:
-                lifetimes.given.keys.add(entry.key)
+                local_state.given.keys.add(entry.key)
             kept = row if body is row.body else row._replace(body=as_stored(body))
             restored.kept.append(kept._replace(address_given=True) if given else kept)
         else:

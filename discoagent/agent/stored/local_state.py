@@ -1,9 +1,11 @@
-"""The options of checks that stay on this host, such as headers: stored, but in no entry."""
+"""The state of this node that is stored, but not replicated."""
 
 from collections.abc import Iterable, Sequence
 
 import msgpack
 
+from discoagent.agent.stored.node_health import StoredNode
+from discoagent.agent.stored.tombstones import Tombstones
 from discoagent.core.entry import Key
 from discoagent.model.check import Json
 
@@ -12,7 +14,7 @@ Private = tuple[Json, ...]
 
 
 class PrivateOptions:
-    """The private options of this node's instances."""
+    """The options of checks that stay on this host, such as headers. No entry has them."""
 
     def __init__(self) -> None:
         self._options: dict[Key, Private] = {}
@@ -42,3 +44,27 @@ class PrivateOptions:
     def drop(self, key: Key) -> None:
         """Drop those of an instance that has ended."""
         self._options.pop(key, None)
+
+
+class GivenAddresses:
+    """The instances that were given an address; all others have that of the node."""
+
+    def __init__(self) -> None:
+        self.keys: set[Key] = set()
+        self.changed: set[Key] = set()  # since they were last persisted
+
+    def note(self, key: Key, address: str | None) -> None:
+        """Record the address that was requested for an instance."""
+        if bool(address) != (key in self.keys):
+            self.keys ^= {key}
+            self.changed.add(key)
+
+
+class LocalState:
+    """The four tables. Each notes its changes in `changed`, until `Persistence` has stored them."""
+
+    def __init__(self) -> None:
+        self.tombstones = Tombstones()
+        self.given = GivenAddresses()
+        self.private = PrivateOptions()
+        self.node = StoredNode()

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from discoagent.agent.host import credentials
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.stored import rows as stored_checks
+from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.node_health import NODE_KEY, as_stored
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import name_hash
@@ -34,6 +35,7 @@ class Persistence:
         *,
         store: Store,
         lifetimes: Lifetimes,
+        local_state: LocalState,
         own: Chain,
         loop: asyncio.AbstractEventLoop,
         wall_ms: Callable[[], int],
@@ -41,6 +43,7 @@ class Persistence:
         """`own` are this node's entries, `lifetimes` the processes and leases they depend on."""
         self._store = store
         self._lifetimes = lifetimes
+        self._local_state = local_state
         self._own = own
         self._find = own.get
         self._loop = loop
@@ -132,8 +135,8 @@ class Persistence:
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
         """Return the rows of these entries for the store, with the clock that they belong to."""
         shown = (self._row(entry) for entry in entries if entry.shown)
-        node = [self._lifetimes.node.row()] if self._lifetimes.node.used else []
-        return [self._mark(), *node, *shown, *map(_tombstone, self._lifetimes.tombstones)]
+        node = [self._local_state.node.row()] if self._local_state.node.used else []
+        return [self._mark(), *node, *shown, *map(_tombstone, self._local_state.tombstones)]
 
     def rewrite(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
@@ -153,14 +156,14 @@ class Persistence:
 
         In any case they are written to the file soon.
         """
-        changed, lifetimes = self._changed, self._lifetimes
-        private, given = lifetimes.private, lifetimes.given
+        changed, lifetimes, local_state = self._changed, self._lifetimes, self._local_state
+        private, given = local_state.private, local_state.given
         for without_event in (lifetimes.leases.renewed, private.changed, given.changed):
             while without_event and not self._over:
                 key = without_event.pop()
                 changed.setdefault(key, self._find(key))
-        node = lifetimes.node
-        if changed or ((node.changed or lifetimes.tombstones.changed) and not self._over):
+        node = local_state.node
+        if changed or ((node.changed or local_state.tombstones.changed) and not self._over):
             rows, self._changed = changed, {}
             with_address = given.keys.intersection(rows)
             special = {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}
@@ -180,7 +183,7 @@ class Persistence:
 
     def _keep(self, rows: dict[Key, StoredEntry | Entry | None]) -> None:
         """Pass rows to the store, together with the tombstones of their removals."""
-        tombstones = self._lifetimes.tombstones
+        tombstones = self._local_state.tombstones
         for name in tombstones.changed:
             rows[*TOMBSTONE, name] = _tombstone(name) if name in tombstones else None
         tombstones.changed.clear()
@@ -194,11 +197,11 @@ class Persistence:
 
     def _row(self, entry: Entry) -> StoredEntry:
         row = stored_checks.to_store(self._row_with_lifetime(entry))
-        if self._lifetimes.node.checks and entry.kind is Kind.SERVICE:
+        if self._local_state.node.checks and entry.kind is Kind.SERVICE:
             row = row._replace(body=as_stored(row.body))
-        if entry.key in self._lifetimes.given.keys:
+        if entry.key in self._local_state.given.keys:
             row = row._replace(address_given=True)
-        private = self._lifetimes.private.get(entry.key)
+        private = self._local_state.private.get(entry.key)
         return row._replace(private=private) if private else row
 
     def _row_with_lifetime(self, entry: Entry) -> StoredEntry:

@@ -269,6 +269,7 @@ class Lives(RuleBasedStateMachine):
         keeping = Persistence(
             store=world.store,
             lifetimes=world.lifetimes,
+            local_state=world.registry.local_state,
             own=world.replica.own,
             loop=self.loop,
             wall_ms=world.tick_ms,
@@ -286,6 +287,7 @@ class Lives(RuleBasedStateMachine):
             rows,
             driver=world.driver,
             lifetimes=world.lifetimes,
+            local_state=world.registry.local_state,
             revive=world.registry.revive,
             losses=world.registry.instances.losses,
         )
