@@ -1,15 +1,15 @@
 """The HTTP door with low limits for clients that do not read, so that a test reaches them soon."""
 
 from discoagent.channels import outbox
-from discoagent.doors.http import api, long_answers, presence, server
+from discoagent.doors.http import long_answers, presence, server, streams
 from discoagent.doors.http.__main__ import main
 from tests.doors.small_buffers import listen_with_small_buffers
 
 if __name__ == "__main__":
     long_answers.UNREAD_BYTES_MAX = 1_200_000
     long_answers.READ_SECONDS = 1.0
-    api.BEHIND_BYTES_MAX = 64 * 1024
-    api.BEHIND_SECONDS_MAX = 0.05
+    streams.BEHIND_BYTES_MAX = 64 * 1024
+    streams.BEHIND_SECONDS_MAX = 0.05
     outbox.UNSENT_BYTES_MAX = 64 * 1024
     presence.SERVER_METAS_MAX = 2
     server._listen = listen_with_small_buffers

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from discoagent.client import Disco
-from discoagent.doors.http.api import STREAMS_MAX
+from discoagent.doors.http.streams import STREAMS_MAX
 from tests.agent.harness import scratch_directory, start_agent, wait_until
 from tests.doors.door import Host, HttpDoor
 from tests.doors.test_api import told_to_reconnect

@@ -4,7 +4,8 @@ server         the routes, and the rules for all requests: access, staleness, er
 connections    the bound on their number
 long_answers   the bound on the memory of answers that are not read yet
 access         which requests are answered: token, `Host`, `Origin`
-api            discoagent's own API, and events as Server-Sent Events
+api            discoagent's own API
+streams        its events, as Server-Sent Events
 datacenters    its parameters `dc` and `failover`
 presence       topics and their metas, also over WebSockets
 consul         the part of Consul's API that its clients use

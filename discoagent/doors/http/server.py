@@ -16,13 +16,7 @@ from discoagent.doors import page
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import OPEN, Access, exposed_token, read_token
 from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
-from discoagent.doors.http.api import (
-    WATCH,
-    Api,
-    EventStreams,
-    is_event_source,
-    reconnect_later,
-)
+from discoagent.doors.http.api import Api
 from discoagent.doors.http.body import BODY_BYTES_MAX
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul.missing import refusal
@@ -33,6 +27,7 @@ from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
 from discoagent.doors.http.refusals import Refusals
 from discoagent.doors.http.registrations import Registrar
+from discoagent.doors.http.streams import WATCH, EventStreams, is_event_source, reconnect_later
 from discoagent.doors.http.targets import TargetDiscovery
 from discoagent.doors.program import connections_max
 from discoagent.doors.remote import Remotes
