@@ -16,7 +16,7 @@ from tests.agent import preloaded
 from tests.agent.users import load_all_modules
 from tests.house.project import ROOT, module_name
 
-pytest_plugins = ["tests.crashes", "tests.leaks", "tests.npm"]
+pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm"]
 
 # Shared machines pause: no example is judged by the time that it takes.
 settings.register_profile(

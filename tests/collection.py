@@ -1,0 +1,46 @@
+"""A pytest plugin: a run such as `-m lab` leaves out the soak, and loads only its own files.
+
+Each worker would otherwise spend seconds on importing tests that it then deselects.
+"""
+
+import functools
+import re
+from pathlib import Path
+
+import pytest
+
+MARKS = ("doors", "lab", "mutants", "releases", "root")
+
+
+@functools.cache
+def names(path: Path, mark: str) -> bool:
+    """Does the file have the mark in its text or in its name?"""
+    return mark in path.stem or f"mark.{mark}" in path.read_text(encoding="utf-8")
+
+
+def required_mark(expression: str) -> str | None:
+    """Return the mark that each selected test has, for `MARK` and for `MARK and not ...`."""
+    found = re.fullmatch(r"(\w+)( and not \w+)*", expression)
+    return found[1] if found and found[1] in MARKS else None
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Let one case of a test belong to the soak, although its whole file has another mark."""
+    if config.option.markexpr in MARKS:
+        config.option.markexpr += " and not soak"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    mark = required_mark(config.option.markexpr)
+    if mark and collection_path.match("test_*.py") and not names(collection_path, mark):
+        return True
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Stop the default run, which loads all files, for a test that its own run would not find."""
+    for mark in item.iter_markers():
+        if mark.name in MARKS and not names(item.path, mark.name):
+            raise pytest.UsageError(
+                f"`-m {mark.name}` would miss {item.nodeid}: write `mark.{mark.name}` in its file"
+            )
