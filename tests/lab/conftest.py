@@ -9,7 +9,15 @@ from tests.lab import booted, netlab
 from tests.lab.waiting import DEADLINE
 
 HERE = Path(__file__).parent
-LONGEST = ("test_service_healthy.py", "test_service_verdicts.py")
+# These begin, so that no worker ends alone with one of them.
+LONGEST = (
+    "test_service_healthy.py",
+    "test_service_verdicts.py",
+    "test_healing.py",
+    "test_whole.py",
+    "test_service_upgrade.py",
+    "test_service_units.py",
+)
 
 
 @pytest.fixture(autouse=True)
@@ -23,7 +31,8 @@ def lab_can_be_made(request: pytest.FixtureRequest) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let a lab test take longer than any of its deadlines; begin with the longest."""
-    items.sort(key=lambda item: item.path.name not in LONGEST)
+    places = {HERE / name: place for place, name in enumerate(LONGEST)}
+    items.sort(key=lambda item: places.get(item.path, len(places)))
     for item in items:
         if item.path.parent == HERE and item.get_closest_marker("timeout") is None:
             item.add_marker(pytest.mark.timeout(3 * DEADLINE))
