@@ -18,6 +18,7 @@ from discoagent.model.cluster_key import PREFIX
 from discoagent.system import toml_files
 from tests.agent.harness import scratch_directory
 from tests.processes import DEADLINE, agent, clean_environment
+from tests.soak import in_soak
 
 SERVICE = '[[service]]\nname = "web"\n'
 # Without the addresses, whose host names would be looked up.
@@ -116,7 +117,10 @@ BEYOND = {
 @pytest.mark.parametrize(
     ("name", "cause"),
     [
-        *[(name, cause) for name in ("agent.toml", "services.d/a.toml") for cause in BEYOND],
+        *[("services.d/a.toml", cause) for cause in BEYOND],
+        ("agent.toml", "has more than 16 parts"),  # both kinds of files have the same reader
+        *[in_soak("agent.toml", cause) for cause in list(BEYOND)[1:-1]],
+        ("agent.toml", "larger than 1048576 bytes"),
         ("key", "larger than 1048576 bytes"),
         ("services.d/a.toml", "a command must have at most"),
     ],

@@ -13,6 +13,7 @@ from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heartbeat
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK, Timing
 from tests.core.vocabulary import REGISTERED, calls_of, chain_of, entry, member, record
+from tests.soak import in_soak
 
 E1 = entry("1")
 PLACES = 150  # dead places of our own chain wait so long until they are packed
@@ -78,8 +79,11 @@ class Restarter:
         self._replica.receive(Envelope(message, by), self._now)  # type: ignore[arg-type]
 
 
-def test_memory_and_the_cost_of_reading_stay_flat(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a few incarnations, and after ten thousand."""
+@pytest.mark.parametrize("incarnations", [2_105, in_soak(10_205)])
+def test_memory_and_the_cost_of_reading_stay_flat(
+    monkeypatch: pytest.MonkeyPatch, incarnations: int
+) -> None:
+    """After a few incarnations, and after thousands."""
     monkeypatch.setattr(ring, "RING_STEPS_MIN", 1)  # our own ring fills up, once
     replica = Replica(
         node="a", incarnation=1, cluster="home", record=record(), timing=Timing(), now=100.0
@@ -87,7 +91,7 @@ def test_memory_and_the_cost_of_reading_stay_flat(monkeypatch: pytest.MonkeyPatc
     restarter = Restarter(replica)
     figures = []
     first = 1
-    for last in (305, 10_205):
+    for last in (305, incarnations):
         for incarnation in range(first, last + 1):
             restarter.live(incarnation)
         first = last + 1

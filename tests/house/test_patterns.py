@@ -3,7 +3,7 @@
 import ast
 import re
 
-from tests.house.project import python_files, shown
+from tests.house.project import nodes, python_files, shown
 
 POSSESSIVE_GROUP = re.compile(r"\(\?:.*\)[*+?]\+", re.DOTALL)
 
@@ -13,7 +13,7 @@ def test_no_group_is_repeated_possessively():
     found = [
         f"{shown(path)}:{node.lineno}"
         for path in python_files("discoagent")
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        for node in nodes(path)
         if isinstance(node, ast.Constant) and POSSESSIVE_GROUP.search(str(node.value))
     ]
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.lab.cluster import demand_removed_alone, names, now, running
 from tests.lab.waiting import SLACK, until
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.lab
 
@@ -41,7 +42,7 @@ def test_the_seed_loses_power_and_returns() -> None:
         cluster.wait_until_listed(names(cluster.others(1), ["web"]))
 
 
-@pytest.mark.parametrize("dead", [[4, 5], [2, 5]])
+@pytest.mark.parametrize("dead", [[2, 5], in_soak([4, 5])])
 def test_less_than_half_die_at_once(dead: list[int]) -> None:
     """Two of five: no slower than one."""
     with running(5) as cluster:

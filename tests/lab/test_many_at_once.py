@@ -9,6 +9,7 @@ import pytest
 
 from tests.lab.cluster import demand_removed_alone, names, now, running, told
 from tests.lab.waiting import SLACK
+from tests.soak import in_soak
 
 SUSPECT_AFTER = 2.0
 SHORT_GRACE = 5.0  # seconds in place of 15
@@ -38,7 +39,7 @@ def test_most_die_at_once(grace: float) -> None:
 
 
 @pytest.mark.lab
-@pytest.mark.parametrize("lost", [False, True])
+@pytest.mark.parametrize("lost", [False, in_soak(True)])
 def test_half_of_the_agents_are_killed_and_start_again(lost: bool) -> None:
     """Their hosts and services run: no watcher gets an event, with or without their state."""
     with running(5) as cluster:
@@ -51,7 +52,7 @@ def test_half_of_the_agents_are_killed_and_start_again(lost: bool) -> None:
 
 
 @pytest.mark.lab
-@pytest.mark.parametrize("lost", [False, True])
+@pytest.mark.parametrize("lost", [in_soak(False), True])
 def test_all_agents_are_killed_and_start_again(lost: bool) -> None:
     """No service has an event."""
     with running(5) as cluster:

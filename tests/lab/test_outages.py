@@ -13,6 +13,7 @@ import pytest
 
 from tests.lab.cluster import Cluster, now, running
 from tests.lab.waiting import until, watched
+from tests.soak import in_soak
 
 REST = 0.8  # seconds between two outages: some links are up again, some are not
 SHORTEST, LONGEST = 3.0, 9.0
@@ -52,7 +53,7 @@ def descriptors(cluster: Cluster) -> list[int]:
     return [len(os.listdir(f"/proc/{it.agent.process.pid}/fd")) for it in cluster.hosts]
 
 
-@pytest.mark.parametrize("busy", [False, True], ids=["idle", "busy"])
+@pytest.mark.parametrize("busy", [in_soak(False), True], ids=["idle", "busy"])
 @pytest.mark.parametrize(
     "count",
     [

@@ -7,6 +7,7 @@ import pytest
 
 from tests.lab.cluster import Cluster, names, now, running, told
 from tests.lab.waiting import SLACK, until
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.lab
 
@@ -41,7 +42,7 @@ def test_an_application_is_killed() -> None:
         cluster.wait_until_listed(names(cluster.others(2), ["web"]))
 
 
-@pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
+@pytest.mark.parametrize("kill", [False, in_soak(True)], ids=["stopped", "killed"])
 def test_a_restart_is_no_event(kill: bool) -> None:
     """The agent ends and starts again: no watcher gets an event for services that continue to
     run.

@@ -15,6 +15,7 @@ from tests.lab.documented import CLONES, bare_host, block
 from tests.lab.local_users import KEYS, readable_secrets
 from tests.lab.waiting import until
 from tests.manual.documents import README
+from tests.soak import in_soak
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(600)]
 
@@ -110,6 +111,15 @@ FAULTS = {
     "password for all": Fault(
         f"echo '{SECRET_CHECK}' >> services.d/web.toml", None, "web.toml: has a password"
     ),
+}
+# Another fault of the same file, with the same consequence, runs in their place.
+REPEATED = {
+    "key of a user",
+    "key of another name",
+    "empty token",
+    "settings that all may write",
+    "closed directory",
+    "token for all",
 }
 
 
@@ -209,7 +219,11 @@ def test_a_local_user_can_neither_change_services_of_others_nor_operate(host, us
     restart(host)  # that ends the findings
 
 
-@pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
+@pytest.mark.parametrize(
+    "fault",
+    [in_soak(it) if name in REPEATED else it for name, it in FAULTS.items()],
+    ids=FAULTS,
+)
 def test_the_verdict_is_what_happens_and_its_advice_mends(restored, fault):
     host = restored
     host.do(fault.commands, ETC)

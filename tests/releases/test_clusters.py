@@ -13,11 +13,19 @@ pytestmark = pytest.mark.releases
 
 
 def each_release(*, in_both_modes):
-    """Run each release with a key if it has keys, and those of `in_both_modes` also without."""
+    """Run each release with a key if it has keys, and those of `in_both_modes` also without.
+
+    Of the latter, all but the latest release belong to the soak.
+    """
     return pytest.mark.parametrize(
         ("release", "keyed"),
         [
-            pytest.param(release, keyed, id=f"{release}-{'key' if keyed else 'no-key'}")
+            pytest.param(
+                release,
+                keyed,
+                id=f"{release}-{'key' if keyed else 'no-key'}",
+                marks=() if keyed == release.keys or release == RELEASES[-1] else pytest.mark.soak,
+            )
             for release in RELEASES
             for keyed in (False, True)
             if keyed == release.keys or (release.keys and release in in_both_modes)

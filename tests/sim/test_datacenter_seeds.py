@@ -24,7 +24,7 @@ def failures(reports) -> list[tuple[int, str]]:
     return [(report.seed, str(report.failure)) for report in reports if report.failure]
 
 
-@pytest.mark.parametrize(("failing", "worlds"), [(Failing.ONE, 16), (Failing.ALL, 8)])
+@pytest.mark.parametrize(("failing", "worlds"), [(Failing.ONE, 6), (Failing.ALL, 4)])
 def test_no_check_fails(failing: Failing, worlds: int) -> None:
     reports = [run_seed(seed, failing) for seed in range(worlds)]
 

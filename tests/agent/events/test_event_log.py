@@ -9,6 +9,7 @@ from discoagent.agent.events import event_log as history_module
 from discoagent.api.token import read
 from tests.agent.events.token_world import NODES, Watcher, World, away, end, three
 from tests.core.vocabulary import entry
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.usefixtures("patience")
 
@@ -270,7 +271,7 @@ def resume(world: World, watcher: Watcher, node: str, seen_at: float, killed_at:
         assert restarted or world.started[node] >= seen_at
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(4), *map(in_soak, range(4, 12))])
 def test_a_random_story(tmp_path: Path, seed: int) -> None:
     random_story(seed, 60, tmp_path)
 

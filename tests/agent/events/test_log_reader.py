@@ -23,6 +23,7 @@ from discoagent.store.rows import LoggedEvent
 from tests.agent.events.token_world import NODES, World, end, three
 from tests.agent.harness import wait_until
 from tests.core.vocabulary import entry
+from tests.soak import in_soak
 
 ALL = Wanted()
 DAY = 86_400.0
@@ -372,7 +373,7 @@ def random_story(seed: int, steps: int, directory: Path) -> None:
         world.close()
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(4), *map(in_soak, range(4, 12))])
 def test_a_random_story(tmp_path: Path, seed: int) -> None:
     random_story(seed, 80, tmp_path)
 
