@@ -8,6 +8,7 @@ from discoagent.store.rows import EVENTS_LEAST
 from tests.agent.harness import DEADLINE, Raw
 from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.releases
 
@@ -23,7 +24,7 @@ def come_and_go(socket, users):
             assert {asker.receive()[1] for _ in range(100)} == {0}
 
 
-@pytest.mark.parametrize("release", UP_TO_0_2[1:], ids=str)
+@pytest.mark.parametrize("release", [in_soak(UP_TO_0_2[1]), UP_TO_0_2[2]], ids=str)
 def test_a_rollback_and_the_next_upgrade(code_of, release):
     with Site() as site:
         with (site.directory / "agent.toml").open("a") as config:
