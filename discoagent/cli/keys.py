@@ -102,10 +102,10 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
     Run them in this order, on any node. The first digits of a fingerprint are enough. A node that
     was down in between gets the new key when it is back, until the old one is removed. Afterwards
     copy the new key to the `key_file` of each host, and let the agent read it: `discoctl manual
-    operating` has the commands.
+    security` has the commands.
 
     `install` sends the key to every node of the cluster. If a host was lost or stolen, copy the new
-    key to the other hosts instead: see `discoctl manual operating`.
+    key to the other hosts instead: see `discoctl manual security`.
     """
     printer = options.printer()
     if (key is None) != (action == "status"):

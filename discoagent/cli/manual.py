@@ -21,11 +21,18 @@ from discoagent.cli.views import Column, TableView
 from discoagent.errors import NoInstance
 
 CONFIGURATION, OUTPUTS = "agent.toml", "outputs"  # made from the file of `init`, and the schemas
-PAGES = (
-    *("concepts", "services", "integrations", "operating", "datacenters"),
-    *(CONFIGURATION, OUTPUTS, "consul", "compatibility", "protocol"),
-    *("http", "dns", "containers", "local-api", "reference", "limits"),
-)
+KINDS = {
+    "intro": ("start", "concepts", "glossary"),
+    "guide": (
+        *("services", "checks", "python", "presence", "integrations", "containers", "consul"),
+        *("operating", "security", "production", "runbooks", "datacenters"),
+    ),
+    "reference": (
+        *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),
+        *("http", "dns", "local-api", "reference", "limits", "compatibility", "protocol"),
+    ),
+}
+PAGES = {name: kind for kind, names in KINDS.items() for name in names}
 COLUMNS_MAX = 100  # longer lines are hard to read
 CELL_LEAST = 8
 INDENT = "    "
@@ -36,14 +43,19 @@ _ITEM = re.compile(r"(\s*(?:[-*]|\d+[.])\s+)(.*)", re.DOTALL)
 
 
 class ManualPage(NamedTuple):
-    """The name of a page, and its title."""
+    """The name of a page, its title, and its key in KINDS."""
 
     name: str
     title: str
+    kind: str
 
 
 LIST: TableView[ManualPage] = TableView(
-    columns=(Column("PAGE", lambda it: it.name), Column("TITLE", lambda it: it.title)),
+    columns=(
+        Column("PAGE", lambda it: it.name),
+        Column("KIND", lambda it: it.kind),
+        Column("TITLE", lambda it: it.title),
+    ),
     name=lambda it: it.name,
     to_json=lambda it: it._asdict(),
     none="no pages",
@@ -53,16 +65,17 @@ LIST: TableView[ManualPage] = TableView(
 
 @subcommand(
     "manual",
-    example="discoctl manual\ndiscoctl manual operating\ndiscoctl manual consul >consul.md",
+    example="discoctl manual\ndiscoctl manual start\ndiscoctl manual consul >consul.md",
     exits={1: "there is no such page"},
     formats=output.NAMED,
 )
-@click.argument("page", required=False, metavar="[PAGE]", shell_complete=among(PAGES))
+@click.argument("page", required=False, metavar="[PAGE]", shell_complete=among(tuple(PAGES)))
 def manual(options: GlobalOptions, page: str | None) -> int:
     """Show a page of the manual; without PAGE list the pages."""
     printer = options.printer()
     if page is None:
-        printer.many([ManualPage(name, read(name).partition("\n")[0][2:]) for name in PAGES], LIST)
+        listed = [ManualPage(it, read(it).partition("\n")[0][2:], PAGES[it]) for it in PAGES]
+        printer.many(listed, LIST)
         return 0
     if page not in PAGES:
         raise NoInstance(f"{page}: no such page; use one of {', '.join(PAGES)}")
@@ -84,7 +97,7 @@ def read(page: str) -> str:
     if page == CONFIGURATION:
         from discoagent.cli.units import configuration
 
-        return f"# Every setting\n\n```toml\n{configuration()}```\n"
+        return f"# Every setting of the agent and the doors\n\n```toml\n{configuration()}```\n"
     return (files("discoagent") / "manual" / f"{page}.md").read_text(encoding="utf-8")
 
 

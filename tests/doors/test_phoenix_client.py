@@ -78,7 +78,7 @@ def test_behind_nginx_the_log_names_the_header_that_is_missing(host, tmp_path):
     websockets = pytest.importorskip("websockets")
     from websockets.sync.client import connect
 
-    manual = (PACKAGE / "manual" / "services.md").read_text(encoding="utf-8")
+    manual = (PACKAGE / "manual" / "presence.md").read_text(encoding="utf-8")
     advised = re.search(r"```nginx\n(proxy_http_version[^`]*)```", manual)[1]
     settings = {
         "advised": advised,

@@ -171,7 +171,7 @@ def test_a_restart_of_an_agent_shows_nothing(tab, number) -> None:
 
 def test_the_code_in_the_manual(browser, cluster, phoenix_js, tmp_path) -> None:
     """Both ends of the section on browsers work together; a hidden tab is away."""
-    section = (MANUAL / "services.md").read_text().partition("### Browsers")[2]
+    section = (MANUAL / "presence.md").read_text().partition("## Browsers")[2]
     python, javascript = (it[2] for it in list(BLOCK.finditer(section))[:2])
     (tmp_path / "app.py").write_text(python + LOGGED_IN)
     with (

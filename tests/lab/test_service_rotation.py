@@ -16,7 +16,7 @@ from tests.manual.documents import MANUAL
 
 pytestmark = pytest.mark.lab
 
-PAGE, HEADING = MANUAL / "operating.md", "Replace the cluster key"
+PAGE, HEADING = MANUAL / "security.md", "Replace the cluster key"
 ROTATE, COPY = block(PAGE, HEADING), block(PAGE, HEADING, 1)
 KEY = "/etc/discoagent/cluster.key"
 # Root's shell on h1. This `scp` makes the copy root's, as the real one does with a new file.

@@ -28,16 +28,14 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import NamedTuple, Self
 
+from discoagent.cli.manual import CONFIGURATION, OUTPUTS, PAGES
 from tests.house.project import ROOT
 from tests.processes import DEADLINE, Running, clean_environment, judge_logs
 
 MANUAL = ROOT / "discoagent" / "manual"
 README = ROOT / "README.md"
-PAGES = (
-    *("concepts", "services", "integrations", "operating", "consul", "compatibility", "protocol"),
-    *("http", "dns", "containers", "local-api", "reference", "limits", "datacenters"),
-)
-DOCUMENTS = (README, *(MANUAL / f"{name}.md" for name in PAGES))
+WRITTEN = tuple(MANUAL / f"{name}.md" for name in PAGES if name not in (CONFIGURATION, OUTPUTS))
+DOCUMENTS = (README, *WRITTEN)
 
 BLOCK = re.compile(r"^```(\w+)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COLUMNS = 100  # of the terminal

@@ -66,6 +66,14 @@ def test_a_false_page_fails(reader, page):
         reader.follow(page)
 
 
+@pytest.mark.parametrize("unit", ["web.service", "registered.conf"])
+def test_the_manual_has_the_units_of_a_service(unit):
+    """The lab runs the examples, which an installed package lacks."""
+    tested = (ROOT / "examples" / "systemd" / unit).read_text(encoding="utf-8")
+
+    assert tested in (MANUAL / "services.md").read_text(encoding="utf-8")
+
+
 @pytest.mark.parametrize("resolver", ["resolved", "dnsmasq", "unbound"])
 def test_the_manual_has_the_file_of_a_resolver(resolver: str) -> None:
     """`doctor` refers to it, and an installed package has no examples."""
