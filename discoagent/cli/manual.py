@@ -118,7 +118,7 @@ def lay_out(text: str, columns: int) -> Iterator[str]:
 def _block(text: str, columns: int) -> Iterator[str]:
     """Yield the lines of a heading, a table, a list or a paragraph."""
     if text.startswith("#"):
-        yield click.style(text.lstrip("# "), bold=True)
+        yield from (click.style(line, bold=True) for line in wrap(text.lstrip("# "), columns))
     elif text.startswith("|"):
         titles, _, *rows = ([*_cells(line)] for line in text.splitlines())
         yield from _table([[it.upper() for it in titles], *rows], columns)

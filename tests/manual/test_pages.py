@@ -1,5 +1,6 @@
 """The man pages, and the pages of `discoctl manual` on a terminal."""
 
+import click
 import pytest
 
 from discoagent.cli import output
@@ -19,7 +20,7 @@ def test_the_man_pages_are_made_from_the_present_texts() -> None:
 @pytest.mark.parametrize("page", PAGES)
 def test_pages_fit_the_terminal(page: str, columns: int) -> None:
     """No line of prose or of a table is longer; examples are never wrapped."""
-    lines = list(lay_out(read(page), columns))
+    lines = list(map(click.unstyle, lay_out(read(page), columns)))
     prose = [line for line in lines if not line.startswith("    ")]
 
     assert lines
