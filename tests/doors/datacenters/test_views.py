@@ -4,6 +4,7 @@ import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 
 import dns.message
 import dns.rcode
@@ -136,11 +137,17 @@ def test_a_flood_of_new_names_leaves_the_views_in_use_and_room_for_others(fresh)
 
 def test_no_room_for_a_view_is_503(fresh):
     names = [f"held{it}" for it in range(VIEWS_MAX)]
-    with ExitStack() as stack:
-        for at in range(0, len(names), 32):  # few enough to arrive within the first wait
-            part = names[at : at + 32]
+
+    def held(part):
+        try:
             watch = stack.enter_context(fresh.here.watch(*part, dc="west", timeout=DEADLINE))
-            assert next(iter(watch)).kind == "synced"
+            return next(iter(watch)).kind == "synced"
+        except DatacenterUnreachable:  # the views are still on their way after the first wait
+            return False
+
+    with ExitStack() as stack:
+        for at in range(0, len(names), 32):
+            wait_until(partial(held, names[at : at + 32]))
         own, consul = (
             fresh.http.ask(f"/v1/{it}/x?dc=west") for it in ("resolve", "health/service")
         )
