@@ -29,6 +29,7 @@ KINDS = {
     ),
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),
+        *("render-reference", "containers-reference", "datacenters-reference"),
         *("http", "dns", "local-api", "reference", "limits", "compatibility", "protocol"),
     ),
 }

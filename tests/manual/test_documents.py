@@ -80,3 +80,19 @@ def test_the_manual_has_the_file_of_a_resolver(resolver: str) -> None:
     tested = (ROOT / "examples" / "dns" / f"{resolver}.conf").read_text(encoding="utf-8")
 
     assert tested in (MANUAL / "integrations.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize(
+    "example",
+    [
+        "nginx/web.conf.j2",
+        "nginx/web-dns.conf",
+        "haproxy/haproxy.cfg.j2",
+        "haproxy/haproxy-dns.cfg",
+    ],
+)
+def test_the_manual_has_the_file_of_a_proxy(example: str) -> None:
+    """The page prints the very files that the tests run with nginx and haproxy."""
+    tested = (ROOT / "examples" / example).read_text(encoding="utf-8")
+
+    assert tested in (MANUAL / "integrations.md").read_text(encoding="utf-8")
