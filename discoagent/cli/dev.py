@@ -41,7 +41,7 @@ from discoagent.system.extras import missing
 )
 @click.argument("n", type=whole_number(1, AGENTS_MAX), required=False, metavar="[N]")
 @click.option(
-    "--http", is_flag=True, help="Also answer over HTTP, and print the address of the page."
+    "--http", is_flag=True, help="Also answer over HTTP, and print the dashboard's address."
 )
 @click.option("--dns", is_flag=True, help="Also answer over DNS, and print a `dig` command to try.")
 @click.option(

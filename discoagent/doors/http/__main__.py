@@ -7,7 +7,7 @@ main = command(
     text="""Answer HTTP requests for the services that the agent on this host knows.
 
     Serves an API of its own, the part of Consul's API that most tools use, targets for Prometheus,
-    and a page: http://127.0.0.1:8500/ui
+    and a dashboard: http://127.0.0.1:8500/ui
     """,
 )
 
