@@ -7,6 +7,7 @@ One change at a time after quiet, each beside the bare ZeroMQ chain in the same 
     etcd        a put into the one server, a watch of the same one: no other server must agree
     serf        a user event on one agent, a stream of events from another
 
+Then the resident memory of each process is printed.
 Programs that are not installed are left out (Debian: redis-server, etcd-server, serf).
 The comparison with Consul is the benchmark `consul`.
 """
@@ -27,6 +28,7 @@ from typing import Any
 import msgpack
 
 from tests.agent.harness import Cluster, scratch_directory, wait_until
+from tests.benchmarks.kit.processes import resident
 from tests.benchmarks.kit.report import row, times, title
 from tests.benchmarks.propagation import Way, bare_chain, measured, through_agents
 
@@ -41,6 +43,7 @@ def main(*, rounds: int = ROUNDS, samples: int = SAMPLES) -> None:
     with Cluster("a", "b") as cluster, bare_chain(cluster, "front", "back") as floor:
         with through_agents(cluster) as way:
             times("discoagent", measured(way, floor, rounds, samples))
+        _memory("discoagent", cluster["b"].pid)
         for name, program, run in (
             ("redis", "redis-server", _redis),
             ("etcd", "etcd", _etcd),
@@ -51,6 +54,10 @@ def main(*, rounds: int = ROUNDS, samples: int = SAMPLES) -> None:
                 continue
             with scratch_directory() as directory, run(directory) as way:
                 times(name, measured(way, floor, rounds, samples))
+
+
+def _memory(program: str, pid: int) -> None:
+    row(f"{program}: memory of a process afterwards", f"{resident(pid) / 2**20:.1f} MiB")
 
 
 def _ports(number: int) -> list[int]:
@@ -69,6 +76,7 @@ def _running(directory: Path, *command: str) -> Iterator[None]:
     ):
         try:
             yield
+            _memory(command[0], process.pid)
         finally:
             process.kill()
 

@@ -30,6 +30,7 @@ from tests.benchmarks import (
     reading,
     scale,
     soak,
+    traffic,
     wan_port,
 )
 from tests.benchmarks.__main__ import main, names
@@ -103,6 +104,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ],
     ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
+    "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
     "soak": (
         partial(soak.main, minutes=0.05, seed=1),
         ["registered", "slowest of 1 agreements", "wrong events and lists"],

@@ -1,13 +1,12 @@
 """The simulator's full figures: ten thousand worlds, a thousand nodes, thirty days."""
 
-from dataclasses import replace
-
 import pytest
 
 from discoagent.sim import Profile, World
-from discoagent.sim.chaos import Chaos, run_seed
+from discoagent.sim.chaos import run_seed
 from discoagent.sim.checks import agreement
 from discoagent.sim.profile import CROWDS
+from tests.benchmarks.traffic import bytes_per_second
 from tests.sim.survey import WORLDS, noticed
 from tests.sim.test_silence import cut_off
 from tests.sim.worlds import many, no_event_within
@@ -90,16 +89,6 @@ def test_random_worlds_find_the_deliberate_bugs(name: str) -> None:
     seed, check = WORLDS[name]
 
     assert noticed(name, [seed]) == (seed, check)
-
-
-def bytes_per_second(nodes: int) -> float:
-    """Return what a node sends in peace, under ten changes a second in all."""
-    profile = Profile.asked(nodes=nodes, services=10, seconds=10, churn=10)
-    world = World(1, replace(profile, preconnected=True, seconds=0.0))
-    Chaos(world).run()
-    before = world.network.bytes
-    world.run(10)
-    return (world.network.bytes - before) / nodes / 10
 
 
 def test_traffic_grows_with_the_number_of_peers_only() -> None:

@@ -1,0 +1,31 @@
+"""The bytes that a node sends, by the size of its cluster, in the simulator.
+
+The whole cluster has ten changes a second, and no faults. A broadcast counts once for each
+receiver. The overhead of TCP, ZeroMQ and encryption is left out, and so is a heartbeat's topic.
+"""
+
+from dataclasses import replace
+
+from discoagent.sim import Profile, World
+from discoagent.sim.chaos import Chaos
+from tests.benchmarks.kit.report import row, title
+
+SIZES = (10, 30, 100, 300)
+SECONDS = 10
+
+
+def main(*, sizes: tuple[int, ...] = SIZES) -> None:
+    """Simulate each size, and print its traffic."""
+    title("traffic: what a simulated node sends")
+    for nodes in sizes:
+        row(f"{nodes} nodes", f"{bytes_per_second(nodes) / 1000:.1f} kB/s")
+
+
+def bytes_per_second(nodes: int) -> float:
+    """Return what a node sends in peace, under ten changes a second in all."""
+    profile = Profile.asked(nodes=nodes, services=10, seconds=SECONDS, churn=10)
+    world = World(1, replace(profile, preconnected=True, seconds=0.0))
+    Chaos(world).run()
+    before = world.network.bytes
+    world.run(SECONDS)
+    return (world.network.bytes - before) / nodes / SECONDS
