@@ -16,7 +16,6 @@ from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.queries import EntryQueries, Queries, Scope, pages_of
 from discoagent.agent.local_api.refusals import RefusalLog
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading
-from discoagent.agent.local_api.rows import Row
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers.replication_wait import ReplicationQuestion, ReplicationWait
@@ -26,6 +25,7 @@ from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.api import protocol
 from discoagent.core.entry import Kind
 from discoagent.errors import DiscoError, InvalidRequest
+from discoagent.model.rows import Row
 
 Query = (
     operations.ListCall

@@ -11,6 +11,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from discoagent.client import choice
 from discoagent.client.session import Quality
 from discoagent.model.instance import Instance
+from discoagent.model.rows import REMOTE_NODE
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -28,7 +29,8 @@ class Listing:
         known = {} if before is None else before._by_row  # noqa: SLF001 - of this class
         self.rows = rows
         self._by_row: dict[tuple[Any, ...], Instance] = {
-            row: known.get(row) or Instance.from_row(row) for row in (tuple(it[:9]) for it in rows)
+            row: known.get(row) or Instance.from_row(row)
+            for row in (tuple(it[: REMOTE_NODE + 1]) for it in rows)
         }
         self.services = {it.service for it in self._by_row.values()}
         self._choices: dict[tuple[object, ...], tuple[list[Instance], list[Instance]]] = {}

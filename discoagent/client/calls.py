@@ -23,6 +23,7 @@ from discoagent.model.instance import (
     Member,
     ServiceEvent,
 )
+from discoagent.model.rows import BODY, Row
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
     from datetime import datetime
@@ -33,9 +34,6 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
     from discoagent.model.presence import Tracked
 
 T = TypeVar("T")
-
-Row = Sequence[Any]
-"""An instance or a meta as the local API has it: [name, id, node, overlay, owner, body...]."""
 
 CheckReport = Literal["pass", "warn", "fail"]
 LogLevel = Literal["debug", "info", "warning", "error"]
@@ -573,7 +571,7 @@ def examine() -> Call[list[Diagnosis]]:
     return Call(
         "examine",
         {},
-        lambda _, body: [Diagnosis(*row[:4]) for row in body["diagnoses"]],
+        lambda _, body: [Diagnosis(*it[:4]) for it in body["diagnoses"]],
         extra_seconds=EXAMINATION_SECONDS,
     )
 
@@ -653,7 +651,7 @@ def _whole(_: list[Any], body: Any) -> Any:
 def row_of(_: list[Any], body: Any) -> Row:
     """Read the answer to a change."""
     row: Row = body["row"]
-    if len(row) < 6:
+    if len(row) <= BODY:
         raise ValueError("a short row")
     return row
 

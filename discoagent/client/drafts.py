@@ -10,13 +10,13 @@ from dataclasses import replace
 from time import time
 
 from discoagent.api import check_rules, rules
-from discoagent.client.calls import Row
 from discoagent.client.registrations import HeldRegistration, LifetimeSpec, MetaSpec, Spec
 from discoagent.client.session import Call
 from discoagent.core.limits import NUMBER_MAX
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Body, Lifetime, Owner, pack_owner
-from discoagent.model.presence import PRESENCE, MetaBody, meta_id
+from discoagent.model.presence import MetaBody, meta_id
+from discoagent.model.rows import ID, PRESENCE, Row
 
 NO_REF = (0, 0)
 
@@ -42,7 +42,7 @@ def amend(held: HeldRegistration, call: Call[Row]) -> None:
         meta = {key: it for key, it in said.get("meta", spec.meta).items() if key not in unset}
         spec = replace(
             spec.changed(call),
-            id=held.row[1],  # another port leaves the id as it is
+            id=held.row[ID],  # another port leaves the id as it is
             port=said.get("port", spec.port),
             tags=[*tags, *rules.tags(said.get("tag", ()), "tag")],
             meta=meta | rules.meta(said.get("set", {}), "set"),

@@ -22,13 +22,14 @@ from weakref import WeakValueDictionary
 
 from discoagent.api.rules import target
 from discoagent.client import calls
-from discoagent.client.calls import Row, row_of, text_map, words
+from discoagent.client.calls import row_of, text_map, words
 from discoagent.client.overlaps import Overlaps
 from discoagent.client.server import Server, find_server
 from discoagent.client.session import Call, CallOutcome
 from discoagent.errors import AgentUnavailable, Conflict, DiscoError, InvalidRequest, NoInstance
 from discoagent.model.instance import OWNER_EXTRAS, Body, Weights
-from discoagent.model.presence import MetaBody, full_ref, is_meta
+from discoagent.model.presence import MetaBody, full_ref
+from discoagent.model.rows import BODY, ID, NAME, NODE, Row, is_meta
 
 if TYPE_CHECKING:
     from discoagent.model.check import Check
@@ -46,7 +47,7 @@ HeldKey = tuple[str, ...]  # an instance: service, id; a meta: "presence", topic
 
 def key_of(row: Row) -> HeldKey:
     """Return the name of a row among all that its node holds."""
-    return ("presence", row[0], row[1]) if is_meta(row) else (row[0], row[1])
+    return ("presence", row[NAME], row[ID]) if is_meta(row) else (row[NAME], row[ID])
 
 
 # -- specifications --------------------------------------------------------------------------------
@@ -229,11 +230,11 @@ class Spec(LifetimeSpec):
         """Return `register`, with the previous ref and times unless the lease has expired."""
         from discoagent.model.check import PORT, completed
 
-        body = Body.unpack(row[5])
+        body = Body.unpack(row[BODY])
         held = (each for each in body.checks if each["kind"] != PORT)
         spec = replace(
             self,
-            id=row[1],
+            id=row[ID],
             port=body.port,
             tags=body.tags,
             meta=body.meta,
@@ -253,7 +254,7 @@ class Spec(LifetimeSpec):
 
     def name_of(self, row: Row) -> str:
         """Return `SERVICE/INSTANCE@NODE`; a draft has no node."""
-        return f"{row[0]}/{row[1]}@{row[2]}".removesuffix("@")
+        return f"{row[NAME]}/{row[ID]}@{row[NODE]}".removesuffix("@")
 
     def changed(self, call: Call[Row]) -> Self:
         """Return it with the address and the checks that the application has set."""
@@ -295,23 +296,23 @@ class MetaSpec(LifetimeSpec):
 
     def restore_call(self, row: Row, *, lapsed: bool) -> Call[Row]:
         """Return `track` with the same id, and with the ref and times unless it has expired."""
-        body = MetaBody.unpack(row[5])
-        call = replace(self, meta=body.meta, id=row[1]).register_call()
+        body = MetaBody.unpack(row[BODY])
+        call = replace(self, meta=body.meta, id=row[ID]).register_call()
         return _restored(call, body, body.tracked_ms, lapsed=lapsed)
 
     def renew_call(self, row: Row) -> Call[Row]:
         """Return `retrack`."""
-        return calls.retrack(row[0], row[1])
+        return calls.retrack(row[NAME], row[ID])
 
     def end_call(self, row: Row, cause: str | None = None) -> Call[Row]:
         """Return `untrack`."""
-        return calls.untrack(row[0], row[1], cause=cause)
+        return calls.untrack(row[NAME], row[ID], cause=cause)
 
     def name_of(self, row: Row) -> str:
         """Return topic, key and ref; a draft has no ref."""
-        if not row[2]:
-            return f"{row[0]} {self.key}"
-        return f"{row[0]} {self.key} {full_ref(row[2], MetaBody.unpack(row[5]).ref)}"
+        if not row[NODE]:
+            return f"{row[NAME]} {self.key}"
+        return f"{row[NAME]} {self.key} {full_ref(row[NODE], MetaBody.unpack(row[BODY]).ref)}"
 
 
 def _restored(
@@ -472,7 +473,7 @@ def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
     """Make each of these the successor of an earlier registration of its id on this agent."""
     with _newest_lock:
         for held in made:
-            place = (path, held.row[2], held.key)
+            place = (path, held.row[NODE], held.key)
             former = _newest.get(place)
             if former is not None and former is not held:
                 former.successor = held
@@ -509,7 +510,7 @@ def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
             return False
         held.end_at = now + LATE_SECONDS
     with _newest_lock:
-        place = (path, held.row[2], held.key)
+        place = (path, held.row[NODE], held.key)
         former = _newest.get(place)
         if held.repeats if former is None else _is_open(former):
             return False

@@ -4,18 +4,30 @@ from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from types import MappingProxyType
 
-from discoagent.client.calls import Row
-from discoagent.model.presence import is_meta
+from discoagent.model.rows import (
+    BODY,
+    DATACENTER,
+    ID,
+    NAME,
+    NODE,
+    OVERLAY,
+    OWNER,
+    REASON,
+    REMOTE_NODE,
+    Row,
+    is_meta,
+)
 
 RowKey = tuple[str, ...]
-"""Service, id and node; of a meta its topic, id and node, and a mark."""
+"""`NAME`, `ID` and `NODE`, at the same positions as in a row. That of a meta also has a mark."""
 
 _NONE: Mapping[RowKey, Row] = MappingProxyType({})
 
 
 def key_of(row: Row) -> RowKey:
     """Return the key of a row."""
-    return (row[0], row[1], row[2], "meta") if is_meta(row) else (row[0], row[1], row[2])
+    key = (row[NAME], row[ID], row[NODE])
+    return (*key, "meta") if is_meta(row) else key
 
 
 @lru_cache(maxsize=4096)
@@ -39,11 +51,11 @@ class Rows:
         return (key for rows in self._nodes.values() for key in rows)
 
     def __getitem__(self, key: RowKey) -> Row:
-        return self._nodes[key[2]][key]
+        return self._nodes[key[NODE]][key]
 
     def get(self, key: RowKey) -> Row | None:
         """Return a row, or None."""
-        return self._nodes.get(key[2], _NONE).get(key)
+        return self._nodes.get(key[NODE], _NONE).get(key)
 
     def of_node(self, node: str) -> Mapping[RowKey, Row]:
         """Return the rows of a node."""
@@ -51,18 +63,21 @@ class Rows:
 
     def put(self, row: Row) -> Row:
         """Add or replace a row; return it as it is kept."""
-        rest = row[5:] if len(row) < 8 else (row[5], row[6], *map(_shared, row[7:9]))
-        kept: Row = (_shared(row[0]), row[1], _shared(row[2]), row[3], _shared(row[4]), *rest)
+        rest = row[BODY:]
+        if len(row) > DATACENTER:
+            rest = (row[BODY], row[REASON], *map(_shared, row[DATACENTER : REMOTE_NODE + 1]))
+        name, node, owner = _shared(row[NAME]), _shared(row[NODE]), _shared(row[OWNER])
+        kept: Row = (name, row[ID], node, row[OVERLAY], owner, *rest)
         key = key_of(kept)
-        self.services.setdefault(key[0], {})[key] = kept
-        self._nodes.setdefault(key[2], {})[key] = kept
+        self.services.setdefault(key[NAME], {})[key] = kept
+        self._nodes.setdefault(key[NODE], {})[key] = kept
         return kept
 
     def pop(self, key: RowKey) -> Row | None:
         """Remove a row; return it, or None."""
         row = self.get(key)
         if row is not None:
-            for index, name in ((self.services, key[0]), (self._nodes, key[2])):
+            for index, name in ((self.services, key[NAME]), (self._nodes, key[NODE])):
                 del index[name][key]
                 if not index[name]:
                     del index[name]

@@ -14,26 +14,39 @@ yet. So it is *missing*, and still shown, until the agent reports that it has `c
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from itertools import chain, takewhile
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import msgpack
 
 from discoagent.api.protocol import WATCH_CREDIT, Status
 from discoagent.api.token import doubted
-from discoagent.client.calls import Row, Since
+from discoagent.client.calls import Since
 from discoagent.client.rows import RowKey, Rows, key_of
 from discoagent.client.session import Call, Reply, protocol_error
-from discoagent.model.instance import datacenter_of
-from discoagent.model.presence import is_meta
+from discoagent.model.instance import BODY_UPDATED_MS, datacenter_of, packed_ref
+from discoagent.model.presence import META_BODY_UPDATED_MS
+from discoagent.model.rows import (
+    ACTOR,
+    AFTER,
+    AT_MS,
+    BEFORE,
+    BODY,
+    CAUSE,
+    KIND,
+    NODE,
+    OWNER,
+    RESET_NODE,
+    TOKEN,
+    EventRow,
+    Row,
+    is_meta,
+)
 
 MISSING_SECONDS_MAX = 15.0  # the end of dead services, even if the agent never catches up
 ROOM_BATCHES = WATCH_CREDIT // 2  # read before the agent may send as many again
-UPDATED_MS, META_UPDATED_MS = 7, 4  # where a packed body has it
-REF = 8
 
-EventRow = Sequence[Any]
 E = TypeVar("E")
 
 
@@ -104,9 +117,9 @@ class WatchView(Generic[E]):
         return [self._read(row) for row in self._remove_missing(now)]
 
     def _take(self, row: EventRow, now: float, shown: list[EventRow]) -> None:
-        kind = row[0]
-        self._last_ms = row[1]
-        self._stand(row[6])
+        kind = row[KIND]
+        self._last_ms = row[AT_MS]
+        self._stand(row[TOKEN])
         if not self._whole:
             self._pass_on(kind, row, shown)
         elif kind == "synced":
@@ -118,10 +131,10 @@ class WatchView(Generic[E]):
                 shown += self._remove_missing(None)
         elif kind == "reset":
             self._settled = False
-            self._reset(row[7])
+            self._reset(row[RESET_NODE])
         else:
-            key = key_of(row[2] or row[3])
-            if self._snapshot is not None and (self._scope is None or key[2] in self._scope):
+            key = key_of(row[AFTER] or row[BEFORE])
+            if self._snapshot is not None and (self._scope is None or key[NODE] in self._scope):
                 self._assemble(kind, key, row)
             else:
                 self._apply(kind, key, row, shown)
@@ -138,13 +151,13 @@ class WatchView(Generic[E]):
         if kind == "caught-up":
             return
         if kind == "reset":
-            self.rows.clear(row[7])
+            self.rows.clear(row[RESET_NODE])
         elif kind == "synced":
             self._whole = self._settled = self._synced = True
         elif kind == "removed":
-            self.rows.pop(key_of(row[3]))
+            self.rows.pop(key_of(row[BEFORE]))
         else:
-            self.rows.put(row[2])
+            self.rows.put(row[AFTER])
         if kind != "kept":
             shown.append(row)
 
@@ -155,7 +168,7 @@ class WatchView(Generic[E]):
         elif node is None:
             self._snapshot, self._scope = {}, None
         else:
-            self._snapshot = {key: row for key, row in self._snapshot.items() if key[2] != node}
+            self._snapshot = {key: row for key, row in self._snapshot.items() if key[NODE] != node}
             if self._scope is not None:
                 self._scope.add(node)
 
@@ -187,35 +200,37 @@ class WatchView(Generic[E]):
         for key in seen:
             if key not in snapshot and key not in self._missing:
                 self._missing[key] = now + MISSING_SECONDS_MAX
-                self._missing_of[key[2]] += 1
+                self._missing_of[key[NODE]] += 1
                 self._doubts = None
         for key, row in snapshot.items():
             self._apply("added", key, row, shown)
 
     def _apply(self, kind: str, key: RowKey, row: EventRow, shown: list[EventRow]) -> None:
         """Show an event, unless it changes nothing for the watcher."""
-        if key in self._missing and kind == "added" and _another(self.rows[key], row[2]):
+        if key in self._missing and kind == "added" and _another(self.rows[key], row[AFTER]):
             stands = self._standing()  # with this node in doubt, because the addition follows
             shown.append(_with_token(self._unknown_removal(key), stands))
         self._end_missing(key)
         if kind == "removed":
             before = self.rows.pop(key)
             if before is not None:
-                self._show(shown, [kind, row[1], None, row[3] or before, *row[4:]])
+                self._show(shown, [kind, row[AT_MS], None, row[BEFORE] or before, *row[CAUSE:]])
             return
         before = self.rows.get(key)
-        kept = self.rows.put(row[2])
+        kept = self.rows.put(row[AFTER])
         if before is None:
-            cause = "unknown" if self._synced and row[4] is None else row[4]  # of a later snapshot
-            self._show(shown, ["added", row[1], kept, None, cause, *row[5:]])
-        elif not _alike(before, row[2]):
+            # An addition in a later snapshot has no cause.
+            cause = "unknown" if self._synced and row[CAUSE] is None else row[CAUSE]
+            self._show(shown, ["added", row[AT_MS], kept, None, cause, *row[ACTOR:]])
+        elif not _alike(before, row[AFTER]):
             # It ended and was registered again meanwhile, or the changes between are unknown.
-            cause = "unknown" if kind == "added" and row[4] in (None, "registered") else row[4]
-            self._show(shown, ["updated", row[1], kept, before, cause, *row[5:]])
+            unknown = kind == "added" and row[CAUSE] in (None, "registered")
+            cause = "unknown" if unknown else row[CAUSE]
+            self._show(shown, ["updated", row[AT_MS], kept, before, cause, *row[ACTOR:]])
 
     def _show(self, shown: list[EventRow], row: EventRow) -> None:
-        if self._missing and isinstance(row[6], str):
-            row = _with_token(row, self._doubted(row[6]))
+        if self._missing and isinstance(row[TOKEN], str):
+            row = _with_token(row, self._doubted(row[TOKEN]))
         shown.append(row)
 
     def _standing(self) -> str | None:
@@ -232,9 +247,9 @@ class WatchView(Generic[E]):
 
     def _end_missing(self, key: RowKey) -> None:
         if self._missing.pop(key, None) is not None:
-            self._missing_of[key[2]] -= 1
-            if not self._missing_of[key[2]]:
-                del self._missing_of[key[2]]
+            self._missing_of[key[NODE]] -= 1
+            if not self._missing_of[key[NODE]]:
+                del self._missing_of[key[NODE]]
                 self._doubts = None
 
     def _remove_missing(self, until: float | None) -> list[EventRow]:
@@ -319,22 +334,22 @@ class WatchProgress(Generic[E]):
 
 
 def _with_token(row: EventRow, token: str | None) -> EventRow:
-    return [*row[:6], token, *row[7:]]
+    return [*row[:TOKEN], token, *row[TOKEN + 1 :]]
 
 
 def _another(one: Row, other: Row) -> bool:
     """Return whether the rows are two registrations of an instance, not one and its restoration."""
-    return not is_meta(one) and msgpack.unpackb(one[5])[REF] != msgpack.unpackb(other[5])[REF]
+    return not is_meta(one) and packed_ref(one[BODY]) != packed_ref(other[BODY])
 
 
 def _alike(one: Row, other: Row) -> bool:
     """Return whether two rows look the same to users. The time of the last update is ignored."""
-    if one[4] != other[4] or datacenter_of(one) != datacenter_of(other):
+    if one[OWNER] != other[OWNER] or datacenter_of(one) != datacenter_of(other):
         return False
-    if one[5] == other[5]:
+    if one[BODY] == other[BODY]:
         return True
-    updated = META_UPDATED_MS if is_meta(one) else UPDATED_MS
-    bodies = [list(msgpack.unpackb(row[5])) for row in (one, other)]
+    updated = META_BODY_UPDATED_MS if is_meta(one) else BODY_UPDATED_MS
+    bodies = [list(msgpack.unpackb(row[BODY])) for row in (one, other)]
     return bodies[0][:updated] + bodies[0][updated + 1 :] == (
         bodies[1][:updated] + bodies[1][updated + 1 :]
     )

@@ -19,6 +19,7 @@ from discoagent.doors.location import Location, located
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, TimeoutExpired
 from discoagent.model.instance import Event, Instance, JsonView, Member
 from discoagent.model.results import ServiceSummary
+from discoagent.model.rows import NAME, Row
 from discoagent.system.memory import return_free_memory
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
@@ -128,7 +129,7 @@ class Follower:
             return list(self._held.of_service(service))
         return [it for name in self.names() for it in self._held.of_service(name)]
 
-    def rows(self, name: str) -> list[calls.Row]:
+    def rows(self, name: str) -> list[Row]:
         """Return the packed instances of the services that have this name in any case."""
         return self._held.packed(name)
 
@@ -304,7 +305,7 @@ class Follower:
             # Answers about a service show the address and the labels of its nodes.
             known = {it.node: (it.address, it.labels) for it in before or members}
             moved = (it.node for it in members if known.get(it.node) != (it.address, it.labels))
-            for service in {key[0] for node in moved for key in self._held.rows.of_node(node)}:
+            for service in {key[NAME] for node in moved for key in self._held.rows.of_node(node)}:
                 self._advance(service)
 
 

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import cast
 
-from discoagent.client.calls import Row
 from discoagent.client.rows import RowKey, Rows
 from discoagent.model.instance import OVERLAID_STATES, Instance, InstanceState, packed_state
+from discoagent.model.rows import BODY, NAME, NODE, OVERLAY, Row, with_overlay
 
 UNPACKED_MAX = 2_500  # instances; with its JSON, each takes about seven times as much as its row
 
@@ -116,7 +116,7 @@ class Instances:
         return True
 
     def _one(self, key: RowKey, row: Row) -> Instance:
-        held = self._held(key[0])
+        held = self._held(key[NAME])
         found = held.instances.get(key)
         if found is None:
             found = held.instances[key] = self._instance(row)
@@ -146,20 +146,20 @@ class Instances:
             self._evicted += dropped
 
     def _forget(self, key: RowKey) -> None:
-        held = self._unpacked.get(key[0])
+        held = self._unpacked.get(key[NAME])
         if held is not None:
             held.ordered = None
             self._count -= held.instances.pop(key, None) is not None
             if not held.instances:
-                del self._unpacked[key[0]]
+                del self._unpacked[key[NAME]]
 
     def _instance(self, row: Row) -> Instance:
-        overlay = self._overlays.get(row[2])
+        overlay = self._overlays.get(row[NODE])
         if overlay is not None:
-            row = (*row[:3], overlay, *row[4:6], None, *row[7:])
+            row = with_overlay(row, overlay, None)
         return Instance.from_row(row)
 
     def _state(self, row: Row) -> InstanceState:
-        state = packed_state(row[5])
-        overlay = self._overlays.get(row[2]) or row[3]
+        state = packed_state(row[BODY])
+        overlay = self._overlays.get(row[NODE]) or row[OVERLAY]
         return cast("InstanceState", overlay if overlay and state in OVERLAID_STATES else state)

@@ -1,1 +1,1 @@
-"""Data that users see: instances, metas, checks, filters, durations. Pure."""
+"""Data that users see: instances, metas, their rows, checks, filters, durations. Pure."""

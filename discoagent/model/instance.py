@@ -17,6 +17,18 @@ import msgpack
 from discoagent.core.digest import hashed
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import DiscoError
+from discoagent.model.rows import (
+    BODY,
+    DATACENTER,
+    ID,
+    NAME,
+    NODE,
+    OWNER,
+    REASON,
+    SEEN_MS,
+    EventRow,
+    Row,
+)
 
 _pack = msgpack.Packer().pack  # creating a packer costs more than packing a body
 _new, _set = object.__new__, object.__setattr__
@@ -175,6 +187,9 @@ def unpack_actor(raw: bytes) -> Owner | None:
     return Owner(*msgpack.unpackb(raw)[:4]) if raw else None
 
 
+BODY_UPDATED_MS, BODY_REF = 7, 8  # positions in the list that `Body.pack` packs
+
+
 class Body(NamedTuple):
     """All data of an instance except its name and its owner."""
 
@@ -281,6 +296,12 @@ def packed_tags(body: bytes) -> set[str]:
     return set(msgpack.unpackb(body)[3])
 
 
+def packed_ref(body: bytes) -> list[int]:
+    """Return the ref from a packed body."""
+    ref: list[int] = msgpack.unpackb(body)[BODY_REF]
+    return ref
+
+
 class MaintenanceShown(TypedDict):
     """The reason for a maintenance, and the time at which it ends by itself."""
 
@@ -377,17 +398,17 @@ class Instance:
         }
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> "Instance":
+    def from_row(cls, row: Row) -> "Instance":
         """Read a row of the local API: [service, id, node, overlay, owner, body].
 
         `overlay` is "", or the state of the node, which replaces `passing` and `warning`. Then a
         seventh field has the reason for it. The eighth is the datacenter, and the ninth the packed
         address and labels of a node in another datacenter.
         """
-        if not type(row[4]) is type(row[5]) is bytes:
+        if not type(row[OWNER]) is type(row[BODY]) is bytes:
             raise TypeError("owner and body are packed")
         it = _new(cls)
-        _set(it, "__dict__", {"service": row[0], "id": row[1], "node": row[2], "_row": row})
+        _set(it, "__dict__", {"service": row[NAME], "id": row[ID], "node": row[NODE], "_row": row})
         return it
 
     if not TYPE_CHECKING:  # so that mypy still reports misspelt names
@@ -404,24 +425,24 @@ class Instance:
             raise AttributeError(f"an instance has no {name!r}", name=name, obj=self)
 
 
-def row_of(instance: Instance) -> Sequence[Any]:
+def row_of(instance: Instance) -> Row:
     """Return the row from which `Instance.from_row` has made an instance."""
-    row: Sequence[Any] = vars(instance)["_row"]
+    row: Row = vars(instance)["_row"]
     return row
 
 
-def datacenter_of(row: Sequence[Any]) -> str:
+def datacenter_of(row: Row) -> str:
     """Return the datacenter of a row of the local API."""
-    return (row[7] if len(row) > 7 else None) or DEFAULT_DATACENTER
+    return (row[DATACENTER] if len(row) > DATACENTER else None) or DEFAULT_DATACENTER
 
 
-def _unpacked(row: Sequence[Any]) -> Json:
+def _unpacked(row: Row) -> Json:
     """Return all attributes of an instance except its name.
 
     Raises DiscoError (kind `protocol`) if they are malformed.
     """
-    node, overlay, owner, body = row[2:6]
-    why, datacenter, remote_node = (*row[6:9], None, None, None)[:3]
+    node, overlay, owner, body = row[NODE : BODY + 1]
+    why, datacenter, remote_node = (*row[REASON:], None, None, None)[:3]
     try:
         it = Body.unpack(body)
         covered = bool(overlay) and it.state in OVERLAID_STATES
@@ -512,13 +533,13 @@ class ServiceEvent(NamedTuple):
         return shown
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> "Event":
+    def from_row(cls, row: EventRow) -> "Event":
         """Read an event of the local API.
 
         The row is [kind, at_ms, row | nil, row | nil, cause | nil, actor, token | number | nil,
         node | nil]; events from the event log also have seen_ms.
         """
-        kind, at, instance, before, cause, actor, token, node = row[:8]
+        kind, at, instance, before, cause, actor, token, node = row[:SEEN_MS]
         event: Any = cls(
             kind,
             rfc3339(at),
@@ -528,7 +549,7 @@ class ServiceEvent(NamedTuple):
             unpack_actor(actor or b""),
             token if isinstance(token, str) else None,
             node,
-            rfc3339(row[8]) if len(row) > 8 else None,
+            rfc3339(row[SEEN_MS]) if len(row) > SEEN_MS else None,
         )
         return event  # type: ignore[no-any-return]
 

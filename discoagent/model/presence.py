@@ -8,7 +8,7 @@ an instance.
 """
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -27,8 +27,8 @@ from discoagent.model.instance import (
     unpack_actor,
     unpack_owner,
 )
+from discoagent.model.rows import AFTER, BEFORE, BODY, SEEN_MS, EventRow, Row, is_meta
 
-PRESENCE = "presence"  # the seventh field in the row of a meta
 _CLOCK_DIGITS = 12
 
 
@@ -50,9 +50,7 @@ def without_ref(shown: Any) -> Any:
     return shown
 
 
-def is_meta(row: Sequence[Any]) -> bool:
-    """Return whether this row is of a meta, not of an instance."""
-    return len(row) > 6 and row[6] == PRESENCE
+META_BODY_UPDATED_MS = 4  # the position in the list that `MetaBody.pack` packs
 
 
 class MetaBody(NamedTuple):
@@ -119,13 +117,13 @@ class Tracked(NamedTuple):
         return {"topic": self.topic, "key": self.key, "meta": self.shown}
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> "Tracked":
+    def from_row(cls, row: Row) -> "Tracked":
         """Read a row of the local API: [topic, id, node, overlay, owner, body, "presence"].
 
         Raises DiscoError (kind `protocol`) if it is malformed.
         """
         try:
-            topic, name, node, _, owner, body = row[:6]
+            topic, name, node, _, owner, body = row[: BODY + 1]
             it = MetaBody.unpack(body)
             return cls(
                 topic,
@@ -177,9 +175,9 @@ class TopicEvent(NamedTuple):
         return {**self._asdict(), "actor": self.actor.to_json() if self.actor else None}
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> "PresenceEvent":
+    def from_row(cls, row: EventRow) -> "PresenceEvent":
         """Read an event of the local API about a meta, or a `reset` or `synced`."""
-        kind, at, meta, before, cause, actor, token, node = row[:8]
+        kind, at, meta, before, cause, actor, token, node = row[:SEEN_MS]
         now = Tracked.from_row(meta) if meta else None
         was = Tracked.from_row(before) if before else None
         about = now or was
@@ -238,7 +236,7 @@ else:
 AnyEvent = Event | PresenceEvent
 
 
-def event_of(row: Sequence[Any]) -> AnyEvent:
+def event_of(row: EventRow) -> AnyEvent:
     """Read an event of the local API, about an instance or a meta."""
-    about = row[2] or row[3]
+    about = row[AFTER] or row[BEFORE]
     return TopicEvent.from_row(row) if about and is_meta(about) else ServiceEvent.from_row(row)

@@ -17,12 +17,12 @@ from typing import NamedTuple
 from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.local_api.operations import ListCall
 from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.local_api.rows import Row
 from discoagent.api import protocol
 from discoagent.client import Disco
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord
 from discoagent.core.replica import Replica
 from discoagent.core.timing import Timing
+from discoagent.model.rows import Row
 from tests.agent.harness import AgentProcess, Cluster
 from tests.benchmarks.kit import bare, load
 from tests.benchmarks.kit.report import at_most, in_turns, timed, times, title

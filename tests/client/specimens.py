@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from discoagent.client.calls import Row
 from discoagent.model.instance import Body, Lifetime, Owner, pack_owner
-from discoagent.model.presence import PRESENCE, MetaBody
+from discoagent.model.presence import MetaBody
+from discoagent.model.rows import PRESENCE, Row
 
 T0 = 1_790_000_000_000
 

@@ -12,7 +12,8 @@ from discoagent.client.session import FOREVER_MS
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model.check import Check
 from discoagent.model.instance import Member
-from discoagent.model.presence import PRESENCE, Tracked, by_key, event_of
+from discoagent.model.presence import Tracked, by_key, event_of
+from discoagent.model.rows import PRESENCE
 from tests.client.specimens import CAUGHT_UP, T0, added, meta_row, removed, row
 
 

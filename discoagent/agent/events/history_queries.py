@@ -29,13 +29,14 @@ from discoagent.agent.local_api.queries import (
     pages_of,
 )
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.local_api.rows import PLAIN, Row, RowFormat
+from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api.protocol import PAGE_BYTES_MAX
 from discoagent.api.rules import Target
 from discoagent.core.effects import EventKind
 from discoagent.core.replica import Replica
 from discoagent.errors import InvalidRequest, NoInstance
 from discoagent.model.instance import rfc3339
+from discoagent.model.rows import Row
 from discoagent.store.database import Reading
 from discoagent.store.rows import LoggedEvent
 
@@ -141,7 +142,7 @@ class HistoryQueries:
 def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:
     asked = call.list
     found = record.at(call.ms, Wanted(frozenset(asked.services), asked.node))
-    listed = sorted(rows.of(node, entry) for node, entry in found.shown)
+    listed = sorted((rows.of(node, entry) for node, entry in found.shown), key=tuple)
     return pages_of([narrowed(listed, asked)], asked.filter), found.missing
 
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api.operations import ListCall
-from discoagent.agent.local_api.rows import PLAIN, Row, RowFormat, with_overlay
+from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api import protocol
 from discoagent.api.rules import Target
 from discoagent.core.digest import fingerprint
@@ -28,6 +28,7 @@ from discoagent.model.instance import (
     packed_tags,
 )
 from discoagent.model.presence import packed_key
+from discoagent.model.rows import BODY, NODE, OWNER, Row, with_overlay
 
 T = TypeVar("T")
 SIFTING_SECONDS = 0.001  # time for applying a filter before other requests get a turn
@@ -174,10 +175,10 @@ def narrowed(rows: list[Row], call: ListCall) -> list[Row]:
         rows = [
             row
             for row in rows
-            if row[5].startswith(PACKED_PASSING) or packed_state(row[5]) in USABLE_STATES
+            if row[BODY].startswith(PACKED_PASSING) or packed_state(row[BODY]) in USABLE_STATES
         ]
     if call.tags:
-        rows = [row for row in rows if packed_tags(row[5]).issuperset(call.tags)]
+        rows = [row for row in rows if packed_tags(row[BODY]).issuperset(call.tags)]
     return rows
 
 
@@ -198,7 +199,7 @@ def pages_of(parts: Iterable[list[Row]], wanted: Filter | None = None) -> Iterat
     size = 0
     for rows in parts if wanted is None else _matching(parts, wanted):
         for row in rows:
-            size += len(row[4]) + len(row[5])
+            size += len(row[OWNER]) + len(row[BODY])
             page.append(row)
             if len(page) >= protocol.LIST_PAGE_ROWS or size >= protocol.PAGE_BYTES_MAX:
                 yield page
@@ -275,14 +276,15 @@ class EntryQueries:
         nodes: set[str] = set()
         overlays: dict[str, tuple[str, str]] = {}
         for places in self._visible.spread(Kind.SERVICE, call.services, call.node):
-            for node in {it[2] for it in places} - nodes:
+            for node in {node for _, _, node, _ in places} - nodes:
                 nodes.add(node)
                 if state := self._visible.overlay(node):
                     overlays[node] = state.value, self._reason(node, state)
             rows = self.rows.of_instances(places)
             if overlays:
                 rows = [
-                    with_overlay(it, *overlays[it[2]]) if it[2] in overlays else it for it in rows
+                    with_overlay(it, *overlays[it[NODE]]) if it[NODE] in overlays else it
+                    for it in rows
                 ]
             yield narrowed(rows, call)
 

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple, Protocol
 
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.queries import EntryQueries
-from discoagent.agent.local_api.rows import Row
 from discoagent.api.protocol import Request
+from discoagent.model.rows import Row
 
 ALONE_AFTER = 2.0  # seconds after which an agent that reaches no seed is ready nevertheless
 WAITING_MAX = 10_000

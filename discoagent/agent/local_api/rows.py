@@ -1,14 +1,10 @@
 """Entries in the format of the local API: rows."""
 
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from discoagent.core.entry import Entry, Kind
 from discoagent.core.index import Place
-from discoagent.model.presence import PRESENCE
-
-Row = tuple[Any, ...]
-"""An instance or a meta in the format of the local API."""
+from discoagent.model.rows import PRESENCE, Row
 
 
 class RowFormat:
@@ -47,8 +43,3 @@ class RowFormat:
 
 PLAIN = RowFormat()
 """The rows of an agent without a `datacenter`."""
-
-
-def with_overlay(row: Row, state: str, reason: str) -> Row:
-    """Return the row of an instance whose node is in this state."""
-    return (*row[:3], state, *row[4:6], reason, *row[7:])

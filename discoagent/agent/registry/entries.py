@@ -15,7 +15,7 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import body_of
-from discoagent.agent.local_api.rows import Row, RowFormat
+from discoagent.agent.local_api.rows import RowFormat
 from discoagent.agent.registry.quotas import UserShares, size_of
 from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.node_health import without_copy
@@ -25,6 +25,7 @@ from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.limits import ENTRY_BYTES_MAX, NAME_BYTES_MAX
 from discoagent.errors import InvalidRequest, NoInstance, Refused
 from discoagent.model.instance import Lifetime, Owner, unpack_owner
+from discoagent.model.rows import Row
 
 AHEAD_MS_MAX = 100 * 366 * 24 * 3600 * 1000  # accepted times from before the clock was set back
 

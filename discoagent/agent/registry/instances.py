@@ -22,7 +22,6 @@ from discoagent.agent.local_api.operations import (
     UpdateCall,
 )
 from discoagent.agent.local_api.queries import Queries, body_of, name_of
-from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_entry_size
 from discoagent.agent.stored.local_state import Private
@@ -45,6 +44,7 @@ from discoagent.model.check import (
     whole,
 )
 from discoagent.model.instance import DRAINING, NO_META, OWNER_EXTRAS, Body, JsonView, unpack_owner
+from discoagent.model.rows import Row
 from discoagent.system.troubles import Troubles
 
 _OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on

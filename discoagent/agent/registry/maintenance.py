@@ -9,7 +9,6 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import DrainCall, MaintCall
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.node_state import TURN, NodeState
@@ -17,6 +16,7 @@ from discoagent.agent.stored.node_health import NODE_KEY
 from discoagent.core.entry import Cause, CauseWord, Entry, Key
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import DRAINING, MAINT, Body, Mode
+from discoagent.model.rows import Row
 
 LOOK_SECONDS = 30.0  # between two looks at the wall clock
 

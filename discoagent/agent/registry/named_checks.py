@@ -10,7 +10,6 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import AddCheckCall, ChecksCall, RemoveCheckCall
 from discoagent.agent.local_api.queries import body_of, name_of
 from discoagent.agent.local_api.replies import Caller, Replies
-from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
@@ -19,6 +18,7 @@ from discoagent.core.entry import Cause, CauseWord, Entry
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import PORT, Check, carried, private_of
 from discoagent.model.instance import Body, is_plain, unpack_owner
+from discoagent.model.rows import Row
 
 PAGE_INSTANCES = 16  # each may have 64 outputs of 1 KiB
 

@@ -12,7 +12,6 @@ from discoagent.agent.host import credentials
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
 from discoagent.agent.local_api.queries import body_of
-from discoagent.agent.local_api.rows import Row
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
 from discoagent.agent.stored.tombstones import untracked
 from discoagent.api.rules import MetaName
@@ -20,6 +19,7 @@ from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused, shorten
 from discoagent.model.instance import unpack_owner
 from discoagent.model.presence import MetaBody, meta_id
+from discoagent.model.rows import Row
 
 
 class TrackedMetas:

@@ -5,11 +5,12 @@ from itertools import islice
 
 from discoagent.agent.local_api.operations import ListCall
 from discoagent.agent.local_api.queries import EntryQueries, Scope
-from discoagent.agent.local_api.rows import Row, RowFormat
+from discoagent.agent.local_api.rows import RowFormat
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import Entry, Kind
 from discoagent.core.index import PART_ENTRIES, Place, Shown, in_order
 from discoagent.datacenters.view import View
+from discoagent.model.rows import Row
 
 
 class ViewEntries:

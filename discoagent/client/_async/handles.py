@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool
 from discoagent.client._async.keeper import AsyncKeeper, uncancelled
-from discoagent.client.calls import CheckReport, Row
+from discoagent.client.calls import CheckReport
 from discoagent.client.drafts import amend, draft_or_error
 from discoagent.client.registrations import (
     ENDS,
@@ -26,6 +26,7 @@ from discoagent.client.session import Call, CallOutcome
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 from discoagent.model.instance import Instance, Json
 from discoagent.model.presence import Tracked
+from discoagent.model.rows import ID, NAME, Row
 
 if TYPE_CHECKING:
     from discoagent.model.check import Check
@@ -454,8 +455,8 @@ class AsyncTrack(AsyncClosing):
         return self.meta
 
     def _retrack(self, meta: Mapping[str, Any] | None = None) -> Call[Row]:
-        topic, name = self._held.row[:2]
-        return calls.retrack(topic, name, meta)
+        row = self._held.row
+        return calls.retrack(row[NAME], row[ID], meta)
 
     async def close(self) -> None:
         """Remove the meta.

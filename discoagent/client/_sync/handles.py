@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from discoagent.client import calls
 from discoagent.client._sync.connection import Closing, ConnectionPool
 from discoagent.client._sync.keeper import Keeper
-from discoagent.client.calls import CheckReport, Row
+from discoagent.client.calls import CheckReport
 from discoagent.client.drafts import amend, draft_or_error
 from discoagent.client.registrations import (
     ENDS,
@@ -27,6 +27,7 @@ from discoagent.client.session import Call, CallOutcome
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 from discoagent.model.instance import Instance, Json
 from discoagent.model.presence import Tracked
+from discoagent.model.rows import ID, NAME, Row
 
 if TYPE_CHECKING:
     from discoagent.model.check import Check
@@ -448,8 +449,8 @@ class Track(Closing):
         return self.meta
 
     def _retrack(self, meta: Mapping[str, Any] | None = None) -> Call[Row]:
-        topic, name = self._held.row[:2]
-        return calls.retrack(topic, name, meta)
+        row = self._held.row
+        return calls.retrack(row[NAME], row[ID], meta)
 
     def close(self) -> None:
         """Remove the meta.

@@ -18,10 +18,11 @@ from discoagent.client._sync.connection import (
 from discoagent.client.calls import Since
 from discoagent.client.reports import watch_outage
 from discoagent.client.session import Call, Reply
-from discoagent.client.view import EventRow, WatchProgress
+from discoagent.client.view import WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
+from discoagent.model.rows import EventRow
 
 E = TypeVar("E")
 

@@ -3,7 +3,6 @@
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
-from discoagent.client.calls import Row
 from discoagent.core.names import is_dns_name
 from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels
@@ -13,6 +12,7 @@ from discoagent.doors.dns.zone import Zone
 from discoagent.doors.remote import Remotes, Snapshot, is_unknown, remember
 from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.model.instance import datacenter_of, row_of
+from discoagent.model.rows import Row
 from discoagent.system.troubles import Troubles
 
 

@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, lru_cache
 
-from discoagent.client.calls import Row
 from discoagent.doors.dns.hosts import Entry, Hosts, Version
 from discoagent.model.instance import OVERLAID_STATES, USABLE_STATES, packed_contact
+from discoagent.model.rows import BODY, ID, OVERLAY, Row
 
 WEIGHT_MAX = 65_535
 FEW = 8  # instances; their records are quickly made again, and would take much memory for each
@@ -22,7 +22,7 @@ Unpack = Callable[[Row], Entry]
 
 def entry_of(row: Row) -> Entry:
     """Return what records show of an instance."""
-    return _entry(row[3], row[5])
+    return _entry(row[OVERLAY], row[BODY])
 
 
 @lru_cache(maxsize=2_500)  # after a change, the other instances of its service are read again
@@ -121,7 +121,7 @@ class Service:
 
 
 def _id(row: Row) -> str:
-    name: str = row[1]
+    name: str = row[ID]
     return name.lower()
 
 

@@ -8,13 +8,13 @@ import socket
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from discoagent.client.calls import Row
 from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels, cuts, is_srv, readings
 from discoagent.doors.dns.hosts import NO_HOSTS, Hosts
 from discoagent.doors.dns.service import FEW, Service, Unpack, entry_of
 from discoagent.doors.location import Location
 from discoagent.model.instance import Member, ServiceEvent
+from discoagent.model.rows import Row
 
 SMALL_MAX = 2_000  # services of few instances whose records are kept; those of all others are
 PACKED_BYTES = {4: socket.AF_INET, 16: socket.AF_INET6}

@@ -11,8 +11,8 @@ from typing import Any, Self
 import msgpack
 import zmq
 
-from discoagent.agent.local_api.rows import Row
 from discoagent.api import protocol
+from discoagent.model.rows import Row
 from tests.agent.harness import AgentProcess
 
 SERVICES = 100

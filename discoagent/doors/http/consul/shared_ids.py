@@ -12,6 +12,7 @@ from operator import itemgetter
 from discoagent.doors.http.answers import in_turns
 from discoagent.doors.http.registrations import ROOT, is_registered_by, owner_of
 from discoagent.model.instance import Instance, is_of_a_file, row_of
+from discoagent.model.rows import OWNER
 
 
 class Claim(IntEnum):
@@ -31,7 +32,7 @@ def claim(asker: str | None, instance: Instance) -> Claim:
         return Claim.OWN_BY_DOOR if is_registered_by(instance, owner) else Claim.OWN
     if owner == ROOT:
         return Claim.ROOT
-    return Claim.FILE if is_of_a_file(row_of(instance)[4]) else Claim.OTHER
+    return Claim.FILE if is_of_a_file(row_of(instance)[OWNER]) else Claim.OTHER
 
 
 def meant(asker: str | None, instances: Sequence[Instance]) -> Instance | None:
