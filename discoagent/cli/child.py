@@ -24,7 +24,7 @@ from typing import IO, Any, NamedTuple, Self
 from discoagent.cli.inheritance import environment_setter
 from discoagent.cli.output import info
 from discoagent.client import Disco
-from discoagent.client.registrations import LifetimeSpec
+from discoagent.client.specs import LifetimeSpec
 from discoagent.errors import (
     AgentUnavailable,
     Conflict,

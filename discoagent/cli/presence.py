@@ -19,7 +19,7 @@ from discoagent.cli.command import (
 )
 from discoagent.cli.output import Printer
 from discoagent.cli.views import Column, TableView, lifetime, meta_text, owner, plain
-from discoagent.client.registrations import MetaSpec
+from discoagent.client.specs import MetaSpec
 from discoagent.model.instance import JsonView
 from discoagent.model.presence import Tracked, by_key
 

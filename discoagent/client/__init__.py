@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from discoagent.client._sync.handles import Registration, Track
     from discoagent.client._sync.watch import MixedWatch, PresenceWatch, Watch, WatchBase
     from discoagent.client.calls import Diagnosis, LogLine
-    from discoagent.client.registrations import Spec
+    from discoagent.client.specs import Spec
 
 __all__ = [
     "Diagnosis",
@@ -37,7 +37,7 @@ __all__ = [
 
 _HOMES = {
     "Disco": "discoagent.client._sync.client",
-    "Spec": "discoagent.client.registrations",
+    "Spec": "discoagent.client.specs",
     **dict.fromkeys(("Registration", "Track"), "discoagent.client._sync.handles"),
     **dict.fromkeys(("Diagnosis", "LogLine"), "discoagent.client.calls"),
 }

@@ -315,7 +315,7 @@ def history(
     return Call("history", arguments, _each(ServiceEvent.from_row), waits=True)
 
 
-# -- changes; `registrations.py` has `register` and `track` ----------------------------------------
+# -- changes; `specs.py` has `register` and `track` ------------------------------------------------
 
 
 def update(

@@ -10,8 +10,9 @@ from dataclasses import replace
 from time import time
 
 from discoagent.api import check_rules, rules
-from discoagent.client.registrations import HeldRegistration, LifetimeSpec, MetaSpec, Spec
+from discoagent.client.registrations import HeldRegistration
 from discoagent.client.session import Call
+from discoagent.client.specs import LifetimeSpec, MetaSpec, Spec
 from discoagent.core.limits import NUMBER_MAX
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Body, Lifetime, Owner, pack_owner

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from discoagent.client import Spec, calls
-from discoagent.client.registrations import MetaSpec
 from discoagent.client.session import FOREVER_MS
+from discoagent.client.specs import MetaSpec
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model.check import Check
 from discoagent.model.instance import Member

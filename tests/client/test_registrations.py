@@ -7,12 +7,11 @@ from discoagent.client.registrations import (
     PENDING_CALLS_MAX,
     HeldRegistration,
     HeldRegistrations,
-    MetaSpec,
     PendingCall,
-    Spec,
     supersede,
 )
 from discoagent.client.session import CallOutcome
+from discoagent.client.specs import MetaSpec, Spec
 from discoagent.errors import AgentUnavailable, Conflict, DiscoError, NoInstance
 from discoagent.model.instance import Lifetime
 from tests.client.specimens import T0, meta_row, row

@@ -19,7 +19,8 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
         AsyncTrack,
     )
     from discoagent.client._async.watch import AsyncWatchBase
-    from discoagent.client.registrations import HeldRegistration, Spec
+    from discoagent.client.registrations import HeldRegistration
+    from discoagent.client.specs import Spec
     from discoagent.model.check import Check
     from discoagent.model.presence import Tracked
     from discoagent.model.results import DrainPlan, SeenResult
@@ -142,7 +143,7 @@ class AsyncRegistrationMethods:
             web = await disco.register("web", port=8080, tags="v2", check=Check.http("/health"))
         """
         from discoagent.client._async.handles import AsyncRegistration
-        from discoagent.client.registrations import Spec
+        from discoagent.client.specs import Spec
 
         spec = Spec(
             name,
@@ -593,7 +594,7 @@ class AsyncRegistrationMethods:
             alice = await disco.track("room:1", "alice", {"device": "tv"})
         """
         from discoagent.client._async.handles import AsyncTrack
-        from discoagent.client.registrations import MetaSpec
+        from discoagent.client.specs import MetaSpec
 
         spec = MetaSpec(topic, key, meta, pid=pid, ttl=ttl, static=static, wrapper=wrapper)
         requests = self._requests

@@ -15,15 +15,14 @@ from discoagent.client.drafts import amend, draft_or_error
 from discoagent.client.registrations import (
     ENDS,
     HeldRegistration,
-    LifetimeSpec,
     answered,
-    call_or_error,
     claim_late,
     endangered,
     key_of,
     supersede,
 )
 from discoagent.client.session import Call, CallOutcome
+from discoagent.client.specs import LifetimeSpec, call_or_error
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 from discoagent.model.instance import Instance, Json
 from discoagent.model.presence import Tracked

@@ -19,7 +19,8 @@ if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
         Track,
     )
     from discoagent.client._sync.watch import WatchBase
-    from discoagent.client.registrations import HeldRegistration, Spec
+    from discoagent.client.registrations import HeldRegistration
+    from discoagent.client.specs import Spec
     from discoagent.model.check import Check
     from discoagent.model.presence import Tracked
     from discoagent.model.results import DrainPlan, SeenResult
@@ -142,7 +143,7 @@ class RegistrationMethods:
             web = disco.register("web", port=8080, tags="v2", check=Check.http("/health"))
         """
         from discoagent.client._sync.handles import Registration
-        from discoagent.client.registrations import Spec
+        from discoagent.client.specs import Spec
 
         spec = Spec(
             name,
@@ -593,7 +594,7 @@ class RegistrationMethods:
             alice = disco.track("room:1", "alice", {"device": "tv"})
         """
         from discoagent.client._sync.handles import Track
-        from discoagent.client.registrations import MetaSpec
+        from discoagent.client.specs import MetaSpec
 
         spec = MetaSpec(topic, key, meta, pid=pid, ttl=ttl, static=static, wrapper=wrapper)
         requests = self._requests
