@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
-from discoagent.client.session import FOREVER_MS, Call, Quality
+from discoagent.client.session import FOREVER_MS, Call
 from discoagent.core.limits import FIRST_WAIT
 from discoagent.errors import InvalidRequest, Refused, shorten
 from discoagent.model import duration
@@ -201,15 +201,6 @@ def _query(
         return Call(operation, arguments, read, waits=True)
     remote = {**arguments, "dc": dc}
     return Call(operation, remote, read, waits=True, extra_seconds=FIRST_VIEW_SECONDS)
-
-
-def with_quality(call: Call[T]) -> Call[tuple[T, Quality]]:
-    """Return the call with the quality of its answer, such as the age, beside its value."""
-
-    def read(pages: list[Any], body: Any) -> tuple[T, Quality]:
-        return call.read(pages, body), Quality.of(body)
-
-    return Call(call.operation, call.arguments, read, call.waits, call.extra_seconds)
 
 
 def checked_filter(expression: str) -> str:

@@ -89,15 +89,6 @@ def _check_place(path: str | Path) -> None:
     check_kind(path, "remove it", follow=False)
 
 
-def opener(path: str, flags: int) -> int:
-    """Open a file that a user named, as the `opener` of `open`.
-
-    Raises ExposedError if it is not a file, else OSError like `os.open`.
-    """
-    check_kind(path, "use a file instead", follow=True)
-    return os.open(path, flags | os.O_NONBLOCK)
-
-
 def check_kind(path: str | Path, fix: str, *, follow: bool) -> None:
     """Raise ExposedError if there is something other than a file; `follow` a link to it."""
     with contextlib.suppress(FileNotFoundError):
