@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from discoagent.client.sockets import inodes_of, keeps_port, own_sockets
+from discoagent.system.proc import Stat
 
-FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags of proc_pid_stat(5)
 # Parts of the programs that `multiprocessing` gives to `python -c`.
 SPAWNED = "from multiprocessing.spawn import "
 FORK_SERVER = "from multiprocessing.forkserver import "
@@ -60,12 +60,6 @@ def find_server(port: int | None) -> Server:
     if master in (0, predecessor) or _is_service_manager(master) or not _works_for(master, port):
         return Server(os.getpid(), predecessor=predecessor)
     return Server(master, _is_foreign(master), predecessor)
-
-
-class _Process(NamedTuple):
-    name: bytes
-    parent: int
-    forked: bool
 
 
 def _starter() -> int:
@@ -131,11 +125,8 @@ def _is_foreign(pid: int) -> bool:
     return False
 
 
-def _process(pid: int) -> _Process | None:
+def _process(pid: int) -> Stat | None:
     try:
-        head, _, tail = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")
+        return Stat(Path(f"/proc/{pid}/stat").read_bytes())
     except OSError:
         return None
-    fields = tail.split()
-    forked = bool(int(fields[6]) & FORKED_WITHOUT_EXEC)
-    return _Process(head.partition(b"(")[2], int(fields[1]), forked)

@@ -6,6 +6,7 @@ logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel
 output_files the files that a user names: replaced as a whole, with their owner and mode
 ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
+proc         the fields of a process's `stat` and `status` in /proc
 safe_paths   files and directories that no other user can replace
 streams      standard streams that are closed, or cannot be written
 systemd      readiness, status and the watchdog of the service manager

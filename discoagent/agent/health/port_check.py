@@ -22,6 +22,7 @@ from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
 from discoagent.errors import Refused
 from discoagent.model.check import PASSING
+from discoagent.system.proc import Stat
 
 WAITING_MAX = 10_000  # waiting checks of one user
 
@@ -138,10 +139,8 @@ def _rows(pid: int, table: str, state: str) -> Iterator[tuple[str, int]]:
 def _descendants(pid: int) -> set[int]:
     children: dict[int, list[int]] = {}
     for name in os.listdir(PROC):
-        if name.isdigit():
-            parent = _parent(int(name))
-            if parent is not None:
-                children.setdefault(parent, []).append(int(name))
+        if name.isdigit() and (stat := _stat(int(name))) is not None:
+            children.setdefault(stat.parent, []).append(int(name))
     found: set[int] = set()
     waiting = [pid]
     while waiting:
@@ -152,22 +151,17 @@ def _descendants(pid: int) -> set[int]:
     return found
 
 
-def _parent(pid: int) -> int | None:
-    fields = _stat(pid)
-    return int(fields[1]) if fields else None
-
-
 def _is_zombie(pid: int) -> bool:
-    return _stat(pid)[:1] == [b"Z"]
+    stat = _stat(pid)
+    return stat is not None and stat.is_zombie
 
 
-def _stat(pid: int) -> list[bytes]:
-    """Return the state of a process and the pid of its parent, or nothing if it is gone."""
+def _stat(pid: int) -> Stat | None:
+    """Return the `stat` of a process; None if it is gone."""
     try:
-        stat = (PROC / str(pid) / "stat").read_bytes()
+        return Stat((PROC / str(pid) / "stat").read_bytes())
     except OSError:
-        return []
-    return stat[stat.rindex(b")") + 2 :].split(None, 2)[:2]
+        return None
 
 
 class Ports:

@@ -10,6 +10,8 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+from discoagent.system.proc import Status
+
 CAP_KILL, CAP_SETGID, CAP_SETUID, CAP_SYS_PTRACE = 5, 6, 7, 19
 PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL = 47, 4  # <linux/prctl.h>
 OWN_STATUS = Path("/proc/self/status")
@@ -19,13 +21,13 @@ HINT = f"to allow it, run `discoctl install-units --drop-in {OWNERS_DROP_IN}` an
 
 def have(*numbers: int) -> bool:
     """Return whether this thread has all these capabilities."""
-    effective = _set("CapEff")
+    effective = Status(OWN_STATUS.read_bytes()).effective_capabilities
     return all(effective >> number & 1 for number in numbers)
 
 
 def are_ours_alone() -> bool:
     """Return whether commands that this thread starts inherit no capabilities."""
-    return not _set("CapAmb")
+    return not Status(OWN_STATUS.read_bytes()).ambient_capabilities
 
 
 def keep_to_ourselves() -> None:
@@ -53,9 +55,3 @@ def looking_as(uid: int) -> Iterator[None]:
         yield
     finally:
         library.setfsuid(os.geteuid())
-
-
-def _set(name: str) -> int:
-    status = OWN_STATUS.read_text(encoding="utf-8", errors="replace")
-    lines = (line.split() for line in status.splitlines() if line.startswith(f"{name}:"))
-    return int(next(lines, ["", "0"])[1], 16)

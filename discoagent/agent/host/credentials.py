@@ -19,6 +19,7 @@ from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import DiscoError, Refused
 from discoagent.model.instance import Owner, pack_actor, pack_owner, unpack_owner
 from discoagent.syscalls import peer_credentials
+from discoagent.system.proc import Stat, Status
 
 _is_unit = re.compile(r"_?[^/]+\.(?:service|scope|socket|mount|swap)").fullmatch
 
@@ -88,32 +89,31 @@ def _read(pid: int, name: str) -> bytes | None:
 
 def start_time(pid: int) -> int | None:
     """Return the start time of a process; None if it is not running (or a zombie)."""
-    stat = _read(pid, "stat")
-    if stat is None:
+    content = _read(pid, "stat")
+    if content is None:
         return None
-    # The name in parentheses may have any characters: split only the text after the last one.
-    fields = stat[stat.rindex(b")") + 2 :].split()
-    return None if fields[0] in b"ZX" else int(fields[19])
+    stat = Stat(content)
+    return None if stat.has_ended else stat.start
 
 
 def facts(pid: int) -> ProcessFacts | None:
     """Return the data of a process; None if it is not running, or is only a thread."""
-    start, status = start_time(pid), _read(pid, "status")
-    if start is None or status is None or _numbers(status, b"Tgid") != [b"%d" % pid]:
+    start, status = start_time(pid), _status(pid)
+    if start is None or status is None or status.process != pid:
         return None
-    real_uid = int(_numbers(status, b"Uid")[0])
+    real_uid = status.uids[0]
     return ProcessFacts(pid, start, real_uid, executable(pid), unit(pid), _is_ours(status))
 
 
 def parent(pid: int) -> int | None:
     """Return the pid of a process's parent; None if the process is not running."""
-    status = _read(pid, "status")
-    return None if status is None else int(_numbers(status, b"PPid")[0])
+    status = _status(pid)
+    return None if status is None else status.parent
 
 
-def _numbers(status: bytes, field: bytes) -> list[bytes]:
-    """Return the numbers of a field in the text of /proc/PID/status."""
-    return status.partition(b"\n%b:" % field)[2].partition(b"\n")[0].split()
+def _status(pid: int) -> Status | None:
+    content = _read(pid, "status")
+    return None if content is None else Status(content)
 
 
 def executable(pid: int) -> str | None:
@@ -146,17 +146,17 @@ def unit_of(cgroup: str) -> str | None:
 
 def in_our_pid_namespace(pid: int) -> bool:
     """Return whether the process is running in the agent's own pid namespace."""
-    status = _read(pid, "status")
+    status = _status(pid)
     return status is not None and _is_ours(status)
 
 
-def _is_ours(status: bytes) -> bool:
+def _is_ours(status: Status) -> bool:
     """Return whether the process with this status is in the agent's own pid namespace.
 
     The namespace itself is readable only with permissions. But everyone can read the pids of the
     process in inner namespaces (NSpid in proc_pid_status(5)).
     """
-    return len(_numbers(status, b"NSpid")) == 1
+    return len(status.namespace_pids) == 1
 
 
 def process_owner(process: ProcessFacts, boot: str) -> bytes:

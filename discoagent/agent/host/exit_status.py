@@ -13,6 +13,7 @@ from pathlib import Path
 
 from discoagent.agent.host import capabilities
 from discoagent.core.entry import CauseWord
+from discoagent.system.proc import Stat, Status
 
 # <linux/pidfd.h>: struct pidfd_info in its first version, of which mask and exit_code are read.
 INFO_BYTES = 64
@@ -63,26 +64,15 @@ def _reaped(fd: int | None) -> int | None:
 
 def _unreaped(pid: int, start: int) -> int | None:
     try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
-        may_look = _may_look(Path(f"/proc/{pid}/status").read_text(errors="replace"))
+        stat = Stat(Path(f"/proc/{pid}/stat").read_bytes())
+        may_look = _may_look(Status(Path(f"/proc/{pid}/status").read_bytes()))
     except OSError:
         return None
-    fields = stat[stat.rindex(b")") + 2 :].split()
-    if fields[0] != b"Z" or int(fields[19]) != start:
+    if not stat.is_zombie or stat.start != start:
         return None
-    status = int(fields[-1])
-    return status if status or may_look else None
+    return stat.exit_status if stat.exit_status or may_look else None
 
 
-def _may_look(status: str) -> bool:
+def _may_look(status: Status) -> bool:
     """Return whether the kernel shows this process's status to the agent."""
-    uids = _field(status, "Uid")
-    if set(uids) == {str(os.geteuid())}:
-        return True
-    return capabilities.have(capabilities.CAP_SYS_PTRACE)
-
-
-def _field(status: str, name: str) -> list[str]:
-    lines = status.splitlines()
-    line = next((line for line in lines if line.startswith(f"{name}:")), f"{name}: 0")
-    return line.split()[1:]
+    return set(status.uids) == {os.geteuid()} or capabilities.have(capabilities.CAP_SYS_PTRACE)

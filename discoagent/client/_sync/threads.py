@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from discoagent.system.proc import Stat
+
 POLL_SECONDS = 0.0001
 
 
@@ -37,7 +39,6 @@ def _is_asleep(thread: threading.Thread) -> bool:
     Reading releases the GIL, so a thread that waits for the GIL shows as running.
     """
     try:
-        status = Path(f"/proc/self/task/{thread.native_id}/stat").read_bytes()
+        return Stat(Path(f"/proc/self/task/{thread.native_id}/stat").read_bytes()).is_asleep
     except OSError:  # it has ended, or there is no /proc
         return True
-    return status.rpartition(b")")[2].split()[0] == b"S"

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from discoagent.doors.containers.container import Container
 from discoagent.syscalls import peer_credentials
+from discoagent.system.proc import Stat, Status
 
 # An engine creates the process, sets it up, and then notes the time.
 SET_UP_SECONDS, ROUNDING_SECONDS = 10.0, 0.05
@@ -21,14 +22,15 @@ def shares_our_pids(connection: socket.socket) -> bool:
     """Return whether the server of a local connection is in the pid namespace of this process."""
     pid, _, _ = peer_credentials(connection)
     # The process that made the socket may have ended, and then there is nothing to read.
-    pids = _read(pid, "status").partition(b"\nNSpid:")[2].partition(b"\n")[0].split()
+    pids = Status(_read(pid, "status")).namespace_pids
     return pid != 0 and len(pids) <= 1
 
 
 def start_of(pid: int) -> int | None:
     """Return when a process started, in clock ticks since the boot; None if it is not running."""
-    fields = _read(pid, "stat").rpartition(b")")[2].split()
-    return int(fields[19]) if fields and fields[0] not in b"ZX" else None
+    content = _read(pid, "stat")
+    stat = Stat(content)
+    return stat.start if content and not stat.has_ended else None
 
 
 def is_of(container: Container, start: int) -> bool:
