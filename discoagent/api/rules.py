@@ -267,6 +267,29 @@ def meta(value: object, field: str) -> dict[str, str]:
     return dict(value)
 
 
+def changed_tags(held: Iterable[str], add: Iterable[str], drop: Collection[str]) -> tuple[str, ...]:
+    """Return the tags after `update` with `tag` and `untag`. A tag that is in both is added."""
+    return fold_tags([*(it for it in held if it not in drop), *add], "tag")
+
+
+def changed_meta(
+    held: Mapping[str, str], add: Mapping[str, str], drop: Iterable[str]
+) -> dict[str, str]:
+    """Return the meta after `update` with `set` and `unset`. A key that is in both is set."""
+    changed = dict(held)
+    for key in drop:
+        changed.pop(key, None)
+    changed |= add
+    count_meta(changed, "set")
+    return changed
+
+
+def default_id(service: str, port: int | None, pid: int | None = None) -> str:
+    """Return the id of an instance that was given none. It may be too long for `name`."""
+    suffix = pid if port is None else port
+    return service if suffix is None else f"{service}-{suffix}"
+
+
 def entry_size(service: str, instance: str, body: bytes) -> int:
     """Validate the size of a packed entry, and return it in bytes."""
     size = len(service) + len(instance) + len(body)

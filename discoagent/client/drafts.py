@@ -39,14 +39,14 @@ def amend(held: HeldRegistration, call: Call[Row]) -> None:
     elif isinstance(spec, Spec) and call.operation == "update":
         untag = rules.tags(said.get("untag", ()), "untag")
         unset = rules.names(said.get("unset", ()), "unset")
-        tags = [it for it in said.get("tags", spec.tags) if it not in untag]
-        meta = {key: it for key, it in said.get("meta", spec.meta).items() if key not in unset}
+        tags = rules.tags(said.get("tags", spec.tags), "tags")
+        meta = rules.meta(said.get("meta", spec.meta), "meta")
         spec = replace(
             spec.changed(call),
             id=held.row[ID],  # another port leaves the id as it is
             port=said.get("port", spec.port),
-            tags=[*tags, *rules.tags(said.get("tag", ()), "tag")],
-            meta=meta | rules.meta(said.get("set", {}), "set"),
+            tags=rules.changed_tags(tags, rules.tags(said.get("tag", ()), "tag"), untag),
+            meta=rules.changed_meta(meta, rules.meta(said.get("set", {}), "set"), unset),
         )
     else:
         raise held.unmade()
@@ -71,8 +71,7 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
         return spec, (topic, name, "", "", owner, packed, PRESENCE)
     assert isinstance(spec, Spec)
     service, port = rules.name(spec.name, "service"), rules.port(spec.port, "port")
-    suffix = lifetime.pid if port is None else port
-    default = service if suffix is None else f"{service}-{suffix}"
+    default = rules.default_id(service, port, lifetime.pid)
     name = rules.name(default if spec.id is None else spec.id, "id")
     address = "" if spec.address is None else rules.address(spec.address, "address")
     tags, meta = rules.tags(said["tags"], "tags"), rules.meta(said["meta"], "meta")

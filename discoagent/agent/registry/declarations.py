@@ -4,6 +4,7 @@ import pwd
 from typing import NamedTuple
 
 from discoagent.agent.local_api.operations import RegisterCall
+from discoagent.api.rules import default_id
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
 from discoagent.system.text_files import printable
@@ -47,9 +48,7 @@ class Service(NamedTuple):
     def id(self) -> str:
         """The id of the instance: `name-port` or `name` if none is given."""
         call = self.call
-        if call.id is not None:
-            return call.id
-        return call.service if call.port is None else f"{call.service}-{call.port}"
+        return default_id(call.service, call.port) if call.id is None else call.id
 
 
 class FileCheck(NamedTuple):

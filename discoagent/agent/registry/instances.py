@@ -3,7 +3,7 @@
 Each change is a step of this node's chain.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import zip_longest
 from sys import intern
@@ -440,11 +440,13 @@ class Instances:
         """
         entry = self.own(call.id, asker)
         held = Body.unpack(body_of(entry))
+        tags = held.tags if call.tags is KEEP else call.tags
+        meta = held.meta if call.meta is KEEP else call.meta
         changed = held._replace(
             address=held.address if call.address is KEEP else call.address,
             port=held.port if call.port is KEEP else call.port,
-            tags=_changed_tags(held.tags, call),
-            meta=_changed_meta(held.meta, call),
+            tags=rules.changed_tags(tags, call.tag, call.untag),
+            meta=rules.changed_meta(meta, call.set, call.unset),
         )
         self._admission.check_tags(asker, entry.name, changed.tags, entry)
         private = self._entries.private.get(entry.key)
@@ -649,21 +651,4 @@ def _port_checks(body: Body) -> tuple[Json, ...]:
 
 
 def _default_id(call: RegisterCall, ownership: Ownership) -> str:
-    suffix = call.port if call.port is not None else ownership.lifetime.pid
-    instance = call.service if suffix is None else f"{call.service}-{suffix}"
-    return rules.name(instance, "id")
-
-
-def _changed_tags(held: tuple[str, ...], call: UpdateCall) -> tuple[str, ...]:
-    tags = held if call.tags is KEEP else call.tags
-    kept = [tag for tag in tags if tag not in call.untag]
-    return rules.fold_tags([*kept, *call.tag], "tag")
-
-
-def _changed_meta(held: Mapping[str, str], call: UpdateCall) -> dict[str, str]:
-    meta = dict(held if call.meta is KEEP else call.meta)
-    for key in call.unset:
-        meta.pop(key, None)
-    meta |= call.set
-    rules.count_meta(meta, "set")
-    return meta
+    return rules.name(rules.default_id(call.service, call.port, ownership.lifetime.pid), "id")
