@@ -63,6 +63,11 @@ def parse(
     )
 
 
+def host_of(endpoint: str) -> str:
+    """Return the host of a valid `host:port`, such as a member's address, without brackets."""
+    return endpoint.rpartition(":")[0].strip("[]")
+
+
 def _in_brackets(host: str, port: str) -> str:
     """Return the endpoints that a bare IPv6 address may mean: its last group may be a port."""
     forms = {f"{host}:{port}": "PORT", host: port if port.isdecimal() else "PORT"}

@@ -33,6 +33,7 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.messages import RefusalKind
+from discoagent.endpoints import host_of
 from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
 
@@ -130,7 +131,7 @@ class EffectLog:
         for troubles in self._refusals.values():
             troubles.end(effect.endpoint)
         # The sender of a heartbeat is known only by its host.
-        self._refusals["version", True].end(effect.endpoint.rpartition(":")[0].strip("[]"))
+        self._refusals["version", True].end(host_of(effect.endpoint))
 
     def _key_replaced(self, effect: KeyReplaced) -> None:
         before, after = (fingerprint(it.encode()) for it in (effect.before, effect.after))

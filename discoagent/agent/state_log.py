@@ -12,6 +12,7 @@ from math import inf
 
 from discoagent.core.effects import NodeState, StateChanged
 from discoagent.core.local_health import Overload
+from discoagent.core.peer import PRESENT
 
 SUMMARY_INTERVAL = 60.0  # seconds
 FLAPS_LOGGED = 6  # changes of one peer in such an interval; a restart takes two or three
@@ -19,7 +20,7 @@ OVERLOAD_REMEDY = (
     "give the agent more processor time: raise CPUWeight= and remove CPUQuota= in its unit, or "
     "take load off this host"
 )
-_PRESENT = (None, NodeState.ALIVE, NodeState.SUSPECT, NodeState.RESTARTING)
+_NEW_OR_PRESENT = (None, *PRESENT)
 
 _log = logging.getLogger("discoagent")
 
@@ -41,7 +42,7 @@ class StateLog:
         node = effect.replica.node
         worse = effect.after in (NodeState.SUSPECT, NodeState.DOWN)
         level = logging.WARNING if worse else logging.INFO
-        if effect.before in _PRESENT and effect.after in _PRESENT:
+        if effect.before in _NEW_OR_PRESENT and effect.after in _NEW_OR_PRESENT:
             if effect.before is not None and not self._overloaded:
                 self._flaps[node] += 1
             if self._overloaded or self._flaps[node] > FLAPS_LOGGED:

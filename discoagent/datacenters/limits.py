@@ -13,6 +13,7 @@ ASKER_LIFE = 10.0  # after its last Ask
 GATHER_FIRST = 0.25  # for the other sources of a new view, once one is fresh
 GATHER_AGAIN = 1.0  # the same for a stale view: connections return at different times
 OUTDATED = 30.0  # after which a position is given up that no steady source reaches
+RESUME_WAIT = 15.0  # for the views of a watch that continues; its client keeps its rows meanwhile
 SWEEP = 2.0  # between two looks for what has expired
 TRANSFER_LIFE = 10.0  # of the pages of an answer, after one was last asked for
 VIEW_LINGER = 600.0  # of an agent's view, after its last use

@@ -17,7 +17,7 @@ from discoagent.client._async.watch import keeping
 from discoagent.doors.instances import Instances
 from discoagent.doors.location import Location, located
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, TimeoutExpired
-from discoagent.model.instance import Event, Instance, JsonView, Member
+from discoagent.model.instance import PRESENT_STATES, Event, Instance, JsonView, Member
 from discoagent.model.results import ServiceSummary
 from discoagent.model.rows import NAME, Row
 from discoagent.system.memory import return_free_memory
@@ -311,5 +311,5 @@ class Follower:
 
 def _identity(member: Member) -> tuple[object, ...]:
     """Return the parts of a member whose change counts for the index."""
-    present = member.state in {"alive", "suspect", "restarting"}
+    present = member.state in PRESENT_STATES
     return member.node, member.address, present, member.labels, member.checks, member.maint

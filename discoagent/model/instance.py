@@ -71,6 +71,7 @@ InstanceState = Literal[
 MemberState = Literal["alive", "suspect", "restarting", "down", "left"]
 EventKind = Literal["added", "updated", "removed", "reset", "synced"]
 
+PRESENT_STATES = frozenset({"alive", "suspect", "restarting"})  # of a member
 USABLE_STATES = frozenset({"passing", "warning", "suspect", "restarting"})
 OVERLAID_STATES = frozenset({"passing", "warning"})  # replaced by `suspect` and `restarting`
 _UNEXPLAINED = {  # reasons for states without a more specific one

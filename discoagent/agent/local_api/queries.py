@@ -15,6 +15,7 @@ from discoagent.core.digest import fingerprint
 from discoagent.core.effects import EntryEvent, EventKind, NodeState
 from discoagent.core.entry import GATEWAY, Entry, Key, Kind
 from discoagent.core.index import Place
+from discoagent.core.peer import PRESENT
 from discoagent.core.replica import MemberView, Shown
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance
 from discoagent.model.filters import Filter
@@ -35,7 +36,6 @@ SIFTING_SECONDS = 0.001  # time for applying a filter before other requests get 
 COUNTED_TOGETHER = 500  # entries that are counted before other requests get a turn
 NAMED_MAX = 12  # instances that an error names
 FOUND_MAX = 1_000  # instances of a service among which the one is searched that a user means
-HERE = frozenset({NodeState.ALIVE, NodeState.SUSPECT, NodeState.RESTARTING})
 
 
 Name = tuple[str, Key]
@@ -412,7 +412,7 @@ class Queries(EntryQueries):
     def members(self) -> list[dict[str, Any]]:
         """Return all known nodes as `discoctl members` shows them, sorted by name."""
         views = self._driver.members()
-        seconds = self._round_trips([view.endpoint for view in views if view.state in HERE])
+        seconds = self._round_trips([view.endpoint for view in views if view.state in PRESENT])
         here = self._replica.id
         return [
             {
@@ -449,5 +449,5 @@ class Queries(EntryQueries):
         views = self._driver.members()
         states = Counter(view.state.value for view in views)
         local = sum(view.instances for view in views if view.replica == self._replica.id)
-        total = sum(view.instances for view in views if view.state in HERE)
+        total = sum(view.instances for view in views if view.state in PRESENT)
         return dict(sorted(states.items())), {"local": local, "total": total}

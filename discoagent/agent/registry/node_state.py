@@ -8,11 +8,12 @@ from dataclasses import replace
 import msgpack
 
 from discoagent.agent.driver import Driver
-from discoagent.agent.local_api.queries import HERE, body_of
+from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.stored.node_health import NodeCheck, has_copy
 from discoagent.core.entry import Cause, CauseWord, Key, Kind
+from discoagent.core.peer import PRESENT
 from discoagent.model.instance import HEALTHY, Mode
 
 TURN = 0.005  # seconds for the changes of a whole node before other work gets a turn
@@ -120,7 +121,7 @@ class NodeState:
     def _repeat(self) -> None:
         """Make the record a new step while a peer may have got it through an earlier release."""
         self._timer = None
-        records = (it.record for it in self._driver.members() if it.state in HERE)
+        records = (it.record for it in self._driver.members() if it.state in PRESENT)
         mixed = any(it and it.version.startswith(DROPPING_VERSIONS) for it in records)
         if mixed or self._was_mixed:
             self._repeats += 1

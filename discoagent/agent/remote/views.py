@@ -11,12 +11,11 @@ from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.core.entry import Entry
 from discoagent.core.limits import FIRST_WAIT
 from discoagent.core.peer import NEVER
-from discoagent.datacenters.limits import VIEWS_MAX
+from discoagent.datacenters.limits import RESUME_WAIT, VIEWS_MAX
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import InvalidRequest
 
-RESUME_WAIT = 15.0  # for the views of a watch that continues; its client keeps its rows meanwhile
 READABLE = (Condition.FRESH, Condition.STALE)
 
 

@@ -17,6 +17,7 @@ from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent, NodeState
 from discoagent.core.entry import Entry, Key, Kind
+from discoagent.core.peer import PRESENT
 from discoagent.core.replica import MemberView
 from discoagent.store.rows import PEERS_KEPT, KnownPeer, StoredEntry
 from discoagent.store.store import Store
@@ -127,7 +128,7 @@ class Persistence:
         there = [
             KnownPeer(view.endpoint, view.replica.node, at)
             for view in peers
-            if view.state in (NodeState.ALIVE, NodeState.SUSPECT, NodeState.RESTARTING)
+            if view.state in PRESENT
         ]
         there += (peer._replace(seen_ms=at) for peer in awaited)
         return there[:PEERS_KEPT]

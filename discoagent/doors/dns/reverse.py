@@ -5,9 +5,9 @@ from collections.abc import Sequence
 
 from discoagent.core.names import is_dns_name
 from discoagent.doors.dns.hosts import packed
-from discoagent.doors.dns.zone import PRESENT, host_of
 from discoagent.doors.location import Location
-from discoagent.model.instance import Member, ServiceEvent
+from discoagent.endpoints import host_of
+from discoagent.model.instance import PRESENT_STATES, Member, ServiceEvent
 
 BUCKETS = 1_024
 COUNT_DIGITS = 8
@@ -68,8 +68,9 @@ class Reverse:
         if self._nodes[0] is not self._members:
             self._nodes = self._members, {}
             for member in self._members:
-                if member.state in PRESENT:
-                    self._nodes[1].setdefault(packed(host_of(member)), []).append(member.node)
+                if member.state in PRESENT_STATES:
+                    host = packed(host_of(member.address))
+                    self._nodes[1].setdefault(host, []).append(member.node)
         nodes = self._nodes[1].get(address, [])
         for kind, known in (("node", nodes), ("service", self._services.at(address))):
             for name in sorted(known):

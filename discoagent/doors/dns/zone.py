@@ -13,12 +13,12 @@ from discoagent.doors.dns.forms import Elsewhere, Labels, cuts, is_srv, readings
 from discoagent.doors.dns.hosts import NO_HOSTS, Hosts
 from discoagent.doors.dns.service import FEW, Service, Unpack, entry_of
 from discoagent.doors.location import Location
-from discoagent.model.instance import Member, ServiceEvent
+from discoagent.endpoints import host_of
+from discoagent.model.instance import PRESENT_STATES, Member, ServiceEvent
 from discoagent.model.rows import Row
 
 SMALL_MAX = 2_000  # services of few instances whose records are kept; those of all others are
 PACKED_BYTES = {4: socket.AF_INET, 16: socket.AF_INET6}
-PRESENT = frozenset({"alive", "suspect", "restarting"})
 
 Read = Callable[[str], Iterable[Row]]
 """Return the rows of the services that have a name in any case."""
@@ -239,18 +239,13 @@ def _hosts_of_longer(name: str, known: Iterable[str]) -> Hosts | None:
 
 def _rank(member: Member) -> tuple[bool, bool, str]:
     """Of nodes whose names differ only by case the highest has the name, the same at each door."""
-    return member.state in PRESENT, member.state == "alive", member.node
+    return member.state in PRESENT_STATES, member.state == "alive", member.node
 
 
 def _hosts_of(member: Member) -> Hosts:
-    if member.state not in PRESENT:
+    if member.state not in PRESENT_STATES:
         return Hosts()
-    return Hosts(addresses=[host_of(member)], labels=member.labels)
-
-
-def host_of(member: Member) -> str:
-    """Return the address of a node, without its port."""
-    return member.address.rpartition(":")[0].strip("[]")
+    return Hosts(addresses=[host_of(member.address)], labels=member.labels)
 
 
 def _address(labels: list[str]) -> Hosts | None:

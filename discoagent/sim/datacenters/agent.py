@@ -31,6 +31,7 @@ from discoagent.datacenters.federation import (
 )
 from discoagent.datacenters.gateway import Role
 from discoagent.datacenters.importer import Changed
+from discoagent.datacenters.limits import RESUME_WAIT
 from discoagent.datacenters.messages import Tell, Update, ViewKey
 from discoagent.datacenters.view import Condition
 from discoagent.sim.datacenters.profile import WanProfile
@@ -42,7 +43,6 @@ from discoagent.sim.timeline import event_in_words
 
 READY_ALONE_AFTER = 2.0  # an agent that reaches no peer is ready then
 LATE = 1.0  # added to the wait for former peers
-RESUME_WAIT = 15.0  # for the view of a watch that continues
 
 Dates = dict[ViewKey, float]
 """For each view, the true time at which its newest data left an exporter that was up to date."""

@@ -5,7 +5,8 @@ from collections.abc import Callable, Mapping, Sequence
 from discoagent.doors.http.answers import Query
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.source import Source
-from discoagent.model.instance import Event, Instance, Json, Member
+from discoagent.endpoints import host_of
+from discoagent.model.instance import PRESENT_STATES, Event, Instance, Json, Member
 
 
 class Nodes:
@@ -29,7 +30,7 @@ class Nodes:
         if renamed or self._members is not self._source.members:
             self._members, self._datacenter = self._source.members, self._source.datacenter
             before = self._present
-            self._present = {it.node: it for it in self._members if it.state in shapes.SHOWN}
+            self._present = {it.node: it for it in self._members if it.state in PRESENT_STATES}
             if renamed or _listed(before) != _listed(self._present):
                 self._index = self._source.index
                 self._changed.clear()
@@ -79,8 +80,7 @@ class Nodes:
         return next((it for it in self._present if it.lower() == name.lower()), None)
 
     def _node(self, member: Member) -> Json:
-        host = member.address.rpartition(":")[0].strip("[]")
-        return self._json(member.node, host, member.labels)
+        return self._json(member.node, host_of(member.address), member.labels)
 
     def _json(self, name: str, host: str, labels: Mapping[str, str]) -> Json:
         source = self._source

@@ -11,13 +11,13 @@ from discoagent.api import rules
 from discoagent.consul import addresses
 from discoagent.consul.filters import MapOf
 from discoagent.consul.names import OWN_KEYS, service_id, shown_name
+from discoagent.endpoints import host_of
 from discoagent.errors import InvalidRequest
 from discoagent.model import duration
 from discoagent.model.instance import Instance, Json, Member
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 NODES = uuid.UUID("5b5e8a9c-6f0e-4d5a-9f57-3d1f0a6a7f10")  # the namespace of the UUIDs
-SHOWN = frozenset({"alive", "suspect", "restarting"})
 # Those of Consul's members. They mean nothing here, but its client for Java requires them.
 GOSSIP_VERSIONS = {"ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2}
 GOSSIP_VERSIONS |= {"DelegateMin": 2, "DelegateMax": 5, "DelegateCur": 4}
@@ -122,12 +122,11 @@ def catalog_json(service: Json, node: Json) -> Json:
 
 def member_json(member: Member, datacenter: str) -> Json:
     """Return a node for the agent's list of members."""
-    host, _, port = member.address.rpartition(":")
     states = {"left": 3, "down": 4}
     return {
         "Name": member.node,
-        "Addr": host.strip("[]"),
-        "Port": int(port),
+        "Addr": host_of(member.address),
+        "Port": int(member.address.rpartition(":")[2]),
         "Tags": {**member.labels, "dc": datacenter, "role": "node", "build": member.version},
         "Status": states.get(member.state, 1),
         **GOSSIP_VERSIONS,
