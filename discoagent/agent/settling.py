@@ -9,7 +9,8 @@ import logging
 from collections.abc import Callable, Mapping
 
 from discoagent.agent.driver import Driver
-from discoagent.agent.stored.persistence import Persistence, clock_of, incomplete_until
+from discoagent.agent.stored.persistence import Persistence
+from discoagent.agent.stored.rows import clock_of, incomplete_until
 from discoagent.core.effects import Greeted
 from discoagent.core.entry import Cause, CauseWord, Key
 from discoagent.core.timing import TICK

@@ -11,7 +11,8 @@ from discoagent.agent.events.watches import Name, Watches
 from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.stored.local_state import LocalState
-from discoagent.agent.stored.persistence import Persistence, clock_of
+from discoagent.agent.stored.persistence import Persistence
+from discoagent.agent.stored.rows import clock_of
 from discoagent.api.protocol import Streams
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica

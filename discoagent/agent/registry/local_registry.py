@@ -29,9 +29,8 @@ from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.agent.stored.local_state import LocalState
-from discoagent.agent.stored.node_health import NODE_KEY, as_stored
-from discoagent.agent.stored.persistence import TOMBSTONE, boot_of, marks_given_addresses
-from discoagent.agent.stored.rows import from_store
+from discoagent.agent.stored.node_health import NODE_KEY
+from discoagent.agent.stored.rows import FormerEntry, RowReader, carried_over, node_of, tombstone_of
 from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.endpoints import parse
@@ -195,36 +194,31 @@ def restore(
     # down, the entries return.
     wall_ms = driver.wall_ms()
     back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
-    boot = boot_of(driver.replica.own)
-    all_given = not marks_given_addresses(rows)  # any address may have been given, so each stays
-    node = next((row for row in rows if row.key == NODE_KEY), None)
-    if node is not None:
-        local_state.node.restore(node)
-        restored.kept.append(node)
+    reader = RowReader(rows, driver.replica.own)
+    if reader.node_row is not None:
+        local_state.node.set(*node_of(reader.node_row))
+        restored.kept.append(reader.node_row)
     for row in rows:
         if row.kind == Kind.MEMBER:
-            if row[:2] == TOMBSTONE:
-                local_state.tombstones.restore(row.id)
+            if (tombstone := tombstone_of(row)) is not None:
+                local_state.tombstones.restore(tombstone)
                 restored.kept.append(row)
             continue
-        body = from_store(row).body
-        body = local_state.node.restored(body) if row.kind == Kind.SERVICE else body
-        entry = Entry(Kind(row.kind), row.name, row.id, row.owner, body)
+        former = reader.read(row)
+        entry = former.entry
         try:
-            bound = _bound(row, entry, lifetimes, boot, wall_ms)
+            bound = _bound(former, lifetimes, wall_ms)
         except DiscoError as error:  # the agent must start nevertheless
             text = f"{entry.name}/{entry.id} is not restored: {error}"
             losses.report(entry.key, text, "it is missing until its program registers it again")
             bound = False
         if bound:
-            local_state.private.restore(entry.key, row.private)
+            local_state.private.restore(entry.key, former.private)
             driver.restore(entry, back)
             revive(entry)
-            given = entry.kind is Kind.SERVICE and (all_given or row.address_given)
-            if given:
+            if former.address_given:
                 local_state.given.keys.add(entry.key)
-            kept = row if body is row.body else row._replace(body=as_stored(body))
-            restored.kept.append(kept._replace(address_given=True) if given else kept)
+            restored.kept.append(carried_over(row, former))
         else:
             cause = Cause(_ending(entry), b"", wall_ms)
             restored.ended[entry.key] = cause
@@ -241,26 +235,27 @@ def _ending(entry: Entry) -> str:
     return exit_status.cause(*named, None)
 
 
-def _bound(row: StoredEntry, entry: Entry, lifetimes: Lifetimes, boot: int, wall_ms: int) -> bool:
+def _bound(former: FormerEntry, lifetimes: Lifetimes, wall_ms: int) -> bool:
     """Bind an entry to its process or lease; return False if the process has ended."""
-    named = credentials.process_of(row.owner)
+    entry, lease = former.entry, former.lease
+    named = credentials.process_of(entry.owner)
     if named is not None:
         process = lifetimes.processes.find(named[0], restored=True)
-        if process is None or process.identity != row.owner[: len(process.identity)]:
+        if process is None or process.identity != entry.owner[: len(process.identity)]:
             return False  # it has ended, and the pid may have been reused
-        lifetimes.bind(entry.key, process, _wrapper(row, lifetimes))
-    elif row.ttl_ms is not None:
-        ttl = row.ttl_ms / 1000
-        if row.uptime_ms is not None and row.boot == boot:
-            left = row.uptime_ms / 1000 - lifetimes.leases.now
+        lifetimes.bind(entry.key, process, _wrapper(former, lifetimes))
+    elif lease is not None:
+        if lease.deadline is not None:
+            left = lease.deadline - lifetimes.leases.now
         else:  # after a reboot only the wall clock is left
-            left = ((row.deadline_ms or 0) - wall_ms) / 1000
-        lifetimes.leases.grant(entry.key, ttl, left=max(min(left, ttl), LEASE_LEFT_MIN))
+            left = (lease.wall_ms - wall_ms) / 1000
+        lifetimes.leases.grant(entry.key, lease.ttl, left=max(min(left, lease.ttl), LEASE_LEFT_MIN))
     return True
 
 
-def _wrapper(row: StoredEntry, lifetimes: Lifetimes) -> Process | None:
-    if row.wrapper_pid is None:
+def _wrapper(former: FormerEntry, lifetimes: Lifetimes) -> Process | None:
+    if former.wrapper is None:
         return None
-    wrapper = lifetimes.processes.find(row.wrapper_pid, restored=True)
-    return wrapper if wrapper is not None and wrapper.facts.start == row.wrapper_start else None
+    pid, start = former.wrapper
+    wrapper = lifetimes.processes.find(pid, restored=True)
+    return wrapper if wrapper is not None and wrapper.facts.start == start else None

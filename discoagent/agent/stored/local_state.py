@@ -1,8 +1,6 @@
 """The state of this node that is stored, but not replicated."""
 
-from collections.abc import Iterable, Sequence
-
-import msgpack
+from collections.abc import Iterable
 
 from discoagent.agent.stored.node_health import StoredNode
 from discoagent.agent.stored.tombstones import Tombstones
@@ -36,10 +34,10 @@ class PrivateOptions:
             if options:
                 self._options[key] = options
 
-    def restore(self, key: Key, stored: Sequence[Json] | None) -> None:
+    def restore(self, key: Key, stored: Private) -> None:
         """Take those that are stored for an instance."""
-        if stored:  # the ledger returns its arrays as tuples, which differ from lists
-            self._options[key] = tuple(msgpack.unpackb(msgpack.packb(stored)))
+        if stored:
+            self._options[key] = stored
 
     def drop(self, key: Key) -> None:
         """Drop those of an instance that has ended."""

@@ -1,15 +1,12 @@
-"""The maintenance and the checks of this node: as they are stored, and in its instances' bodies."""
+"""The maintenance and the checks of this node: as a table, and in its instances' bodies."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
-
-import msgpack
 
 from discoagent.core.entry import Kind
 from discoagent.core.limits import BODY_BYTES_MAX
 from discoagent.model.check import Json, worst
 from discoagent.model.instance import HEALTHY, MAINT, Body, Mode, NodeHealth
-from discoagent.store.rows import StoredEntry
 
 NODE_KEY = (Kind.MEMBER, "node", "health")  # of its row in the store; no entry can have it
 COPIED = ("kind", "state", "flapping", "interval_ms", "id", "name", "notes", "reason")
@@ -42,43 +39,13 @@ class StoredNode:
         self.copy = NodeHealth(maint, tuple(_copied(it.held) for it in checks.values()))
         self.used = self.changed = True
 
-    def row(self) -> StoredEntry:
-        """Return the row for the store."""
-        return StoredEntry(*NODE_KEY, b"", msgpack.packb([self.maint, list(self.checks.values())]))
-
-    def restore(self, row: StoredEntry) -> None:
-        """Take what is stored."""
-        maint, checks = msgpack.unpackb(row.body)[:2]
-        by_id = {it[0]["id"]: NodeCheck(*it[: len(NodeCheck._fields)]) for it in checks}
-        self.set(maint and Mode.unpacked(maint), by_id)
-
     def stamp(self, body: Body) -> Body:
         """Return a body with its state, and with as much of the copy as an entry has room for."""
-        body = body._replace(state=_state(body, self.copy), node=self.copy)
+        body = body._replace(state=state_of(body, self.copy), node=self.copy)
         if self.copy == HEALTHY or len(body.pack()) <= BODY_BYTES_MAX:
             return body
         body = body._replace(node=_brief(self.copy))
         return body if len(body.pack()) <= BODY_BYTES_MAX else body._replace(node=HEALTHY)
-
-    def restored(self, raw: bytes) -> bytes:
-        """Return the body of a stored instance as it was before `as_stored`."""
-        if not has_copy(raw):
-            return raw
-        body = Body.unpack(raw)
-        if not self.used:  # a release dropped the row, and took the maintenance for the instance's
-            body = body._replace(mode=body.mode_in_effect, node=HEALTHY)
-        return body._replace(state=_state(body, body.node)).pack()
-
-
-def as_stored(raw: bytes) -> bytes:
-    """Return a body whose state ignores the node's checks.
-
-    After a rollback nothing runs them, so an instance would stay critical for ever.
-    """
-    if not has_copy(raw):
-        return raw
-    body = Body.unpack(raw)
-    return body._replace(state=_state(body, NodeHealth(body.node.maint))).pack()
 
 
 def has_copy(raw: bytes) -> bool:
@@ -91,7 +58,8 @@ def without_copy(raw: bytes) -> bytes:
     return Body.unpack(raw)._replace(node=HEALTHY).pack() if has_copy(raw) else raw
 
 
-def _state(body: Body, node: NodeHealth) -> str:
+def state_of(body: Body, node: NodeHealth) -> str:
+    """Return the state of an instance on a node with this health."""
     if node.maint is not None:
         return MAINT
     return worst((*body.checks, *node.checks)) if body.mode is None else body.mode.state

@@ -8,15 +8,20 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from discoagent.agent.host import credentials
 from discoagent.agent.lifetimes import Lifetimes
-from discoagent.agent.stored import rows as stored_checks
 from discoagent.agent.stored.local_state import LocalState
-from discoagent.agent.stored.node_health import NODE_KEY, as_stored
+from discoagent.agent.stored.node_health import NODE_KEY
+from discoagent.agent.stored.rows import (
+    TOMBSTONE,
+    RowWriter,
+    mark,
+    node_row,
+    outlasts_leaving,
+    tombstone_row,
+)
 from discoagent.core.chain import MEMBER_KEY, Chain
-from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent, NodeState
-from discoagent.core.entry import Entry, Key, Kind
+from discoagent.core.entry import Entry, Key
 from discoagent.core.peer import PRESENT
 from discoagent.core.replica import MemberView
 from discoagent.store.rows import PEERS_KEPT, KnownPeer, StoredEntry
@@ -25,7 +30,6 @@ from discoagent.system.troubles import Troubles
 
 WRITE_AFTER = 0.1  # seconds from a change to its transaction, which includes later changes
 PATIENCE = 0.25  # seconds; then answers are sent even if the disk has not finished
-TOMBSTONE = (Kind.MEMBER, "tombstone")  # kind and name of such a row, which no entry can have
 
 
 class Persistence:
@@ -45,6 +49,7 @@ class Persistence:
         self._store = store
         self._lifetimes = lifetimes
         self._local_state = local_state
+        self._writer = RowWriter(lifetimes, local_state, own, wall_ms)
         self._own = own
         self._find = own.get
         self._loop = loop
@@ -135,9 +140,9 @@ class Persistence:
 
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
         """Return the rows of these entries for the store, with the clock that they belong to."""
-        shown = (self._row(entry) for entry in entries if entry.shown)
-        node = [self._local_state.node.row()] if self._local_state.node.used else []
-        return [self._mark(), *node, *shown, *map(_tombstone, self._local_state.tombstones)]
+        shown = (self._writer.row(entry) for entry in entries if entry.shown)
+        node = [node_row(self._local_state.node)] if self._local_state.node.used else []
+        return [self._mark(), *node, *shown, *map(tombstone_row, self._local_state.tombstones)]
 
     def rewrite(self, entries: Iterable[Entry]) -> None:
         """Pass all entries to the store, because it could not be written for a while."""
@@ -148,9 +153,7 @@ class Persistence:
         """Store only what outlasts all processes and leases; ignore later changes."""
         self._over = True
         self._changed.clear()
-        rows = self.rows(entries)
-        lasting = (TOMBSTONE, NODE_KEY[:2])
-        self._store.replace_entries(it for it in rows if _is_static(it) or it[:2] in lasting)
+        self._store.replace_entries(filter(outlasts_leaving, self.rows(entries)))
 
     def write_ahead(self) -> int:
         """Make the recorded changes survive a kill; return 0, or the number that must be written.
@@ -166,15 +169,12 @@ class Persistence:
         node = local_state.node
         if changed or ((node.changed or local_state.tombstones.changed) and not self._over):
             rows, self._changed = changed, {}
-            with_address = given.keys.intersection(rows)
-            special = {*lifetimes.leased_or_wrapped(rows), *private.among(rows), *with_address}
-            special.update(key for key, it in rows.items() if it and stored_checks.may_differ(it))
-            for key in list(rows) if node.checks else special:
+            for key in self._writer.differing(rows):
                 entry = self._find(key)
                 if entry is not None:
-                    rows[key] = self._row(entry)
+                    rows[key] = self._writer.row(entry)
             if node.changed:
-                rows[NODE_KEY], node.changed = node.row(), False
+                rows[NODE_KEY], node.changed = node_row(node), False
             rows[MEMBER_KEY] = self._mark()
             self._keep(rows)
         number = self._store.write_ahead()
@@ -186,7 +186,7 @@ class Persistence:
         """Pass rows to the store, together with the tombstones of their removals."""
         tombstones = self._local_state.tombstones
         for name in tombstones.changed:
-            rows[*TOMBSTONE, name] = _tombstone(name) if name in tombstones else None
+            rows[*TOMBSTONE, name] = tombstone_row(name) if name in tombstones else None
         tombstones.changed.clear()
         self._store.keep(rows, len(self._own) + len(tombstones))
 
@@ -196,47 +196,6 @@ class Persistence:
             self._writing = None
         self._store.hand_over()
 
-    def _row(self, entry: Entry) -> StoredEntry:
-        row = stored_checks.to_store(self._row_with_lifetime(entry))
-        if self._local_state.node.checks and entry.kind is Kind.SERVICE:
-            row = row._replace(body=as_stored(row.body))
-        if entry.key in self._local_state.given.keys:
-            row = row._replace(address_given=True)
-        private = self._local_state.private.get(entry.key)
-        return row._replace(private=private) if private else row
-
-    def _row_with_lifetime(self, entry: Entry) -> StoredEntry:
-        assert isinstance(entry.body, bytes)
-        key = entry.key
-        lease = self._lifetimes.leases.get(key)
-        if lease is not None:
-            return StoredEntry(
-                int(entry.kind),
-                entry.name,
-                entry.id,
-                entry.owner,
-                entry.body,
-                round(lease.ttl * 1000),
-                self._on_the_wall(lease.deadline),
-                uptime_ms=round(lease.deadline * 1000),
-                boot=boot_of(self._own),
-            )
-        wrapper = self._lifetimes.wrapper_of(key)
-        if wrapper is None:
-            return StoredEntry(int(entry.kind), entry.name, entry.id, entry.owner, entry.body)
-        return StoredEntry(
-            int(entry.kind),
-            entry.name,
-            entry.id,
-            entry.owner,
-            entry.body,
-            wrapper_pid=wrapper.facts.pid,
-            wrapper_start=wrapper.facts.start,
-        )
-
-    def _on_the_wall(self, deadline: float) -> int:
-        return self._wall_ms() + round((deadline - self._loop.time()) * 1000)
-
     def _give_up(self) -> None:
         self._impatience = None
         self._slow.report(
@@ -245,44 +204,3 @@ class Persistence:
             "take load off its disk, or set `state_dir` to a faster one",
         )
         self.release()
-
-
-def _tombstone(name: str) -> StoredEntry:
-    return StoredEntry(*TOMBSTONE, name, b"", b"")
-
-
-def _is_static(row: StoredEntry) -> bool:
-    shown = row.kind != Kind.MEMBER
-    return shown and row.ttl_ms is None and credentials.process_of(row.owner) is None
-
-
-def boot_of(own: Chain) -> int:
-    """Return a hash that identifies this boot of the host."""
-    assert own.record is not None
-    return name_hash(own.record.boot)
-
-
-def mark(clock: int, incomplete_until: int = 0) -> StoredEntry:
-    """Return the row that stands for the member record: the clock that the entries belong to.
-
-    `incomplete_until`: the state was lost, and clients may still register again until this time,
-    in milliseconds since the epoch. It takes the place of an owner.
-    """
-    until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
-    return StoredEntry(*MEMBER_KEY, until, clock.to_bytes(8, "big"), address_given=False)
-
-
-def incomplete_until(rows: Iterable[StoredEntry]) -> int:
-    """Return the time that was stored with `mark`; 0 if the entries are complete."""
-    return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
-
-
-def marks_given_addresses(rows: Iterable[StoredEntry]) -> bool:
-    """Return whether the rows say which addresses were given; up to 0.2.0 they do not."""
-    return any(row.address_given is False for row in rows if row.key == MEMBER_KEY)
-
-
-def clock_of(rows: Iterable[StoredEntry]) -> int | None:
-    """Return the clock that stored entries belong to; None if it was not stored."""
-    marks = (row.body for row in rows if row.key == MEMBER_KEY)
-    return next((int.from_bytes(body, "big") for body in marks), None)

@@ -1,44 +1,246 @@
-"""The stored form of `grpc` checks. Pure.
+"""An entry as a stored row, and back; the rows that are no entries; the forms for earlier releases.
 
-An agent up to 0.2.0 cannot run with a kind of check that it does not know. So the store has a `tcp`
-check of the same port, with the true target in a further key, which such an agent ignores.
+A row has more than its entry: the lease or the wrapper, and its part of the `LocalState`. Its body
+may differ too, because an earlier release must be able to run with it after a rollback.
+
+A new field goes at the end of `StoredEntry`, and into `RowWriter.row`, `RowWriter.differing` and
+`RowReader.read`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
-from discoagent.core.entry import Entry, Kind
+import msgpack
+
+from discoagent.agent.host import credentials
+from discoagent.agent.lifetimes import Lifetimes
+from discoagent.agent.stored.local_state import LocalState, Private
+from discoagent.agent.stored.node_health import NODE_KEY, NodeCheck, StoredNode, has_copy, state_of
+from discoagent.core.chain import MEMBER_KEY, Chain
+from discoagent.core.digest import name_hash
+from discoagent.core.entry import Entry, Key, Kind
 from discoagent.model.check import Json, of
-from discoagent.model.instance import Body
+from discoagent.model.instance import HEALTHY, Body, Mode, NodeHealth
 from discoagent.store.rows import StoredEntry
 
+TOMBSTONE = (Kind.MEMBER, "tombstone")  # kind and name of such a row, which no entry can have
 GRPC = "grpc"
-_PACKED = b"\xa4grpc"  # as a kind or a key; it spares other bodies the unpacking
+_PACKED_GRPC = b"\xa4grpc"  # as a kind or a key; it spares other bodies the unpacking
 
 
-def may_differ(entry: Entry | StoredEntry) -> bool:
-    """Return False if an entry has the same body in the store and in the cluster."""
-    return entry.kind == Kind.SERVICE and isinstance(entry.body, bytes) and _PACKED in entry.body
+# -- entries ---------------------------------------------------------------------------------------
 
 
-def to_store(row: StoredEntry) -> StoredEntry:
-    """Return a row as it is stored."""
-    return _converted(row, _as_tcp)
+class RowWriter:
+    """Makes the rows of this node's entries."""
+
+    def __init__(
+        self, lifetimes: Lifetimes, local_state: LocalState, own: Chain, wall_ms: Callable[[], int]
+    ) -> None:
+        self._lifetimes = lifetimes
+        self._local_state = local_state
+        self._own = own
+        self._wall_ms = wall_ms
+
+    def row(self, entry: Entry) -> StoredEntry:
+        """Return the row of an entry."""
+        key, body, local_state = entry.key, entry.body, self._local_state
+        assert isinstance(body, bytes)
+        if entry.kind is Kind.SERVICE:
+            body = _converted(body, _as_tcp)
+            body = _without_node_checks(body) if local_state.node.checks else body
+        row = StoredEntry(int(entry.kind), entry.name, entry.id, entry.owner, body)
+        leases = self._lifetimes.leases
+        if (lease := leases.get(key)) is not None:
+            row = row._replace(
+                ttl_ms=round(lease.ttl * 1000),
+                deadline_ms=self._wall_ms() + round((lease.deadline - leases.now) * 1000),
+                uptime_ms=round(lease.deadline * 1000),
+                boot=_boot_of(self._own),
+            )
+        elif (wrapper := self._lifetimes.wrapper_of(key)) is not None:
+            row = row._replace(wrapper_pid=wrapper.facts.pid, wrapper_start=wrapper.facts.start)
+        if key in local_state.given.keys:
+            row = row._replace(address_given=True)
+        private = local_state.private.get(key)
+        return row._replace(private=private) if private else row
+
+    def differing(self, changed: Mapping[Key, StoredEntry | Entry | None]) -> set[Key]:
+        """Return the keys of the entries that need a row. The store takes the rest as they are."""
+        local_state = self._local_state
+        if local_state.node.checks:
+            return set(changed)
+        keys = local_state.given.keys.intersection(changed)
+        keys.update(self._lifetimes.leased_or_wrapped(changed), local_state.private.among(changed))
+        keys.update(key for key, it in changed.items() if it and _may_have_grpc(it))
+        return keys
 
 
-def from_store(row: StoredEntry) -> StoredEntry:
-    """Return a stored row with the body of its entry."""
-    return _converted(row, _as_grpc)
+class StoredLease(NamedTuple):
+    """A lease of `ttl` seconds, with its end on two clocks.
+
+    `deadline` is on the clock of the leases, and None after a reboot. `wall_ms` is wall-clock time.
+    """
+
+    ttl: float
+    deadline: float | None
+    wall_ms: int
 
 
-def _converted(row: StoredEntry, convert: Callable[[Json], Json]) -> StoredEntry:
-    if not may_differ(row):
-        return row
-    body = Body.unpack(row.body)
+class FormerEntry(NamedTuple):
+    """An entry with all else that its row has. `wrapper` is a pid and its start time."""
+
+    entry: Entry
+    lease: StoredLease | None
+    wrapper: tuple[int, int | None] | None
+    address_given: bool
+    private: Private
+
+
+class RowReader:
+    """Reads the rows of the previous incarnation."""
+
+    def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
+        self.node_row = next((row for row in rows if row.key == NODE_KEY), None)
+        self._boot = _boot_of(own)
+        self._all_given = not _marks_given_addresses(rows)  # any may have been given, so each stays
+
+    def read(self, row: StoredEntry) -> FormerEntry:
+        """Return what the row of an entry has."""
+        kind, body, lease = Kind(row.kind), row.body, None
+        if kind is Kind.SERVICE:
+            body = _with_node_checks(_converted(body, _as_grpc), has_node=self.node_row is not None)
+        if row.ttl_ms is not None:
+            uptime_ms = row.uptime_ms if row.boot == self._boot else None
+            deadline = None if uptime_ms is None else uptime_ms / 1000
+            lease = StoredLease(row.ttl_ms / 1000, deadline, row.deadline_ms or 0)
+        return FormerEntry(
+            Entry(kind, row.name, row.id, row.owner, body),
+            lease,
+            None if row.wrapper_pid is None else (row.wrapper_pid, row.wrapper_start),
+            kind is Kind.SERVICE and (self._all_given or bool(row.address_given)),
+            # The ledger returns its arrays as tuples, which differ from lists.
+            tuple(msgpack.unpackb(msgpack.packb(row.private))) if row.private else (),
+        )
+
+
+def carried_over(row: StoredEntry, former: FormerEntry) -> StoredEntry:
+    """Return the row with which a restored entry begins the new incarnation."""
+    body = former.entry.body
+    assert isinstance(body, bytes)
+    if body is not row.body:
+        row = row._replace(body=_without_node_checks(body))
+    return row._replace(address_given=True) if former.address_given else row
+
+
+def outlasts_leaving(row: StoredEntry) -> bool:
+    """Return whether a row stays when the node leaves: it depends on no process or lease."""
+    if row.kind == Kind.MEMBER:
+        return row[:2] in (TOMBSTONE, NODE_KEY[:2])
+    return row.ttl_ms is None and credentials.process_of(row.owner) is None
+
+
+def _boot_of(own: Chain) -> int:
+    """Return a hash that identifies this boot of the host."""
+    assert own.record is not None
+    return name_hash(own.record.boot)
+
+
+# -- rows that are no entries ----------------------------------------------------------------------
+
+
+def tombstone_row(name: str) -> StoredEntry:
+    """Return the row of a tombstone."""
+    return StoredEntry(*TOMBSTONE, name, b"", b"")
+
+
+def tombstone_of(row: StoredEntry) -> str | None:
+    """Return the tombstone of a row; None for any other row."""
+    return row.id if row[:2] == TOMBSTONE else None
+
+
+def node_row(node: StoredNode) -> StoredEntry:
+    """Return the row with the maintenance and the checks of the node."""
+    return StoredEntry(*NODE_KEY, b"", msgpack.packb([node.maint, list(node.checks.values())]))
+
+
+def node_of(row: StoredEntry) -> tuple[Mode | None, dict[str, NodeCheck]]:
+    """Return the maintenance of the node, and its checks by id."""
+    maint, checks = msgpack.unpackb(row.body)[:2]
+    by_id = {it[0]["id"]: NodeCheck(*it[: len(NodeCheck._fields)]) for it in checks}
+    return maint and Mode.unpacked(maint), by_id
+
+
+def mark(clock: int, incomplete_until: int = 0) -> StoredEntry:
+    """Return the row that stands for the member record: the clock that the entries belong to.
+
+    `incomplete_until`: the state was lost, and clients may still register again until this time,
+    in milliseconds since the epoch. It takes the place of an owner.
+    """
+    until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
+    return StoredEntry(*MEMBER_KEY, until, clock.to_bytes(8, "big"), address_given=False)
+
+
+def incomplete_until(rows: Iterable[StoredEntry]) -> int:
+    """Return the time that was stored with `mark`; 0 if the entries are complete."""
+    return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
+
+
+def _marks_given_addresses(rows: Iterable[StoredEntry]) -> bool:
+    """Return whether the rows say which addresses were given; up to 0.2.0 they do not."""
+    return any(row.address_given is False for row in rows if row.key == MEMBER_KEY)
+
+
+def clock_of(rows: Iterable[StoredEntry]) -> int | None:
+    """Return the clock that stored entries belong to; None if it was not stored."""
+    marks = (row.body for row in rows if row.key == MEMBER_KEY)
+    return next((int.from_bytes(body, "big") for body in marks), None)
+
+
+# -- the forms for earlier releases ----------------------------------------------------------------
+
+
+def _without_node_checks(raw: bytes) -> bytes:
+    """Return a body whose state ignores the node's checks.
+
+    After a rollback nothing runs them, so an instance would stay critical for ever.
+    """
+    if not has_copy(raw):
+        return raw
+    body = Body.unpack(raw)
+    return body._replace(state=state_of(body, NodeHealth(body.node.maint))).pack()
+
+
+def _with_node_checks(raw: bytes, *, has_node: bool) -> bytes:
+    """Undo `_without_node_checks`. `has_node`: the store has the row of the node."""
+    if not has_copy(raw):
+        return raw
+    body = Body.unpack(raw)
+    if not has_node:  # a release dropped the row, and took the maintenance for the instance's
+        body = body._replace(mode=body.mode_in_effect, node=HEALTHY)
+    return body._replace(state=state_of(body, body.node)).pack()
+
+
+def _may_have_grpc(entry: Entry | StoredEntry) -> bool:
+    body = entry.body
+    return entry.kind == Kind.SERVICE and isinstance(body, bytes) and _PACKED_GRPC in body
+
+
+def _converted(raw: bytes, convert: Callable[[Json], Json]) -> bytes:
+    """Return the body of an instance with its `grpc` checks in the other form."""
+    if _PACKED_GRPC not in raw:
+        return raw
+    body = Body.unpack(raw)
     checks = tuple(map(convert, body.checks))
-    return row if checks == body.checks else row._replace(body=body._replace(checks=checks).pack())
+    return raw if checks == body.checks else body._replace(checks=checks).pack()
 
 
 def _as_tcp(check: Json) -> Json:
+    """Return a `grpc` check as a `tcp` check of the same port.
+
+    An agent up to 0.2.0 cannot run with a kind of check that it does not know. It ignores the
+    further key, which has the true target.
+    """
     if check["kind"] != GRPC:
         return check
     return check | {"kind": "tcp", "target": of(check).host_port, GRPC: check["target"]}

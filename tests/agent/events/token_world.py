@@ -19,7 +19,7 @@ from discoagent.agent.events.resume import Resumer, ResumeRequest
 from discoagent.agent.local_api import event_rows
 from discoagent.agent.local_api.queries import Queries, Scope
 from discoagent.agent.local_api.rows import PLAIN
-from discoagent.agent.stored.persistence import clock_of, mark
+from discoagent.agent.stored.rows import clock_of, mark
 from discoagent.api import token
 from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent, EventKind
 from discoagent.core.entry import Cause, MemberRecord
