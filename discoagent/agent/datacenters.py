@@ -1,4 +1,8 @@
-"""The agent's door to other datacenters. Their code is loaded by a gateway, or by the first use."""
+"""Passes the requests about other datacenters to `remote/`.
+
+A gateway loads that package at its start. Any other agent loads it when a request first needs it.
+`discoagent/datacenters/README.md` follows a query step by step.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Collection

@@ -1,7 +1,9 @@
 """The instances of other datacenters, for doors whose clients ignore the case of names.
 
-The agent holds a view of each name that it is asked for, with all its spellings. A call that waits
-for a new view holds that, so calls for new names take turns: random ones leave room for others.
+The agent keeps a view of each name that it is asked for, with all its spellings. It has room for a
+limited number of views, and cannot drop one while a call waits for its data. So the door asks for
+only `NEW_VIEWS_MAX` new names at a time, and further calls wait for their turn. Otherwise a flood
+of random names would leave no room for the names that are in use.
 """
 
 import asyncio

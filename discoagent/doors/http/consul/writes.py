@@ -275,7 +275,11 @@ def _has(instance: Instance, check_id: str) -> bool:
 
 
 def _maintenance(query: Query) -> tuple[bool, str | None]:
-    """Return `enable` and `reason`. No reason is refused, lest a script goes on undrained."""
+    """Return `enable` and `reason`.
+
+    Any reason is accepted, and cut to one line of the permitted length. If we refused one, a script
+    that ignores the error would continue while the service still gets traffic.
+    """
     enable = query.one("enable") or ""
     if (on := ENABLE.get(enable.lower())) is None:
         rules.refuse("enable", "true or false", enable)
