@@ -129,7 +129,7 @@ def carried_over(row: StoredEntry, former: FormerEntry) -> StoredEntry:
     body = former.entry.body
     assert isinstance(body, bytes)
     if body is not row.body:
-        row = row._replace(body=_without_node_checks(body))
+        row = row._replace(body=_without_node_checks(_converted(body, _as_tcp)))
     return row._replace(address_given=True) if former.address_given else row
 
 

@@ -92,7 +92,8 @@ def test_entries_with_every_option_go_to_their_rows_and_back():
 
         later = World(endpoint="127.0.0.1:7800", incarnation=5_001, settled=False)
         try:
-            assert restored(later, rows).ended == {}
+            kept = restored(later, rows).kept  # the next rollback finds these
+            assert {it.key: it for it in kept} == {it.key: it for it in rows[1:]}  # no mark
             assert everything(later) == everything(world)
             before, after = (it.lifetimes.leases.get(LEASED).deadline for it in (world, later))
             assert before - 0.001 <= after < before + 30
