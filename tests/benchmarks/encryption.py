@@ -90,12 +90,13 @@ def _idle(keyed: Cluster, plain: Cluster, seconds: float) -> None:
 @contextmanager
 def spammer(cluster: Cluster) -> Iterator[None]:
     """Run a hostile node that floods agent b, which has the watcher."""
-    command = [sys.executable, "-m", "tests.benchmarks.kit.spammer", cluster["b"].bind]
+    command = [sys.executable, "-m", "tests.benchmarks.kit.spammer", cluster["b"].bind, "b"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
-        process.stdout.readline()
+        assert process.stdout.readline() == b"sending\n", "the hostile node did not start"
         try:
             yield
+            assert process.poll() is None, "the hostile node has ended too early"
         finally:
             process.kill()
 

@@ -1,6 +1,6 @@
 """A hostile node of a keyed cluster that sends 10,000 changes a second to one agent.
 
-python -m tests.benchmarks.kit.spammer ADDRESS
+python -m tests.benchmarks.kit.spammer ADDRESS NODE
 """
 
 import sys
@@ -21,9 +21,9 @@ A_BATCH, RATE = 100, 10_000
 CAUSE = Cause("updated", b"", 0)
 
 
-def main(bind: str) -> None:
+def main(bind: str, node: str) -> None:
     """Change one entry again and again, each time in a message of its own."""
-    agent: Any = SimpleNamespace(bind=bind)
+    agent: Any = SimpleNamespace(bind=bind, node=node)
     with Insider(agent, KEY, "spammer") as x:
         x.join()
         chain = Chain(x.id)
@@ -42,4 +42,4 @@ def main(bind: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])
