@@ -1,6 +1,6 @@
 """The bytes that a node sends, by the size of its cluster, in the simulator.
 
-The whole cluster has ten changes a second, and no faults. A broadcast counts once for each
+The cluster is at rest, with ten services on each node. A broadcast counts once for each
 receiver. The overhead of TCP, ZeroMQ and encryption is left out, and so is a heartbeat's topic.
 """
 
@@ -22,8 +22,8 @@ def main(*, sizes: tuple[int, ...] = SIZES) -> None:
 
 
 def bytes_per_second(nodes: int) -> float:
-    """Return what a node sends in peace, under ten changes a second in all."""
-    profile = Profile.asked(nodes=nodes, services=10, seconds=SECONDS, churn=10)
+    """Return what a node sends once all services are registered."""
+    profile = Profile.asked(nodes=nodes, services=10, seconds=SECONDS, churn=0)
     world = World(1, replace(profile, preconnected=True, seconds=0.0))
     Chaos(world).run()
     before = world.network.bytes
