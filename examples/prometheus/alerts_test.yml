@@ -1,0 +1,193 @@
+# Run with `promtool test rules alerts_test.yml`. The series have one sample a minute.
+rule_files:
+  - alerts.yml
+
+tests:
+  - name: a service is down only if no host sees a usable instance
+    interval: 1m
+    input_series:
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="web"}
+        values: 2 0 0 0 0 1
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="b", service="web"}
+        values: 2 2 2 0 0 1
+      - series: discoagent_service_usable_instances{job="discoagent-cluster-west", instance="w", service="web"}
+        values: 1 1 1 1 1 1
+    alert_rule_test:
+      - { alertname: DiscoagentServiceDown, eval_time: 3m }
+      - alertname: DiscoagentServiceDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: discoagent-cluster, service: web, severity: critical }
+            exp_annotations:
+              summary: The service web has no usable instance.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#a-service-has-no-usable-instance
+      - { alertname: DiscoagentServiceDown, eval_time: 5m }
+
+  - name: a service is gone for an hour, unless it was never usable, or one host still has it
+    interval: 1m
+    input_series:
+      - series: up{job="discoagent-cluster", instance="a"}
+        values: 1+0x70
+      - series: up{job="discoagent-cluster", instance="b"}
+        values: 1+0x70
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="web"}
+        values: 1 1 stale
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="b", service="web"}
+        values: 1 1 stale
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="never"}
+        values: 0 0 stale
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="db"}
+        values: 1 1 stale
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="b", service="db"}
+        values: 1+0x70
+      - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="expected"}
+        values: 1 0+0x69
+    alert_rule_test:
+      - { alertname: DiscoagentServiceGone, eval_time: 2m }
+      - alertname: DiscoagentServiceGone
+        eval_time: 3m
+        exp_alerts: &web-is-gone
+          - exp_labels: { job: discoagent-cluster, service: web, severity: critical }
+            exp_annotations:
+              summary: The service web was usable recently, and has no instance now.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#a-service-is-gone
+      - { alertname: DiscoagentServiceGone, eval_time: 60m, exp_alerts: *web-is-gone }
+      - { alertname: DiscoagentServiceGone, eval_time: 62m }
+
+  - name: a node is down if any host says so
+    interval: 1m
+    input_series:
+      - series: discoagent_node_up{job="discoagent-cluster", instance="a", node="c"}
+        values: 1 0 0 0 1
+      - series: discoagent_node_up{job="discoagent-cluster", instance="b", node="c"}
+        values: 1 1 1 1 1
+    alert_rule_test:
+      - { alertname: DiscoagentNodeDown, eval_time: 2m }
+      - alertname: DiscoagentNodeDown
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { job: discoagent-cluster, node: c, severity: warning }
+            exp_annotations:
+              summary: The node c is down, and its instances are hidden.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#a-node-does-not-come-back
+      - { alertname: DiscoagentNodeDown, eval_time: 4m }
+
+  - name: a datacenter is unreachable if all hosts of the cluster's job say so
+    interval: 1m
+    input_series:
+      - series: discoagent_datacenter_state{job="discoagent-cluster", instance="a", datacenter="west", state="unreachable"}
+        values: 1 1 1 1 1 1
+      - series: discoagent_datacenter_state{job="discoagent-cluster", instance="b", datacenter="west", state="unreachable"}
+        values: 0 0 0 1 1 1
+      - series: discoagent_datacenter_state{job="discoagent-cluster", instance="a", datacenter="north", state="stale"}
+        values: 1 1 1 1 1 1
+      - series: discoagent_datacenter_state{job="discoagent-agents", instance="a", datacenter="west", state="unreachable"}
+        values: 1 1 1 1 1 1
+    alert_rule_test:
+      - { alertname: DiscoagentDatacenterUnreachable, eval_time: 4m }
+      - alertname: DiscoagentDatacenterUnreachable
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: discoagent-cluster, datacenter: west, severity: critical }
+            exp_annotations:
+              summary: The datacenter west is unreachable.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#a-datacenter-is-unreachable
+
+  - name: a cluster is unobserved if all its targets are down, and its services are not called gone
+    interval: 1m
+    input_series:
+      - series: up{job="discoagent-cluster-east", instance="a"}
+        values: 1 0 0 0 0 0
+      - series: up{job="discoagent-cluster-east", instance="b"}
+        values: 1 1 1 0 0 0
+      - series: discoagent_service_usable_instances{job="discoagent-cluster-east", instance="b", service="web"}
+        values: 1 1 1 stale
+      - series: up{job="discoagent-cluster-west", instance="w"}
+        values: 1 1 1 1 1 1
+      - series: up{job="discoagent-agents", instance="a"}
+        values: 0 0 0 0 0 0
+    alert_rule_test:
+      - { alertname: DiscoagentClusterUnobserved, eval_time: 4m }
+      - alertname: DiscoagentClusterUnobserved
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: discoagent-cluster-east, severity: critical }
+            exp_annotations:
+              summary: The job discoagent-cluster-east has no target that is up, so outages go unnoticed.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#prometheus-cannot-scrape-the-cluster
+      - { alertname: DiscoagentServiceGone, eval_time: 5m }
+
+  - name: a cluster is unobserved if its job has a wrong name
+    interval: 1m
+    input_series:
+      - series: up{job="disco-cluster", instance="a"}
+        values: 1 1 1
+    alert_rule_test:
+      - alertname: DiscoagentClusterUnobserved
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The job discoagent-cluster has no target that is up, so outages go unnoticed.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#prometheus-cannot-scrape-the-cluster
+
+  - name: an agent is alone, or isolated
+    interval: 1m
+    input_series:
+      - series: discoagent_alone{job="discoagent-agents", instance="a"}
+        values: 1+0x5
+      - series: discoagent_isolated{job="discoagent-agents", instance="a"}
+        values: 0+0x5
+      - series: discoagent_alone{job="discoagent-agents", instance="b"}
+        values: 0+0x5
+      - series: discoagent_isolated{job="discoagent-agents", instance="b"}
+        values: 1+0x5
+      - series: discoagent_alone{job="discoagent-agents", instance="c"}
+        values: 1 0+0x4
+    alert_rule_test:
+      - { alertname: DiscoagentAgentAlone, eval_time: 4m }
+      - alertname: DiscoagentAgentAlone
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, instance: a, severity: warning }
+            exp_annotations:
+              summary: The agent at a does not reach its cluster.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-alone
+          - exp_labels: { job: discoagent-agents, instance: b, severity: warning }
+            exp_annotations:
+              summary: The agent at b does not reach its cluster.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-alone
+
+  - name: an agent is overloaded for longer than a moment
+    interval: 1m
+    input_series:
+      - series: discoagent_overloaded{job="discoagent-agents", instance="a"}
+        values: 1 1 1 1 1 1
+      - series: discoagent_overloaded{job="discoagent-agents", instance="b"}
+        values: 1 1 0 1 1 1
+    alert_rule_test:
+      - { alertname: DiscoagentAgentOverloaded, eval_time: 4m }
+      - alertname: DiscoagentAgentOverloaded
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, instance: a, severity: warning }
+            exp_annotations:
+              summary: The agent at a gets too little processor time.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-overloaded-host
+
+  - name: an agent cannot write its state
+    interval: 1m
+    input_series:
+      - series: discoagent_state_error{job="discoagent-agents", instance="a"}
+        values: 1+0x5
+      - series: discoagent_state_error{job="discoagent-agents", instance="b"}
+        values: 0+0x5
+    alert_rule_test:
+      - { alertname: DiscoagentStateNotWritable, eval_time: 4m }
+      - alertname: DiscoagentStateNotWritable
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, instance: a, severity: warning }
+            exp_annotations:
+              summary: The agent at a cannot write its state, so a restart would lose changes.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#the-state-directory-cannot-be-written
