@@ -170,11 +170,13 @@ def load_door(
     given = _gathered(
         lambda key: _top(key) in (table, *SHARED), config_file, flags, environ, problems=problems
     )
-    tried = _seek(given, "http.token_file", config_file)
+    files = [key for key in given if key.startswith("http.") and key.endswith("_file")]
+    tried = {key: _seek(given, key, config_file) for key in files}
     values, broken = _read(given, problems)
-    if tried and (token_file := values.get("http.token_file")) and not os.path.lexists(token_file):
-        source = given["http.token_file"].source
-        problems.append(f"{source}: there is neither {clipped(tried)} nor {clipped(token_file)}")
+    for key, first in tried.items():
+        if first and (path := values.get(key)) and not os.path.lexists(path):
+            places = f"neither {clipped(first)} nor {clipped(path)}"
+            problems.append(f"{given[key].source}: there is {places}")
     door = DOORS[table](**_table(values, table))
     if isinstance(door, HttpSettings):
         door = replace(door, datacenter_is_set="http.datacenter" in values)

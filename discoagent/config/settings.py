@@ -8,6 +8,10 @@ begins with the key: "must be ...". `config.py` adds the source, and collects al
     [http]
     listen = "127.0.0.1:8500"      # Consul's port, which its clients use by default
     token_file = ""                # a file with the token that requests must carry
+    read_token_file = ""           # a file with a further token, which permits only reading
+    tls_listen = ""                # a second listener, with TLS; it always needs a token
+    tls_cert_file = ""
+    tls_key_file = ""
     write = true                   # false: PUT and DELETE are refused
     hosts = []                     # names that the `Host` header may have, besides this host's own
     datacenter = "dc1"             # the name that Consul's clients see; DNS reads it, too
@@ -78,6 +82,10 @@ class HttpSettings:
     datacenter: str = DEFAULT_DATACENTER
     max_stale: float = MAX_STALE
     datacenter_is_set: bool = False  # not a key: is `datacenter` given, even as the default?
+    read_token_file: str = ""
+    tls_listen: str = ""
+    tls_cert_file: str = ""
+    tls_key_file: str = ""
 
     @property
     def explicit_datacenter(self) -> str | None:
@@ -91,6 +99,25 @@ class HttpSettings:
             yield (
                 f"http.listen {self.listen} is open to other hosts, which requires a token; set "
                 "http.token_file to the path of a file that contains one"
+            )
+        yield from self._tls_problems()
+
+    def _tls_problems(self) -> Iterator[str]:
+        keys = ("tls_listen", "tls_cert_file", "tls_key_file")
+        unset = [f"http.{key}" for key in keys if not getattr(self, key)]
+        if 0 < len(unset) < len(keys):
+            yield f"the three settings for TLS come together; set {' and '.join(unset)}, too"
+        if not self.tls_listen:
+            return
+        if not (self.token_file or self.read_token_file):
+            yield (
+                "http.tls_listen requires a token; set http.read_token_file or http.token_file to "
+                "the path of a file that contains one"
+            )
+        if _overlap(self.listen, self.tls_listen):
+            yield (
+                f"http.tls_listen {self.tls_listen} has the port of http.listen {self.listen}; "
+                "TLS is a second listener, so give it another port"
             )
 
 
@@ -139,6 +166,14 @@ def _exposed(listen: str) -> bool:
     return not endpoints.is_loopback(endpoints.parse(listen, any_port=True, port_max=65_535).host)
 
 
+def _overlap(one: str, other: str) -> bool:
+    """Return whether two addresses have the same port, on the same host or on all."""
+    ours, theirs = (endpoints.parse(it, any_port=True, port_max=65_535) for it in (one, other))
+    hosts = {ours.host, theirs.host}
+    has_wildcard = any(map(endpoints.is_wildcard, hosts))
+    return ours.port == theirs.port != 0 and (len(hosts) == 1 or has_wildcard)
+
+
 class SettingError(ValueError):
     """A value is invalid; the message is the end of a sentence."""
 
@@ -176,6 +211,10 @@ def _bind(value: object) -> str:
 
 def _listen(value: object) -> str:
     return str(_endpoint(value, any_port=True, port_max=65_535))
+
+
+def _optional_listen(value: object) -> str:
+    return _listen(value) if value != "" else ""
 
 
 def _fixed_listen(value: object) -> str:
@@ -487,6 +526,10 @@ KEYS: Mapping[str, Key] = {
     REMOTES: Key(_remotes, as_toml),
     "http.listen": Key(_listen),
     "http.token_file": Key(_optional_file),
+    "http.read_token_file": Key(_optional_file),
+    "http.tls_listen": Key(_optional_listen),
+    "http.tls_cert_file": Key(_optional_file),
+    "http.tls_key_file": Key(_optional_file),
     "http.write": Key(_flag, _worded),
     "http.hosts": Key(_domains, _listed),
     "http.datacenter": Key(_name),

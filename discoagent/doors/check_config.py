@@ -9,7 +9,7 @@ from discoagent import endpoints
 from discoagent.api.socket_path import client_paths, listening_path
 from discoagent.config.config import ConfigError, DoorConfig
 from discoagent.config.settings import ContainersSettings
-from discoagent.doors.program import listen_failure
+from discoagent.doors.program import addresses, listen_failure
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.system import network, ports, unit_checks
 from discoagent.system.extras import OF_DOORS, missing
@@ -28,7 +28,9 @@ def check_config(table: str, config_file: Path | None, load: Callable[[], DoorCo
         verdict.fail(problem)
         return verdict
     server = import_module(f"discoagent.doors.{table}.server")
-    import_module("difflib")  # for errors; the unit's user may be unable to read this installation
+    # The unit's user may be unable to read this installation. `difflib` is for errors.
+    for module in ("difflib", *getattr(server, "LOADED_ON_DEMAND", ())):
+        import_module(module)
     has_its_rights = unit is None or unit_checks.take_on_user(unit)
     try:
         loaded = load()
@@ -41,8 +43,7 @@ def check_config(table: str, config_file: Path | None, load: Callable[[], DoorCo
             verdict.warnings += server.check_start(loaded.door)
     if unit_checks.is_in_unit():
         _check_socket(loaded, verdict)
-        if not isinstance(loaded.door, ContainersSettings):  # that one starts without its port
-            _check_port(loaded.door.listen, verdict)
+        _check_ports(loaded, verdict)
     return verdict
 
 
@@ -55,10 +56,16 @@ def _check_socket(loaded: DoorConfig, verdict: Verdict) -> None:
             return
 
 
-def _check_port(listen: str, verdict: Verdict) -> None:
+def _check_ports(loaded: DoorConfig, verdict: Verdict) -> None:
+    if not isinstance(loaded.door, ContainersSettings):  # that one starts without its port
+        for field, listen in addresses(loaded.door).items():
+            _check_port(field, listen, verdict)
+
+
+def _check_port(field: str, listen: str, verdict: Verdict) -> None:
     wanted = endpoints.parse(listen, any_port=True, port_max=65_535)
     try:
-        at = asyncio.run(network.listenable(wanted, "listen"))
+        at = asyncio.run(network.listenable(wanted, field))
     except network.NoAddressError as error:
         verdict.fail(f"{error}; the door would wait for it")
         return

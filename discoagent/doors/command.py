@@ -13,7 +13,7 @@ import click
 from discoagent import __version__
 from discoagent.config import config
 from discoagent.config.config import SHARED, ConfigError, DoorConfig
-from discoagent.config.settings import DOORS
+from discoagent.config.settings import DOORS, HttpSettings
 from discoagent.errors import InvalidRequest
 from discoagent.system import logs, streams
 from discoagent.system.extras import OF_DOORS, missing
@@ -48,8 +48,9 @@ def command(
         except ConfigError as error:
             _end(name, error.problems)
         logs.set_up(loaded.log_level, loaded.log_format)
-        # No door speaks TLS. asyncio and aiohttp work without `ssl`, and take megabytes less.
-        sys.modules.setdefault("ssl", None)  # type: ignore[arg-type]
+        if not (isinstance(loaded.door, HttpSettings) and loaded.door.tls_listen):
+            # asyncio and aiohttp work without `ssl`, and take megabytes less.
+            sys.modules.setdefault("ssl", None)  # type: ignore[arg-type]
         sys.exit(run(loaded) if run else _run(table, loaded))
 
     main.__doc__ = text

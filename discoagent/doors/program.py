@@ -20,7 +20,7 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import DoorConfig
-from discoagent.config.settings import ContainersSettings, HttpSettings
+from discoagent.config.settings import ContainersSettings, DoorSettings, HttpSettings
 from discoagent.doors.follower import Follower
 from discoagent.doors.reporting import report_troubles
 from discoagent.errors import DiscoError, InvalidRequest, Refused
@@ -56,6 +56,17 @@ _ADVICE = {
 }
 
 
+class ListenError(OSError):
+    """The system refuses a further address of a door, which is in `filename`."""
+
+
+def addresses(door: DoorSettings) -> dict[str, str]:
+    """Return the addresses on which a door listens, by the names of their settings."""
+    if isinstance(door, HttpSettings) and door.tls_listen:
+        return {"listen": door.listen, "tls_listen": door.tls_listen}
+    return {"listen": door.listen}
+
+
 def connections_max() -> int:
     """Raise the limit of open files; return the number of clients that may connect."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -80,7 +91,8 @@ def run_work(loaded: DoorConfig, work: Work) -> int:
         _log.error("%s", error)
         return error.code if isinstance(error, InvalidRequest | Refused) else INTERNAL
     except OSError as error:
-        text, code = listen_failure(loaded.door.listen, error)
+        listen = error.filename if isinstance(error, ListenError) else loaded.door.listen
+        text, code = listen_failure(listen, error)
         _log.log(logging.ERROR, "%s", text, exc_info=code == INTERNAL)
         return code
     except Exception:  # noqa: BLE001 - the outermost frame
@@ -120,10 +132,11 @@ async def until_first(manager: Manager, *jobs: Coroutine[Any, Any, object]) -> N
 
 async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyncio.Event) -> None:
     assert not isinstance(loaded.door, ContainersSettings)
-    listen = endpoints.parse(loaded.door.listen, any_port=True, port_max=65_535)
-    look = partial(network.listenable, listen, "listen")
-    if await network.wait_for(look, manager, stopped.is_set) is None:
-        return
+    for field, address in addresses(loaded.door).items():
+        listen = endpoints.parse(address, any_port=True, port_max=65_535)
+        look = partial(network.listenable, listen, field)
+        if await network.wait_for(look, manager, stopped.is_set) is None:
+            return
     door = loaded.door
     name = door.explicit_datacenter if isinstance(door, HttpSettings) else door.datacenter
     async with AsyncDisco(loaded.socket) as disco:

@@ -12,7 +12,7 @@ from discoagent.agent.keyring import read_key_file
 from discoagent.agent.registry.service_reader import read_all
 from discoagent.config import config, settings
 from discoagent.config.config import Config, ConfigError
-from discoagent.doors.http.access import read_token
+from discoagent.doors.http.secret_files import load_token
 from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import PREFIX
 from discoagent.system import toml_files
@@ -62,7 +62,7 @@ def refusals(file):
         lambda: config.load_door("http", file, {}, {}),
         lambda: config.load_door("dns", file, {}, {}),
         lambda: read_key_file(Config("n", key_file=str(file))),
-        lambda: read_token(str(file)),
+        lambda: load_token(str(file), "http.token_file"),
     ]
     for read in readers:
         try:

@@ -7,7 +7,7 @@ import pytest
 from discoagent.agent.keyring import read_key_file
 from discoagent.agent.registry.service_reader import read_all
 from discoagent.config import config
-from discoagent.doors.http.access import read_token
+from discoagent.doors.http.secret_files import load_token
 from discoagent.errors import InvalidRequest, Refused
 from discoagent.model.cluster_key import ClusterKey
 from tests.config.test_config import load, problems, written
@@ -128,7 +128,8 @@ def test_key_files_that_are_refused(tmp_path):
 
 
 def test_a_token_file_with_a_mark(tmp_path):
-    assert read_token(secret(tmp_path / "token", "abc\r\n", "utf-8-sig")) == "abc"
+    path = secret(tmp_path / "token", "abc\r\n", "utf-8-sig")
+    assert load_token(path, "http.token_file") == "abc"
 
 
 def test_relative_paths(tmp_path, monkeypatch):

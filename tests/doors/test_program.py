@@ -196,7 +196,7 @@ def doors_of(socket: str) -> list[int]:
 
 
 def test_a_door_does_not_load_tls() -> None:
-    """It speaks none, and the library would take megabytes."""
+    """Without `tls_listen` it needs none, and the library would take megabytes."""
     with (
         scratch_directory() as directory,
         start_agent(directory) as agent,

@@ -131,6 +131,9 @@ LIMITS = {
     "HTTP: a request body": "doors/http/BODY_BYTES_MAX",
     "HTTP: RE2 instructions for the patterns of a `?filter=`": "PATTERN_SIZE_MAX",
     "HTTP: the token": "TOKEN_BYTES_MAX",
+    "HTTP: TLS handshakes under way": "TLS_HANDSHAKES_MAX",
+    "HTTP: time for a TLS handshake": "TLS_HANDSHAKE_SECONDS",
+    "HTTP: established TLS connections": "TLS_CONNECTIONS_MAX",
     "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
     "HTTP: time for a client to read 64 KiB, while other answers wait for room": (
         "doors/http/READ_SECONDS"
@@ -183,6 +186,7 @@ SENTENCES = [
     ("http", r"may take (\S+ s) to see new labels", "doors/RECHECK_SECONDS"),
     ("http", r"may take (\S+ s) to see that the datacenter", "RECHECK_SECONDS"),
     ("http", r"for so long, at least (\S+ s)", "consul/GRACE"),
+    ("http", r"looks at both files every (\S+ s)", "doors/http/RENEWAL_SECONDS"),
 ]
 
 

@@ -10,12 +10,15 @@ of SRV records.
 
 A POST without an `Origin` is not from a browser, so any `Host` is accepted: Envoy sends the name of
 its cluster.
+
+The TLS listener always needs a token, and the plain one only with `token_file`. A request with the
+read token can only read, on either listener.
 """
 
-import errno
 import hmac
 import re
 from collections.abc import Callable, Collection
+from contextvars import ContextVar
 from functools import lru_cache
 
 from aiohttp import web
@@ -24,59 +27,29 @@ from discoagent import endpoints
 from discoagent.channels.frames import bearer_token
 from discoagent.config.settings import DnsSettings
 from discoagent.doors.http.consul.missing import REASONS
-from discoagent.errors import InvalidRequest, Refused
-from discoagent.system import file_rights
-from discoagent.system.text_files import TextFileError, read_text
+from discoagent.doors.http.secret_files import Tokens
+from discoagent.errors import Refused
 
-UNIT = "discoagent-http"
-TOKEN_BYTES_MAX = 4_096
 OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
+PRESENCE_SOCKET = "/v1/socket/websocket"  # a GET that leads to changes
+ENVOY_PATH = "/v3/discovery:endpoints"  # a POST that changes nothing
 # Only these take the token from the query, because some of Consul's clients can send no header.
 OF_CONSUL = tuple(
     f"/v1/{it}" for it in ("acl/", "agent/", "catalog/", "health/", "status/", *REASONS)
 )
 
+_has_read_token = ContextVar("has_read_token", default=False)
 _FIXED = re.compile(
     r"(([0-9a-f]{8}|[0-9a-f]{32})[.]addr|(?P<node>.+)[.]node)[.]"
     rf"({'|'.join(map(re.escape, DnsSettings().domains))})"
 )
 
 
-def read_token(path: str) -> str | None:
-    """Return the token in a file; None without a file. Raises InvalidRequest."""
-    if not path:
-        return None
-    try:
-        raw = read_text(path).encode().strip()
-    except TextFileError as error:
-        text = f"http.token_file: cannot read {error}"
-        if error.errno == errno.EACCES:
-            text += f"; {file_rights.secret_remedy(path, UNIT)}"
-        elif remedy := file_rights.hidden_remedy(path):
-            text += f"; {remedy}"
-        raise InvalidRequest(text, field="http.token_file") from None
-    if not raw or len(raw) > TOKEN_BYTES_MAX or not raw.isascii() or len(raw.split()) != 1:
-        raise InvalidRequest(
-            f"http.token_file: {path} must contain a token: one word of at most "
-            f"{TOKEN_BYTES_MAX} ASCII characters, such as from `openssl rand -hex 32`",
-            field="http.token_file",
-        )
-    return raw.decode()
-
-
-def exposed_token(path: str) -> list[str]:
-    """Return a warning if other users of this host may read the token."""
-    if not path or not (readers := file_rights.exposure(path)):
-        return []
-    remedy = file_rights.secret_remedy(path, UNIT)
-    return [f"http.token_file: {path} may be read by {readers}; {remedy}"]
-
-
 class Access:
     """The rules for requests. `hosts`: names of this host; `node` returns the name of the node."""
 
-    def __init__(self, token: str | None, hosts: Collection[str], node: Callable[[], str]) -> None:
-        self.token = token
+    def __init__(self, tokens: Tokens, hosts: Collection[str], node: Callable[[], str]) -> None:
+        self._tokens = tokens
         self._hosts = frozenset(hosts)
         self._node = node
         self._is_ours = lru_cache(maxsize=16)(self._names_this_host)  # clients repeat a `Host`
@@ -92,7 +65,19 @@ class Access:
             )
         if request.path != "/ui" and _is_foreign(request, host):
             raise Refused("pages of other origins may not use this API", kind="origin")
-        if self.token is not None and request.path not in OPEN and not self._has_token(request):
+        if any(self._tokens):
+            self._check_token(request)
+
+    def _check_token(self, request: web.BaseRequest) -> None:
+        given = _token_of(request)
+        _has_read_token.set(_is_token(given, self._tokens.read))
+        if request.path in OPEN or _is_token(given, self._tokens.full):
+            return
+        if has_read_token():
+            if not _only_reads(request):
+                raise read_token_refusal()
+        # Once a connection is lost, aiohttp may no longer know that it had TLS.
+        elif self._tokens.full is not None or request.secure or request.transport is None:
             raise Refused(
                 "this needs a token: send `Authorization: Bearer TOKEN` or `X-Consul-Token: TOKEN`",
                 kind="token",
@@ -109,16 +94,41 @@ class Access:
             or name == node != ""
         )
 
-    def _has_token(self, request: web.BaseRequest) -> bool:
-        assert self.token is not None
-        scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
-        given = credentials.strip() if scheme.lower() == "bearer" else ""
-        given = given or request.headers.get("X-Consul-Token", "")
-        offered = ",".join(request.headers.getall("Sec-WebSocket-Protocol", ())).split(",")
-        given = given or bearer_token(offered) or ""
-        if not given and request.path.startswith(OF_CONSUL):
-            given = request.query.get("token", "")
-        return hmac.compare_digest(given.encode(errors="replace"), self.token.encode())
+
+def has_read_token() -> bool:
+    """Return whether the request that this task answers has the read token."""
+    return _has_read_token.get()
+
+
+def read_token_refusal() -> Refused:
+    """Return the error for a request that the read token does not permit."""
+    return Refused(
+        "the read token permits only reading; changes and the presence socket need the token of "
+        "`token_file`",
+        kind="read-only",
+    )
+
+
+def _only_reads(request: web.BaseRequest) -> bool:
+    if request.method == "POST":
+        return request.path == ENVOY_PATH
+    return request.method in {"GET", "HEAD"} and request.path != PRESENCE_SOCKET
+
+
+def _token_of(request: web.BaseRequest) -> str:
+    """Return the token that a request offers; "" if it has none."""
+    scheme, _, credentials = request.headers.get("Authorization", "").partition(" ")
+    given = credentials.strip() if scheme.lower() == "bearer" else ""
+    given = given or request.headers.get("X-Consul-Token", "")
+    offered = ",".join(request.headers.getall("Sec-WebSocket-Protocol", ())).split(",")
+    given = given or bearer_token(offered) or ""
+    if not given and request.path.startswith(OF_CONSUL):
+        given = request.query.get("token", "")
+    return given
+
+
+def _is_token(given: str, token: str | None) -> bool:
+    return token is not None and hmac.compare_digest(given.encode(errors="replace"), token.encode())
 
 
 def _name(host: str) -> str:

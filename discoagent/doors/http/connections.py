@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 
 from aiohttp import web
 
+from discoagent.doors.http.access import OPEN
 from discoagent.doors.program import CONNECTIONS_REMEDY
 from discoagent.system.troubles import Troubles
 
@@ -27,23 +28,27 @@ class Connections:
         self._at_limit = Troubles("connections")
         self._busy: set[asyncio.Transport] = set()
 
-    def accepting(self, server: web.Server) -> Callable[[], asyncio.BaseProtocol]:
+    def accepting(self, server: web.Server) -> Callable[[], asyncio.Protocol]:
         """Return the function that makes the protocol of each new connection of a server."""
 
-        def accept() -> asyncio.BaseProtocol:
+        def accept() -> asyncio.Protocol:
             present = server.connections
             if len(present) >= self._most:
                 for transport in (it.transport for it in present):
-                    if transport and transport not in self._busy and not transport.is_closing():
+                    if transport and self.is_idle(transport) and not transport.is_closing():
                         transport.abort()
                         self._report_limit("closes idle ones")
                         break
                 else:
                     self._report_limit("refuses new ones")
-                    return _Refused()
+                    return RefusedConnection()
             return server()
 
         return accept
+
+    def is_idle(self, transport: asyncio.Transport) -> bool:
+        """Return whether a connection may be closed to make room for another."""
+        return transport not in self._busy
 
     def _report_limit(self, effect: str) -> None:
         text = f"{self._most} connections are open, the maximum, so the door {effect}"
@@ -53,7 +58,7 @@ class Connections:
     def answering(self, request: web.Request) -> Iterator[None]:
         """Count a connection as busy during the block, so that it stays open."""
         transport = request.transport
-        if transport is None:
+        if transport is None or request.path in OPEN:  # without a token nobody may hold a place
             yield
             return
         self._busy.add(transport)
@@ -63,7 +68,7 @@ class Connections:
             self._busy.discard(transport)
 
 
-class _Refused(asyncio.Protocol):
+class RefusedConnection(asyncio.Protocol):
     """A connection that is closed immediately."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -20,6 +20,7 @@ from discoagent.channels.metas import Presence
 from discoagent.channels.outbox import NotReadingError
 from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_event
 from discoagent.doors.follower import Follower
+from discoagent.doors.http.access import PRESENCE_SOCKET
 from discoagent.doors.http.answers import Query, answer
 from discoagent.doors.http.connections import reset
 from discoagent.doors.http.datacenters import marked, other_datacenter
@@ -50,7 +51,7 @@ class PresenceRoutes:
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""
         yield web.get("/v1/presence", self.presence)
-        yield web.get("/v1/socket/websocket", self.socket, allow_head=False)
+        yield web.get(PRESENCE_SOCKET, self.socket, allow_head=False)
 
     async def close(self) -> None:
         """End all sockets, and remove their metas."""

@@ -12,6 +12,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
 from discoagent.doors.follower import Follower
+from discoagent.doors.http.secret_files import Tokens
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, Refused
 from discoagent.system.troubles import Troubles
 
@@ -40,10 +41,11 @@ _DUPLICATE = re.compile(r"Duplicate '([A-Za-z-]{1,40})' header")
 
 
 class Refusals:
-    """Reports refused requests as troubles. `token` is that of the door."""
+    """Reports refused requests as troubles. `tokens` are those of the door."""
 
-    def __init__(self, token: str | None, follower: Follower) -> None:
-        self._token = token
+    def __init__(self, tokens: Tokens, follower: Follower) -> None:
+        # The longer one first, because it may contain the other.
+        self._tokens = sorted(filter(None, tokens), key=len, reverse=True)
         self._follower = follower
         # Each status has its own bound, so that a flood of one kind hides no other.
         self._troubles: dict[tuple[bool, int], Troubles] = {}
@@ -100,7 +102,9 @@ class Refusals:
         return self._troubles[is_read, status]
 
     def _without_token(self, text: str) -> str:
-        return text if self._token is None else text.replace(self._token, HIDDEN)
+        for token in self._tokens:
+            text = text.replace(token, HIDDEN)
+        return text
 
 
 def _is_ordinary(request: web.Request, status: int, *, is_read: bool) -> bool:
@@ -118,7 +122,7 @@ def _discreet_message(request: web.Request, error: DiscoError, *, is_read: bool)
     """Return the message of an error without the values that may be secrets."""
     if error.kind == "host":
         return _HOST_REFUSED
-    if error.kind in {"token", "origin"}:
+    if error.kind in {"token", "origin", "read-only"}:
         return error.message  # it quotes nothing
     if isinstance(error, InvalidRequest) and error.kind == InvalidRequest.default_kind:
         if error.field == "query":

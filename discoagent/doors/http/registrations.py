@@ -21,6 +21,7 @@ from aiohttp import web
 from discoagent.client import calls
 from discoagent.consul.names import VIA
 from discoagent.doors.follower import Follower
+from discoagent.doors.http.access import has_read_token, read_token_refusal
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.endpoints import parse_ip
 from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, NoInstance, Refused
@@ -62,6 +63,8 @@ class Registrar:
             raise Refused(
                 "discoagent-http is read-only: `write` is false in [http]", kind="read-only"
             )
+        if has_read_token():  # `Access` goes by the method, and a GET might come here
+            raise read_token_refusal()
         if _is_a_check(request):
             raise Refused("the request of a health check may not change anything", kind="owner")
         user = _user_of(request)
@@ -294,8 +297,11 @@ def sees_output(request: web.BaseRequest, instance: Instance | None) -> bool:
 
 
 def asker_of(request: web.BaseRequest) -> str | None:
-    """Return the user who reads, as `meta.via` has it; None if it is unknown, as for a check."""
-    return None if _is_a_check(request) else _user_of(request)
+    """Return the user who reads, as `meta.via` has it; None if it is unknown.
+
+    A check is nobody, and so is the read token: from another host it would pass for `http/token`.
+    """
+    return None if _is_a_check(request) or has_read_token() else _user_of(request)
 
 
 def _is_a_check(request: web.BaseRequest) -> bool:

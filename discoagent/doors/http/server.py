@@ -5,7 +5,7 @@ import logging
 import socket
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 
 from aiohttp import web
@@ -14,7 +14,7 @@ from discoagent import endpoints
 from discoagent.config.settings import HttpSettings
 from discoagent.doors import page
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.access import OPEN, Access, exposed_token, read_token
+from discoagent.doors.http.access import OPEN, Access
 from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
 from discoagent.doors.http.api import Api
 from discoagent.doors.http.body import BODY_BYTES_MAX
@@ -27,9 +27,10 @@ from discoagent.doors.http.metrics import Metrics
 from discoagent.doors.http.presence import PresenceRoutes
 from discoagent.doors.http.refusals import Refusals
 from discoagent.doors.http.registrations import Registrar
+from discoagent.doors.http.secret_files import Tokens, exposed, load_tokens
 from discoagent.doors.http.streams import WATCH, EventStreams, is_event_source, reconnect_later
 from discoagent.doors.http.targets import TargetDiscovery
-from discoagent.doors.program import connections_max
+from discoagent.doors.program import ListenError, connections_max
 from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
 from discoagent.system.troubles import Troubles
@@ -43,19 +44,34 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 LEAD_TO_PAGE = ("/", "/ui/")
+LOADED_ON_DEMAND = ("discoagent.doors.http.certificate",)  # by `check_start`; it needs `ssl`
+
+_log = logging.getLogger("discoagent")
 
 
 def check_start(settings: HttpSettings) -> list[str]:
     """Raise DiscoError if `serve` would refuse its files; else return warnings."""
-    read_token(settings.token_file)
-    return exposed_token(settings.token_file)
+    load_tokens(settings)
+    warnings = exposed(settings.token_file, "http.token_file")
+    warnings += exposed(settings.read_token_file, "http.read_token_file")
+    if settings.tls_listen:
+        from discoagent.doors.http.certificate import Certificate
+
+        warnings += Certificate(settings.tls_cert_file, settings.tls_key_file).warnings()
+    elif settings.read_token_file and not settings.token_file:
+        warnings.append(
+            "http.read_token_file protects nothing, because no listener asks for a token; set "
+            "http.tls_listen or http.token_file"
+        )
+    return warnings
 
 
 @asynccontextmanager
 async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str]:
     """Answer HTTP requests from a follower until the block ends; the value is the address."""
-    access = Access(_token(settings), settings.hosts, lambda: follower.node)
-    refusals = Refusals(access.token, follower)
+    tokens = _checked_tokens(settings)
+    access = Access(tokens, settings.hosts, lambda: follower.node)
+    refusals = Refusals(tokens, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
     remotes = Remotes(follower)
     streams = EventStreams(follower, refusals)
@@ -85,23 +101,64 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     await runner.setup()
     try:
         assert runner.server is not None
-        listener = await _listen(connections.accepting(runner.server), settings.listen)
-        host, port = listener.sockets[0].getsockname()[:2]
-        ending = asyncio.create_task(consul.writes.end_critical())
-        try:
-            yield str(endpoints.Endpoint(host, port))
-        finally:
-            ending.cancel()
-            listener.close()
+        async with _listening(settings, runner.server, connections) as address:
+            ending = asyncio.create_task(consul.writes.end_critical())
+            try:
+                yield address
+            finally:
+                ending.cancel()
     finally:
         await runner.cleanup()
         await remotes.close()
 
 
-def _token(settings: HttpSettings) -> str | None:
-    for warning in exposed_token(settings.token_file):
-        logging.getLogger("discoagent").warning("%s", warning)
-    return read_token(settings.token_file)
+def _checked_tokens(settings: HttpSettings) -> Tokens:
+    """Check all files and log the warnings; return the tokens."""
+    for warning in check_start(settings):
+        _log.warning("%s", warning)
+    return load_tokens(settings)
+
+
+@asynccontextmanager
+async def _listening(
+    settings: HttpSettings, server: web.Server, connections: Connections
+) -> AsyncIterator[str]:
+    """Accept connections until the block ends; the value is the address of the plain listener."""
+    accept = connections.accepting(server)
+    with closing(await _listen(accept, settings.listen)) as listener:
+        async with _serving_tls(settings, accept, connections):
+            yield _address(listener)
+
+
+@asynccontextmanager
+async def _serving_tls(
+    settings: HttpSettings, accept: Callable[[], asyncio.Protocol], connections: Connections
+) -> AsyncIterator[None]:
+    """Run the second listener until the block ends, if there is one."""
+    if not settings.tls_listen:
+        yield
+        return
+    from discoagent.doors.http.certificate import Certificate
+    from discoagent.doors.http.tls_listener import TlsListener
+
+    certificate = Certificate(settings.tls_cert_file, settings.tls_key_file)
+    tls = TlsListener(certificate, accept, connections)
+    try:
+        listener = await _listen(tls.accept, settings.tls_listen)
+    except OSError as error:
+        raise ListenError(error.errno, error.strerror, settings.tls_listen) from error
+    _log.info("serving TLS on %s", _address(listener))
+    renewing = asyncio.create_task(certificate.follow())
+    try:
+        yield
+    finally:
+        renewing.cancel()
+        listener.close()
+        tls.close()
+
+
+def _address(listener: asyncio.Server) -> str:
+    return str(endpoints.Endpoint(*listener.sockets[0].getsockname()[:2]))
 
 
 async def _listen(accept: Callable[[], asyncio.BaseProtocol], listen: str) -> asyncio.Server:

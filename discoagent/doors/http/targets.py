@@ -8,6 +8,7 @@ from discoagent import endpoints
 from discoagent.api.rules import refuse
 from discoagent.client.prometheus import target
 from discoagent.doors.follower import Follower
+from discoagent.doors.http.access import ENVOY_PATH
 from discoagent.doors.http.answers import (
     InstanceTexts,
     Query,
@@ -36,7 +37,7 @@ class TargetDiscovery:
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""
         yield web.get("/v1/sd/prometheus", self.prometheus)
-        yield web.post("/v3/discovery:endpoints", self.envoy)
+        yield web.post(ENVOY_PATH, self.envoy)
 
     async def prometheus(self, request: web.Request) -> web.Response:
         """Return the instances as scrape targets."""

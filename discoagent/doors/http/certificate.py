@@ -1,0 +1,102 @@
+"""The certificate of the TLS listener, which follows its files without a signal."""
+
+import asyncio
+import logging
+import re
+import ssl
+
+from discoagent.doors.http.secret_files import exposed, read_secret
+from discoagent.errors import InvalidRequest
+from discoagent.system.troubles import UNTIL_ENDED, Troubles
+
+RENEWAL_SECONDS = 1.0  # between two looks at the files
+CERT_FIELD, KEY_FIELD = "http.tls_cert_file", "http.tls_key_file"
+
+_ENCRYPTED = re.compile(r"BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED")
+# OpenSSL gives the second reason for a key of another algorithm than the certificate's.
+_MISMATCHES = ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED", "KEY_TYPE_MISMATCH")
+_DAMAGES = (None, "PEM_LIB", "BAD_END_LINE", "BAD_BASE64_DECODE")
+
+_log = logging.getLogger("discoagent")
+
+
+class Certificate:
+    """A certificate with its key. `context` has the last pair that was usable."""
+
+    def __init__(self, cert_file: str, key_file: str) -> None:
+        """Raises InvalidRequest if the files cannot be used."""
+        self._cert_file, self._key_file = cert_file, key_file
+        self._texts = self._read()
+        self.context = self._load(*self._texts)
+        self._failure = ""
+        self._unusable = Troubles("tls", lasts=UNTIL_ENDED, repeats=0)
+
+    def warnings(self) -> list[str]:
+        """Return a warning if other users of this host may read the key."""
+        found = exposed(self._key_file, KEY_FIELD)
+        if self._cert_file != self._key_file and "PRIVATE KEY-----" in self._texts[0]:
+            found += exposed(self._cert_file, CERT_FIELD)
+        return found
+
+    async def follow(self) -> None:
+        """Apply each change of the files, until this is cancelled."""
+        while True:
+            await asyncio.sleep(RENEWAL_SECONDS)
+            self.renew()
+
+    def renew(self) -> None:
+        """Load the files if they have changed. If they cannot be used, keep the old pair."""
+        try:
+            texts = self._read()
+            if texts != self._texts:
+                # A new context, because a failed load would leave the old one without its key.
+                self.context, self._texts = self._load(*texts), texts
+                _log.info("serving the new certificate in %s", self._cert_file)
+                for warning in self.warnings():
+                    _log.warning("%s", warning)
+        except InvalidRequest as error:
+            if error.message != self._failure:
+                self._failure = error.message
+                cause, _, remedy = error.message.partition("; ")
+                self._unusable.report(None, f"the old certificate stays in use: {cause}", remedy)
+        else:
+            self._failure = ""
+            self._unusable.end(None)
+
+    def _read(self) -> tuple[str, str]:
+        return (
+            read_secret(self._cert_file, CERT_FIELD, "replace"),
+            read_secret(self._key_file, KEY_FIELD, "replace"),
+        )
+
+    def _load(self, cert: str, key: str) -> ssl.SSLContext:
+        """Return a context with the files. Their texts only serve to explain a failure."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.options |= ssl.OP_NO_RENEGOTIATION
+        context.set_alpn_protocols(["http/1.1"])
+        try:
+            # Without a password, OpenSSL would ask for one at the terminal.
+            context.load_cert_chain(self._cert_file, self._key_file, password="")
+        except OSError as error:
+            files = f"{CERT_FIELD} {self._cert_file} and {KEY_FIELD} {self._key_file}"
+            raise InvalidRequest(
+                f"{files} cannot be used: {_cause(cert, key, error)}", field=CERT_FIELD
+            ) from None
+        return context
+
+
+def _cause(cert: str, key: str, error: OSError) -> str:
+    """Return why a pair cannot be loaded, and the remedy. OpenSSL mostly says only "PEM lib"."""
+    reason = getattr(error, "reason", None)
+    if "BEGIN CERTIFICATE" not in cert:
+        return "the first has no certificate; write one into it, in PEM format"
+    if "PRIVATE KEY-----" not in key:
+        return "the second has no private key; write one into it, in PEM format"
+    if _ENCRYPTED.search(key):
+        return "the key is encrypted; remove its passphrase with `openssl pkey`"
+    if reason in _MISMATCHES:
+        return "the key does not belong to the certificate; install both files of the same pair"
+    if reason not in _DAMAGES:
+        return f"OpenSSL reports {reason}; `openssl x509 -text` shows the certificate"
+    return "one of them is incomplete or damaged; install both again"
