@@ -25,7 +25,7 @@ KINDS = {
     "intro": ("start", "concepts", "glossary"),
     "guide": (
         *("services", "checks", "python", "presence", "integrations", "containers", "consul"),
-        *("operating", "security", "production", "runbooks", "datacenters"),
+        *("operating", "security", "production", "monitoring", "runbooks", "datacenters"),
     ),
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),

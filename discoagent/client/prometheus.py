@@ -5,10 +5,13 @@
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, get_args
+from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from discoagent.model.datacenter import Datacenter, DatacenterState
 from discoagent.model.instance import NO_META, Instance, Json, JsonView, Member
+
+if TYPE_CHECKING:
+    from discoagent.model.results import ServiceSummary
 
 TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 PREFIX = "__meta_discoagent_"
@@ -75,6 +78,32 @@ def families(status: JsonView, datacenters: Sequence[Datacenter] = ()) -> Iterat
     if datacenters:
         yield from of_datacenters(datacenters)
     yield from _counters(status["counters"])
+
+
+def of_cluster(
+    services: "Sequence[ServiceSummary]", members: Iterable[Member], expected: Iterable[str] = ()
+) -> Iterator[Family]:
+    """Yield the metrics of services and nodes; an `expected` service has a sample in any case."""
+    usable = dict.fromkeys(expected, 0) | {it["service"]: it["usable"] for it in services}
+    yield _gauge(
+        "service_usable_instances",
+        "Usable instances of a service in the whole cluster.",
+        [({"service": name}, number) for name, number in usable.items()],
+    )
+    yield _gauge(
+        "service_instances",
+        "Instances of a service in the whole cluster, by their state.",
+        [
+            ({"service": it["service"], "state": state}, number)
+            for it in services
+            for state, number in it["states"].items()
+        ],
+    )
+    yield _gauge(
+        "node_up",
+        "0 if this agent sees a node as down, else 1.",
+        [({"node": it.node}, int(it.state != "down")) for it in members if it.state != "left"],
+    )
 
 
 def of_datacenters(found: Sequence[Datacenter]) -> Iterator[Family]:

@@ -29,6 +29,7 @@ from tests.benchmarks import (
     propagation,
     reading,
     scale,
+    scrape,
     soak,
     traffic,
     wan_port,
@@ -102,6 +103,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
             "file descriptors",
             "would set it down",
         ],
+    ),
+    "scrape": (
+        partial(scrape.main, services=3, each=2, rounds=1, samples=2),
+        ["all instances passing", "the size of its answer", "all instances maint"],
     ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),

@@ -115,10 +115,11 @@ def test_victoria_metrics_with_consul_sd(host: Host, tmp_path: Path) -> None:
         scraped_as_they_come_and_go(host, "collected", port, "all")
 
 
-def test_metrics_are_what_prometheus_expects(host: Host) -> None:
+@pytest.mark.parametrize("path", ["/metrics", "/metrics/cluster?expect=web"])
+def test_metrics_are_what_prometheus_expects(host: Host, path: str) -> None:
     """`promtool` has no complaint about them."""
     promtool = program("promtool", "prometheus")
-    text = host.door.ask("/metrics").body
+    text = host.door.ask(path).body
     checked = subprocess.run(
         [promtool, "check", "metrics"], input=text, capture_output=True, timeout=30, check=False
     )

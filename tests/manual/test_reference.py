@@ -317,6 +317,7 @@ def test_metrics(offered):
     (parts,) = re.findall(r"counters={(.*?)}", "".join(sources("agent").values()), re.DOTALL)
     counters = [f"discoagent_{it}_total" for it in re.findall(r'"(\w+)":', parts)]
     typed += [it.name for it in prometheus.of_datacenters([])]  # only beside a gateway
+    typed += [it.name for it in prometheus.of_cluster([], [])]
 
     assert explained(section("reference", "Metrics")) == {*typed, *counters}
 

@@ -16,6 +16,6 @@ consul         the part of Consul's API that its clients use
 registrations  registers, changes and deregisters instances for the users that send requests
 socket_owner   the user of a connection
 answers        what all routes share: query, JSON, errors
-metrics        the metrics of the agent and of the door
+metrics        the metrics of the agent and of the door; `cluster_metrics` has the cluster's
 targets        targets for Prometheus, endpoints for Envoy
 """

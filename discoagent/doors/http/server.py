@@ -18,6 +18,7 @@ from discoagent.doors.http.access import OPEN, Access
 from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
 from discoagent.doors.http.api import Api
 from discoagent.doors.http.body import BODY_BYTES_MAX
+from discoagent.doors.http.cluster_metrics import ClusterMetrics
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul.missing import refusal
 from discoagent.doors.http.consul.routes import Consul
@@ -83,7 +84,14 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     consul = Consul(follower, registrar, remotes, refusals)
     api = Api(follower, registrar, remotes)
     presence = PresenceRoutes(follower, registrar, remotes.disco)
-    for part in (api, streams, presence, TargetDiscovery(follower), metrics):
+    for part in (
+        api,
+        streams,
+        presence,
+        TargetDiscovery(follower),
+        metrics,
+        ClusterMetrics(follower),
+    ):
         app.add_routes(guarded(follower, part.routes()))
     app.add_routes(consul.routes())
     app.add_routes([web.get("/ui", _page), *(web.get(it, _redirect) for it in LEAD_TO_PAGE)])

@@ -300,3 +300,9 @@ def test_py_consul(east):
         assert (int(after) > int(index), found) == (True, [])
         with pytest.raises(consul.ConsulException, match="No path to datacenter"):
             client.health.service("queue", dc="north")
+
+
+def test_the_metrics_of_the_cluster_have_the_datacenters(east):
+    reachable = b'discoagent_datacenter_state{datacenter="west",state="reachable"} 1\n'
+
+    wait_until(lambda: reachable in east.http.ask("/metrics/cluster").body)
