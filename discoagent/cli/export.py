@@ -138,13 +138,15 @@ def dashboard(options: GlobalOptions, out: str) -> int:
 
 def _data(disco: "Disco") -> Json:
     """Return what the page needs."""
-    members = disco.members()
+    status, members = disco.status(), disco.members()
+    datacenters = disco.datacenters() if status.get("gateways") else []
     why = {}
     for member in sorted(members, key=lambda it: it.state == "alive")[:NODES_MAX]:
         with suppress(NoInstance):  # forgotten since
             why[member.node] = disco.why(member.node)
     return {
-        "status": disco.status(),
+        "status": status,
+        "datacenters": [it.to_json() for it in datacenters],
         "members": [it.to_json() for it in members],
         "why": why,
         "history": [it.to_json() for it in _recent(disco)],

@@ -33,8 +33,8 @@ def live() -> HtmlPage:
 def saved(data: Mapping[str, Any]) -> str:
     """Return the page with its data, which needs no connection.
 
-    `data` has `at`, the time in RFC 3339, and `status`, `members`, `instances`, `history` and `why`
-    as `discoctl -o json` prints them; `why` by node.
+    `data` has `at`, the time in RFC 3339, and `status`, `members`, `datacenters`, `instances`,
+    `history` and `why` as `discoctl -o json` prints them; `why` by node.
     """
     text = json.dumps(data, ensure_ascii=False, separators=(",", ":")).replace("<", "\\u003c")
     before, tag, after = _page(connect="'none'").html.partition(_DATA)

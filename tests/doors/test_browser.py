@@ -3,7 +3,7 @@
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from discoagent import Check
+from discoagent import Check, Disco
 from discoagent.doors import page as pages
+from discoagent.model.datacenter import Datacenter
 from tests.agent.harness import scratch_directory
+from tests.agent.sites import Sites
 from tests.doors.door import Host, HttpDoor
 from tests.processes import DEADLINE, clean_environment
 
@@ -218,7 +220,7 @@ def instance(host: Host, service: str, state: str = "passing") -> dict[str, Any]
     return {**host.disco.get(registered.name).to_json(), "state": state, "updated_at": ago(500)}
 
 
-def saved(host: Host, file: Path) -> str:
+def saved(host: Host, file: Path, datacenters: Sequence[Datacenter] = (), **other: Any) -> str:
     """Save a page with a past: `gone` failed two minutes ago, `sick` got critical a minute ago."""
     gone, sick, well = (instance(host, it) for it in ("gone", "sick", "well"))
     event = {"actor": None, "token": None, "node": None, "instance": None, "before": None}
@@ -235,6 +237,8 @@ def saved(host: Host, file: Path) -> str:
             | {"at": ago(60), "seen_at": ago(60)},
         ],
         "why": {},
+        "datacenters": [it.to_json() for it in datacenters],
+        **other,
     }
     file.write_text(pages.saved(data), encoding="utf-8")
     return file.as_uri()
@@ -279,3 +283,68 @@ def test_accessibility(host: Host, browser: "Browser", tmp_path: Path, scheme: s
             found = axe.Axe().run(page)
             assert not found.violations_count, found.generate_report()
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_a_cut_wan_takes_the_headline(browser: "Browser", tmp_path: Path) -> None:
+    """The live page follows each state of the other datacenter, and a saved page keeps it."""
+    with (
+        Sites("east", "west", agents=(), remote={"stale_after": "3s"}) as sites,
+        HttpDoor(sites["east"]["g1"].socket) as door,
+        Disco(sites["east"]["g1"].socket, timeout=DEADLINE) as disco,
+        opened(browser, f"http://127.0.0.1:{door.port}/ui") as page,
+    ):
+        headline, figure = page.locator("#headline"), datacenters_figure(page)
+        disco.register("web", port=80, static=True)
+        expect(headline).to_have_text("All is well")
+        expect(figure).to_have_text("2")
+
+        sites.cut()
+        expect(headline).to_have_text("west is stale")
+        expect(figure).to_have_text("1/2")
+        sites.configure("east", "g1", "remote", hide_after="4s")
+        expect(headline).to_have_text("west is unreachable")
+
+        file = tmp_path / "cluster.html"
+        argv = [sys.executable, "-m", "discoagent.cli", "dashboard", "--out", str(file)]
+        environ = {**clean_environment(), "DISCO_SOCKET": sites["east"]["g1"].socket}
+        subprocess.run(argv, env=environ, check=True, timeout=DEADLINE)
+        sites.heal()
+        expect(headline).to_have_text("All is well")
+        page.goto(file.as_uri())
+        expect(headline).to_have_text("west is unreachable")
+
+
+def datacenters_figure(page: "Page") -> "Locator":
+    """Return the number above the word "Datacenters"."""
+    return page.locator("#figures div", has_text="Datacenters").locator("dd")
+
+
+def test_the_verdict_with_datacenters(host: Host, browser: "Browser", tmp_path: Path) -> None:
+    """Services come first, names and errors stay text, and the past claims nothing about them."""
+    own = Datacenter("east", "local", gateways=1)
+    others = [
+        Datacenter("north", "stale", heard_ms=9_000),
+        Datacenter("west", "unreachable", heard_ms=120_000, error=MARKUP),
+    ]
+    size = {"width": 390, "height": 800}
+    address = saved(host, tmp_path / "sick.html", datacenters=[own, *others])
+    with opened(browser, address, viewport=size) as page:
+        headline, deck = page.locator("#headline"), page.locator("#deck")
+        expect(headline).to_have_text("gone and sick are down")
+        expect(deck).to_contain_text("west is unreachable. north is stale.")
+        expect(datacenters_figure(page)).to_have_text("1/3")
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        page.get_by_label("Moment to look at").fill("400")
+        expect(headline).to_have_text("All services are up")
+        expect(datacenters_figure(page)).to_have_count(0)
+
+        calm = {"history": [], "instances": [instance(host, "well")]}
+        page.goto(saved(host, tmp_path / "calm.html", datacenters=[own, *others], **calm))
+        expect(headline).to_have_text("west is unreachable")
+        expect(deck).to_contain_text("The last answer from west was 2 min ago")
+        expect(deck).to_contain_text(f"{MARKUP}. north is stale.")
+        assert page.locator("img").count() == 0
+
+        alone = [own._replace(gateways=0)]
+        page.goto(saved(host, tmp_path / "alone.html", datacenters=alone, **calm))
+        expect(headline).to_have_text("No gateway answers")
