@@ -31,6 +31,7 @@ from tests.benchmarks import (
     scale,
     scrape,
     soak,
+    tls,
     traffic,
     wan_port,
 )
@@ -109,6 +110,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["all instances passing", "the size of its answer", "all instances maint"],
     ),
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
+    "tls": (partial(tls.main, connections=3), ["a renewal", "silent before", "silent after"]),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
     "soak": (
         partial(soak.main, minutes=0.05, seed=1),

@@ -17,6 +17,7 @@ from discoagent.model.datacenter import Datacenter
 from tests.agent.harness import scratch_directory
 from tests.agent.sites import Sites
 from tests.doors.door import Host, HttpDoor
+from tests.doors.tls_door import READ_TOKEN, TlsDoor
 from tests.processes import DEADLINE, clean_environment
 
 if TYPE_CHECKING:  # loaded when used: the tests without the mark run without it
@@ -184,6 +185,20 @@ def test_the_token_is_asked_for(host: Host, browser: "Browser", tmp_path: Path) 
         page.locator("#services .row", has_text="guarded").wait_for()
         page.reload()
         page.locator("#services .row", has_text="guarded").wait_for()
+        context.close()
+
+
+def test_the_page_over_tls(host: Host, browser: "Browser", tmp_path: Path) -> None:
+    """The read token is enough, also for the events."""
+    with TlsDoor(host.agent.socket, tmp_path) as door:
+        context = browser.new_context(ignore_https_errors=True)
+        page = context.new_page()
+        page.goto(f"https://127.0.0.1:{door.tls_port}/ui")
+        page.get_by_label("Token").fill(READ_TOKEN)
+        page.keyboard.press("Enter")
+        expect(page.locator("#link")).to_have_text("Live")
+        host.disco.register("encrypted", port=80, static=True)
+        page.locator("#services .row", has_text="encrypted").wait_for()
         context.close()
 
 

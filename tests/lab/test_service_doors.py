@@ -6,9 +6,13 @@ from typing import Any
 
 import pytest
 
+from tests.agent.health.servers import SHOP
+from tests.doors import tls_door
 from tests.doors.containers import mock_engine
-from tests.lab.installed import Installed, installed, python
+from tests.lab.documented import block
+from tests.lab.installed import BIN, Installed, installed, python
 from tests.lab.waiting import until
+from tests.manual.documents import MANUAL
 
 pytestmark = pytest.mark.lab
 
@@ -19,6 +23,12 @@ TREE = {
     "/etc/discoagent/render/web.j2": "{% for it in service('web') %}{{ it.id }} {% endfor %}",
     "/etc/discoagent/render/web.env": "OUT=/run/web\nEXEC=cp /run/web /run/copy && touch /run/ok\n",
 }
+WITH_TOKEN = f"""
+cd /etc/discoagent
+echo secret > token; chown discoagent-door token; chmod 400 token
+echo 'token_file = "token"' >> agent.d/tls.toml
+systemctl restart {HTTP}
+"""
 
 
 def asked(host: Installed, user: str, *words: str) -> Any:
@@ -44,6 +54,40 @@ def test_http() -> None:
         host.check("systemctl", "start", "discoagent")
         assert host.property("MainPID", HTTP) == pid
         assert asked(host, "app", "-X", "DELETE", f"{URL}/web/one")["id"] == "one"
+
+
+def test_https() -> None:
+    """The manual's commands set it up. In the sandbox it knows its users, and renews its files."""
+    tree = {
+        "/srv/fullchain.pem": tls_door.block(tls_door.LOCALHOST, "CERTIFICATE"),
+        "/srv/privkey.pem": tls_door.block(tls_door.LOCALHOST, "PRIVATE KEY"),
+        "/srv/next.pem": SHOP.read_text(encoding="ascii"),
+    }
+    commands = block(MANUAL / "integrations.md", "Over HTTPS, from other hosts")
+    check, url = f"{BIN}/discoagent-http", "https://localhost:8501/v1/instances"
+    with installed(tree=tree) as host:
+        host.check("sh", "-ec", f"cd /srv; PATH={BIN}:$PATH; {commands}")
+        read = host.check("cat", "/etc/discoagent/read.token").strip()
+        reading = ["--cacert", "/srv/fullchain.pem", "--oauth2-bearer", read]
+        assert asked(host, "app", *reading, url) == []
+        assert asked(host, "app", *reading, "-X", "DELETE", f"{url}/a/b")["error"]["code"] == 4
+
+        host.check("sh", "-ec", WITH_TOKEN)
+        writing = ["--cacert", "/srv/fullchain.pem", "--oauth2-bearer", "secret", f"{url}/web/one"]
+        made = asked(host, "app", *writing, "-X", "PUT", "-d", '{"ttl": "60s"}')
+        assert made["meta"] == {"via": f"http/{int(host.check('id', '-u', 'app'))}"}
+        assert asked(host, "nobody", *writing, "-X", "DELETE")["error"]["kind"] == "owner"
+
+        for name in ("http.pem", "http.key"):  # as root, so the door cannot read them
+            host.check("install", "-m", "400", "/srv/next.pem", f"/etc/discoagent/{name}")
+        remedy = "chown discoagent-door /etc/discoagent/http.pem"
+        checked = host.run(check, "--check-config")
+        assert (checked.returncode, remedy in checked.stderr) == (2, True), checked.stderr
+        until(lambda: "the old certificate stays" in host.ctl("doctor").stdout, "the warning")
+        assert len(asked(host, "app", *reading, url)) == 1
+
+        host.check("sh", "-c", "chown discoagent-door /etc/discoagent/http.*")
+        until(lambda: "shop.example" in host.run("curl", "-skv", url).stderr, "the renewal")
 
 
 def addresses(host: Installed, name: str) -> set[str]:
