@@ -278,7 +278,11 @@ PACKED_PASSING = b"\x9a\xa7passing"  # the first bytes of a passing body with te
 
 def packed_state(body: bytes) -> str:
     """Return the state from a packed body; for most bodies without unpacking them."""
-    return "passing" if body.startswith(PACKED_PASSING) else str(msgpack.unpackb(body)[0])
+    if body.startswith(PACKED_PASSING):
+        return "passing"
+    if body[0] & 0xF0 == 0x90 and body[1] & 0xE0 == 0xA0:  # msgpack's short array and short string
+        return body[2 : 2 + (body[1] & 0x1F)].decode()
+    return str(msgpack.unpackb(body)[0])
 
 
 def packed_contact(body: bytes) -> tuple[str, str, int | None, list[str], Json, Json | None]:
