@@ -9,7 +9,6 @@ extra is missing) and 4 (permission).
 import asyncio
 import logging
 import os
-import sys
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -19,6 +18,7 @@ from typing import NamedTuple
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.api.socket_path import daemon_path
 from discoagent.config.settings import DOORS
+from discoagent.system.interpreter import module_command
 from discoagent.system.troubles import Troubles
 
 _log = logging.getLogger("discoagent")
@@ -61,7 +61,7 @@ class DoorStart(NamedTuple):
 
     def arguments(self, table: str, socket: str | None) -> list[str]:
         """Return the command line of a door."""
-        argv = [sys.executable, "-m", f"discoagent.doors.{table}", "--listen", self.wanted[table]]
+        argv = [*module_command(f"discoagent.doors.{table}"), "--listen", self.wanted[table]]
         argv += [] if socket is None else ["--socket", socket]
         return argv if self.config_file is None else [*argv, "--config", str(self.config_file)]
 

@@ -32,6 +32,7 @@ from discoagent.cli.dev_sites import Sites
 from discoagent.cli.output import info
 from discoagent.client import Spec
 from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired
+from discoagent.system.interpreter import module_command
 from discoagent.testing.scratch import Scratch
 
 START_SECONDS = 30.0  # far more than a start takes
@@ -95,7 +96,7 @@ class DevAgent:
     def start(self, cluster: str, seed: str | None, signals: Signals, *flags: str) -> None:
         """Start the process; `seed` is the address of another agent."""
         self.config.touch()
-        argv = [sys.executable, "-m", "discoagent.agent", "--config", str(self.config)]
+        argv = [*module_command("discoagent.agent"), "--config", str(self.config)]
         argv += ["--node", self.node, "--cluster", cluster, "--bind", "127.0.0.1:0"]
         argv += ["--state-dir", str(self.state)]
         argv += ["--socket", self.socket, *(["--join", seed] if seed else []), *flags]

@@ -1,7 +1,6 @@
 """The tools beside the agent: `sim completion version`."""
 
 import subprocess
-import sys
 from collections.abc import Callable
 
 import click
@@ -16,6 +15,7 @@ from discoagent.cli.command import (
     whole_number,
 )
 from discoagent.errors import DiscoError
+from discoagent.system.interpreter import module_command
 
 SHARE = real_number(1)
 RATE = real_number(10**9)
@@ -97,7 +97,7 @@ def sim(
     faults, unless --nodes or an option listed below it is given: then only those faults happen.
     """
     printer = options.printer()
-    words = [sys.executable, "-m", "discoagent.sim"]
+    words = module_command("discoagent.sim")
     if datacenters is not None:
         if given := [name for name, value in profile.items() if value is not None]:
             raise click.UsageError(f"--datacenters draws its own faults: leave out --{given[0]}")
