@@ -28,6 +28,7 @@ from discoagent.core.entry import MemberRecord
 from discoagent.core.replica import Replica
 from discoagent.errors import Refused
 from discoagent.system import file_rights, unit_checks
+from discoagent.system.interpreter import module_command
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
 
@@ -141,13 +142,13 @@ async def _register_services(loaded: Config) -> ReloadOutcome:
 
 
 def _check_installed_doors(config_file: Path | None, verdict: Verdict) -> None:
-    """Let each door that has a unit check itself."""
+    """Let each door whose unit is in use check itself."""
     flags = ["--check-config", *(["--config", str(config_file)] if config_file else [])]
     commands = {}
     for table in DOORS:
-        if Unit(name := f"{AGENT}-{table}").installed:
+        if Unit(name := f"{AGENT}-{table}").is_in_use:
             beside = Path(sys.argv[0]).resolve().with_name(name)
-            module = [sys.executable, "-m", f"discoagent.doors.{table}"]
+            module = module_command(f"discoagent.doors.{table}")
             commands[name] = [*([str(beside)] if beside.exists() else module), *flags]
     with ThreadPoolExecutor() as threads:
         for name, done in zip(commands, threads.map(run_check, commands.values()), strict=True):
@@ -160,7 +161,7 @@ def _check_next_boot(unit: Unit, verdict: Verdict) -> None:
     has_keys = any(any(CONFIG_DIRECTORY.glob(name)) for name in file_rights.KEY_NAMES)
     if has_keys and owner not in (None, unit.user):
         verdict.fail(
-            f"{file_rights.TMPFILES} gives the keys to the user {owner} at each boot, but the "
-            f"agent runs as {unit.user}; run `discoctl install-units`",
+            f"{file_rights.tmpfiles_in_force()} gives the keys to the user {owner} at each boot, "
+            f"but the agent runs as {unit.user}; run `discoctl install-units`",
             Refused.code,
         )

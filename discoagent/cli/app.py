@@ -80,7 +80,7 @@ GROUPS: dict[str, dict[str, str]] = {
         "keygen": "keys:keygen",
         "keys": "keys:keys",
         "render": "render:render",
-        "init": "units:init",
+        "init": "init:init",
         "install-units": "units:install_units",
         "uninstall-units": "units:uninstall_units",
     },

@@ -96,7 +96,7 @@ def read(page: str) -> str:
 
         return schema.page()
     if page == CONFIGURATION:
-        from discoagent.cli.units import configuration
+        from discoagent.cli.init import configuration
 
         return f"# Every setting of the agent and the doors\n\n```toml\n{configuration()}```\n"
     return (files("discoagent") / "manual" / f"{page}.md").read_text(encoding="utf-8")

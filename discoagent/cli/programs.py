@@ -17,7 +17,13 @@ from discoagent.system.unit_files import AGENT, HIDDEN
 
 LIBRARIES = ("discoagent", "click", "msgpack", "zmq", "aiohttp", "dns")
 MOVE = "install the package into /opt/discoagent, with a Python outside the home directories"
+PACKAGE_PREFIX = "/usr/lib/discoagent"  # the virtual environment of the Debian package
 SPECIAL = re.compile(r"""[\s"'`\\$%;&|<>()*?]""")  # in ExecStart=, or to the shell that it runs
+
+
+def is_packaged() -> bool:
+    """Return whether this program is that of the Debian package."""
+    return sys.prefix == PACKAGE_PREFIX
 
 
 def directory() -> Path:

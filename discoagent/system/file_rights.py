@@ -22,6 +22,7 @@ from discoagent.system.text_files import TextFileError
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, HIDDEN, Unit
 
 TMPFILES = Path("/etc/tmpfiles.d/discoagent.conf")
+PACKAGED_TMPFILES = Path("/usr/lib/tmpfiles.d", TMPFILES.name)
 KEY_NAMES = ("cluster.key", "wan*.key")  # in CONFIG_DIRECTORY; `systemd-tmpfiles` sets their rights
 _KEY_RIGHTS = re.compile(r"(?m)^(z /etc/discoagent/\S+[.]key) (\d+) (\S+)")
 
@@ -35,10 +36,15 @@ def tmpfiles_for(text: str, user: str | None) -> str:
     return _KEY_RIGHTS.sub(lambda it: f"{it[1]} {rights}", text)
 
 
+def tmpfiles_in_force() -> Path:
+    """Return the file of our rules: one in /etc hides that of the Debian package."""
+    return TMPFILES if os.path.lexists(TMPFILES) else PACKAGED_TMPFILES
+
+
 def owner_at_boot() -> str | None:
     """Return the user to whom alone `systemd-tmpfiles` gives the keys, if there is one."""
     with suppress(OSError):
-        rule = _KEY_RIGHTS.search(TMPFILES.read_text(encoding="utf-8", errors="replace"))
+        rule = _KEY_RIGHTS.search(tmpfiles_in_force().read_text(encoding="utf-8", errors="replace"))
         if rule and rule[2] == "0400":
             return rule[3]
     return None

@@ -16,15 +16,16 @@ AGENT = "discoagent"  # the unit, its default user, and the group that may use t
 CONFIG_DIRECTORY = Path("/etc/discoagent")
 BOOTED = Path("/run/systemd/system")  # exists where systemd runs: sd_booted(3)
 HIDDEN = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108 - from the units
+OWN_UNITS, PACKAGED_UNITS = "etc/systemd/system", "usr/lib/systemd/system"  # below the root
 
 # In the order of precedence: systemd.unit(5).
 _DIRECTORIES = (
     "etc/systemd/system.control",
     "run/systemd/system.control",
-    "etc/systemd/system",
+    OWN_UNITS,
     "run/systemd/system",
     "usr/local/lib/systemd/system",
-    "usr/lib/systemd/system",
+    PACKAGED_UNITS,
     "lib/systemd/system",
 )
 
@@ -35,10 +36,12 @@ class Unit:
     def __init__(self, name: str, root: Path = Path("/"), text: str | None = None) -> None:
         """Read the unit below `root`. `text` stands for a unit file that is yet to be written."""
         self.name = name
+        self._root = root
         places = [root / directory for directory in _DIRECTORIES]
+        files = (place / f"{name}.service" for place in places)
+        self._file = next(filter(os.path.lexists, files), None)
         if text is None:
-            files = (place / f"{name}.service" for place in places)
-            text = next((_read(file) for file in files if os.path.lexists(file)), "")
+            text = "" if self._file is None else _read(self._file)
         self.installed = bool(text)
         self.settings: dict[str, list[str]] = {}
         """The values of each key since its last empty one, which resets it."""
@@ -81,6 +84,27 @@ class Unit:
         with suppress(ValueError):
             return shlex.split(self.value("ExecStart"))
         return []
+
+    @property
+    def is_in_use(self) -> bool:
+        """True if the host is meant to run it.
+
+        The Debian package installs all units, so one of those counts only if it is enabled or runs.
+        """
+        if self._file is None or self._file.parent != self._root / PACKAGED_UNITS:
+            return self.installed
+        links = (self._root / OWN_UNITS).glob("*/*.service")  # in NAME.wants and NAME.requires
+        return any(link.name == self._file.name for link in links) or self.is_running
+
+    @property
+    def is_running(self) -> bool:
+        """True if systemd says that it is active; False in an image, or without systemd."""
+        if self._root != Path("/") or not BOOTED.is_dir():
+            return False
+        import subprocess
+
+        asked = ["systemctl", "is-active", "--quiet", f"{self.name}.service"]
+        return subprocess.run(asked, check=False).returncode == 0
 
     def _drop_ins(self, places: list[Path]) -> list[Path]:
         """Return the drop-ins in their order. One hides those of the same name in later places."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from discoagent.cli import keys, units
+from discoagent.cli import init, keys
 from discoagent.errors import Conflict, InvalidRequest
 from discoagent.model.cluster_key import ClusterKey
 
@@ -20,8 +20,8 @@ def test_the_key_to_install(tmp_path):
 def test_the_configuration_that_init_fills_in(tmp_path):
     file = tmp_path / "agent.toml"
     file.write_text("# mine\n", encoding="utf-8-sig", newline="\r\n")
-    assert units._unset_configuration(file) == "# mine\n"
+    assert init._unset_configuration(file) == "# mine\n"
 
     file.write_text("# mine\n", encoding="utf-16")
     with pytest.raises(Conflict, match="toml:1: is not UTF-8 but UTF-16"):
-        units._unset_configuration(file)
+        init._unset_configuration(file)

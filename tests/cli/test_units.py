@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.cli import programs, units
+from discoagent.cli import init, install_steps, installation, programs, units
 from discoagent.config import settings
 from discoagent.config.config import Config, _flat, load
 from discoagent.config.datacenters import GatewaySettings
@@ -62,11 +62,11 @@ def test_all_files_are_installed(ask: Ask, tmp_path: Path, monkeypatch: pytest.M
         ("create", str(tmp_path / name)) for name in found
     }
     assert set(found) >= {str(UNIT), "etc/sysusers.d/discoagent.conf"}
-    doors = {str(ETC / f"discoagent-{door}.service") for door in units.shipped_doors()}
+    doors = {str(ETC / f"discoagent-{door}.service") for door in installation.shipped_doors()}
     services = {str(ETC / path.name) for path in UNITS.glob("*.service")} - doors
     assert services == {name for name in found if name.endswith(".service")}
     assert not any(name.startswith(str(DROP_INS)) for name in found)
-    assert (tmp_path / CONFIG).read_text() == units.configuration()
+    assert (tmp_path / CONFIG).read_text() == init.configuration()
     assert "\n  discoctl init --keygen  " in ran.err
     assert "\n  systemctl enable --now discoagent  " in ran.err
 
@@ -168,8 +168,8 @@ def test_only_installed_files_are_removed(ask: Ask, tmp_path: Path) -> None:
 
 def test_the_commented_configuration() -> None:
     """It has all settings, each with its default unless that is none."""
-    text = units.configuration()
-    assert units.is_unset(text)
+    text = init.configuration()
+    assert init.is_unset(text)
     shown = dict(_flat(tomllib.loads(re.sub(r"(?m)^#(?=[\w.]+ = )", "", text))))
     assert set(shown) == settings.KEYS.keys() - set(settings.TABLES) | {"labels.zone"}
 
@@ -198,7 +198,7 @@ def test_a_first_configuration(ask: Ask, tmp_path: Path) -> None:
     assert f"\n  discoagent --config {file}\n" in ran.err
     assert (config.bind, config.join) == ("0.0.0.0:7800", ("10.0.0.1:7800",))
     assert config.key_file == str(tmp_path / "cluster.key")
-    assert len(file.read_text().splitlines()) == len(units.configuration().splitlines())
+    assert len(file.read_text().splitlines()) == len(init.configuration().splitlines())
 
     again = ask("init", file, "--bind", "127.0.0.1")
     assert again.code == 6
@@ -289,9 +289,9 @@ def test_a_masked_unit_stays_masked(ask: Ask, tmp_path: Path) -> None:
 def test_a_root_that_is_not_ours(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
     """The exit code is 4, and the error has a solution."""
     with scratch_directory() as directory:  # other users may not enter the project's directory
-        copies = [Path(shutil.copy(path, directory)) for path in units.shipped()]
-        monkeypatch.setattr(units, "shipped", lambda: copies)
-        text = units.configuration()
+        copies = [Path(shutil.copy(path, directory)) for path in installation.shipped()]
+        monkeypatch.setattr(installation, "shipped", lambda: copies)
+        text = init.configuration()
         monkeypatch.setattr(units, "configuration", lambda: text)
         ran = as_user(65_534, lambda: ask("install-units", "--root", "/proc/self/root"))
 
@@ -309,11 +309,11 @@ def test_a_root_that_is_not_ours(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> N
 def test_a_command_that_comes_to_nothing(command: list[str], message: str) -> None:
     """The error has the command and its output."""
     with pytest.raises(DiscoError, match=message):
-        units._running(command).take()
+        install_steps.running(command).take()
 
 
 def test_the_wheel_has_them(tmp_path: Path) -> None:
-    """The wheel contains all files of `systemd/`, the configuration and the schemas."""
+    """It has the files of `systemd/` but not `package/`, the configuration and the schemas."""
     build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True, timeout=60)
     (wheel,) = tmp_path.glob("*.whl")
@@ -321,7 +321,7 @@ def test_the_wheel_has_them(tmp_path: Path) -> None:
         files = set(archive.namelist())
     units_in_it = {Path(name).name for name in files if name.startswith("discoagent/units/")}
     data = [*ROOT.glob("discoagent/cli/*.toml"), *ROOT.glob("discoagent/cli/schemas/*.json")]
-    assert units_in_it == {path.name for path in UNITS.iterdir()}
+    assert units_in_it == {path.name for path in UNITS.iterdir() if path.is_file()}
     assert {str(path.relative_to(ROOT)) for path in data} <= files
 
 

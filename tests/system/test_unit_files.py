@@ -52,3 +52,14 @@ def test_a_masked_unit_is_not_installed(unit, tmp_path):
     (tmp_path / ETC / "discoagent-http.service").symlink_to("/dev/null")
 
     assert not unit({}).installed
+
+
+def test_a_packaged_unit_is_in_use_only_if_it_is_enabled(unit, tmp_path):
+    assert not unit({}).is_in_use
+    assert not unit({f"{LIB}/discoagent-http.service": "[Service]\n"}).is_in_use
+    assert unit({f"{ETC}/discoagent-dns.service": "[Service]\n"}, "discoagent-dns").is_in_use
+
+    link = tmp_path / ETC / "multi-user.target.wants/discoagent-http.service"
+    link.parent.mkdir()
+    link.symlink_to(f"/{LIB}/discoagent-http.service")
+    assert unit({}).is_in_use
