@@ -11,6 +11,7 @@ from tests.lab.waiting import DEADLINE
 HERE = Path(__file__).parent
 # These begin, so that no worker ends alone with one of them.
 LONGEST = (
+    "test_service_package.py",
     "test_service_healthy.py",
     "test_service_verdicts.py",
     "test_healing.py",

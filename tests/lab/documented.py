@@ -44,7 +44,7 @@ def block(page, heading, number=0):
 
 
 @contextlib.contextmanager
-def bare_host(directory):
+def bare_host(directory, within=()):
     """Boot a host without discoagent. `directory` is CLONES there, with this project as `today`."""
     directory.chmod(0o755)
     ignored = shutil.ignore_patterns(".*", "__pycache__", "tests")
@@ -54,7 +54,7 @@ def bare_host(directory):
         _pack(distribution, wheels)
     shown = [f"{directory}:{CLONES}", f"{wheels}:{WHEELS}"]
     shown += [it for it in binds() if it.endswith(f":{PYTHON}")]
-    with Documented({"/etc/pip.conf": PIP}, binds=shown) as host:
+    with Documented({"/etc/pip.conf": PIP}, binds=shown, within=within) as host:
         yield host
 
 

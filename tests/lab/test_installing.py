@@ -192,13 +192,14 @@ unused() { for key in $(installed); do [ "$key" = "$(used)" ] || echo "$key"; do
 
 
 def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
-    """Those of the manual, in order: each succeeds. The README has some of them."""
+    """Those of the manual for pip, in order: each succeeds. The README has some of them."""
     operating, containers, security = (
         (MANUAL / f"{it}.md").read_text() for it in ("operating", "containers", "security")
     )
     by_itself = containers.split("\n## Let a container register itself\n")[1]
-    script = commands(operating + by_itself + security)
-    in_readme = commands(README.read_text().partition("\n## On your hosts\n")[2])
+    with_pip = operating.split("\n## Install with pip\n")[1]
+    script = commands(with_pip + by_itself + security)
+    in_readme = commands(README.read_text().split("**On other systems**")[1])
     assert set() < set(in_readme) <= set(script)
     with prepared(tmp_path, f"{Path(str(msgpack.__file__)).parents[1]}:{LIBRARIES}") as host:
         host.check(f"{BIN}/pip", "install", "-qI", *FROM_WHEELS, "discoagent")

@@ -13,7 +13,7 @@ from tests.releases.known import RELEASES, checkout
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 (FORMER,) = (it for it in RELEASES if it.version == "0.4.0")
-UPGRADE = block(MANUAL / "compatibility.md", "Upgrade")
+UPGRADE = block(MANUAL / "compatibility.md", "Upgrade with pip")
 MORE = """
 useradd --no-create-home --groups discoagent app
 discoctl keygen /etc/discoagent/wan.key

@@ -1,4 +1,4 @@
-"""A host that the README has set up: what its users cannot do, and the verdicts on its faults.
+"""A host that the README has set up with pip: what its users cannot do, and verdicts on its faults.
 
 The verdict of `--check-config` and of `doctor` on each broken set-up is compared with what systemd
 and `reload` then do. The tests share the host, and each leaves it running.
@@ -128,7 +128,7 @@ def host(tmp_path_factory):
     if lacking := netlab.missing() + booted.missing():
         pytest.skip(f"missing: {', '.join(lacking)}")
     with bare_host(tmp_path_factory.mktemp("t")) as host:
-        host.do(block(README, "On your hosts"), f"{CLONES}/today")
+        host.do(block(README, "On your hosts", 2), f"{CLONES}/today")
         host.do(MORE, ETC)
         yield host
 

@@ -1,0 +1,41 @@
+# The common start of the package's scripts.
+set -ef
+umask 022
+
+LIBRARIES=/usr/lib/discoagent/site-packages
+AGENT=discoagent.service
+# The other units that keep running. They are named, because users may have units with our prefix.
+COMPANIONS='discoagent-http.service discoagent-dns.service discoagent-containers.service discoagent-render@*.service'
+
+say() { printf 'discoagent: %s\n' "$*" >&2; }
+
+# These scripts use absolute paths, so they would change the wrong system.
+if [ -n "${DPKG_ROOT:-}" ]; then
+  say "the package cannot be installed or removed from outside its root directory; use chroot"
+  exit 1
+fi
+
+is_booted() { [ -d /run/systemd/system ]; }
+
+# Is the agent of this host that of another installation, such as one by pip?
+has_other_installation() {
+  grep -qs '^ExecStart=' "/etc/systemd/system/$AGENT" &&
+    ! grep -Eq '^ExecStart=[-@:+!]*/usr/bin/discoagent( |$)' "/etc/systemd/system/$AGENT"
+}
+
+# Print those of the given units that run or are starting.
+running() {
+  systemctl list-units --plain --no-legend --full --state=active,activating,reloading "$@" |
+    cut -d ' ' -f 1
+}
+
+# The units cannot write byte code, and would compile each module at each start. They work without it.
+compile() {
+  /usr/lib/discoagent/bin/python -IB -m compileall -q "$LIBRARIES" ||
+    say "not all modules were compiled, so the programs start more slowly"
+}
+
+# dpkg does not know the byte code, and would leave its directories behind.
+delete_byte_code() {
+  [ ! -d "$LIBRARIES" ] || find "$LIBRARIES" -name __pycache__ -prune -exec rm -rf {} +
+}
