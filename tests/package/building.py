@@ -21,10 +21,12 @@ def copy_of_project(directory):
 
 def try_build(clone, umask=0o022, **variables):
     """Run the command in a copy of the project; return how it ended."""
+    # conftest.py turns the resolver off for `doctor`, but pip must find its index.
+    environ = {name: it for name, it in os.environ.items() if name != "RES_OPTIONS"}
     return subprocess.run(
         ["sh", "-ec", BUILD],
         cwd=clone,
-        env={**os.environ, "SOURCE_DATE_EPOCH": EPOCH, **variables},
+        env={**environ, "SOURCE_DATE_EPOCH": EPOCH, **variables},
         umask=umask,
         capture_output=True,
         text=True,
