@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -36,6 +37,9 @@ from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
 from discoagent.system.troubles import Troubles
 
+if TYPE_CHECKING:
+    from discoagent.doors.http.certificate import Certificate
+
 BACKLOG = 1_024  # connections that the kernel holds until the door accepts them
 ACCEPTED_AT_ONCE = 16  # connections; each opens a file before an idle one can be closed for it
 SHUTDOWN_SECONDS = 1.0  # for answers under way when the door ends
@@ -52,25 +56,34 @@ _log = logging.getLogger("discoagent")
 
 def check_start(settings: HttpSettings) -> list[str]:
     """Raise DiscoError if `serve` would refuse its files; else return warnings."""
-    load_tokens(settings)
+    _, _, warnings = _load_files(settings)
+    return warnings
+
+
+def _load_files(settings: HttpSettings) -> "tuple[Tokens, Certificate | None, list[str]]":
+    """Return the tokens, the certificate if there is TLS, and warnings. Raises DiscoError."""
+    tokens, certificate = load_tokens(settings), None
     warnings = exposed(settings.token_file, "http.token_file")
     warnings += exposed(settings.read_token_file, "http.read_token_file")
     if settings.tls_listen:
         from discoagent.doors.http.certificate import Certificate
 
-        warnings += Certificate(settings.tls_cert_file, settings.tls_key_file).warnings()
+        certificate = Certificate(settings.tls_cert_file, settings.tls_key_file)
+        warnings += certificate.warnings()
     elif settings.read_token_file and not settings.token_file:
         warnings.append(
             "http.read_token_file protects nothing, because no listener asks for a token; set "
             "http.tls_listen or http.token_file"
         )
-    return warnings
+    return tokens, certificate, warnings
 
 
 @asynccontextmanager
 async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str]:
     """Answer HTTP requests from a follower until the block ends; the value is the address."""
-    tokens = _checked_tokens(settings)
+    tokens, certificate, warnings = _load_files(settings)
+    for warning in warnings:
+        _log.warning("%s", warning)
     access = Access(tokens, settings.hosts, lambda: follower.node)
     refusals = Refusals(tokens, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
@@ -109,7 +122,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     await runner.setup()
     try:
         assert runner.server is not None
-        async with _listening(settings, runner.server, connections) as address:
+        async with _listening(settings, certificate, runner.server, connections) as address:
             ending = asyncio.create_task(consul.writes.end_critical())
             try:
                 yield address
@@ -120,41 +133,38 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
         await remotes.close()
 
 
-def _checked_tokens(settings: HttpSettings) -> Tokens:
-    """Check all files and log the warnings; return the tokens."""
-    for warning in check_start(settings):
-        _log.warning("%s", warning)
-    return load_tokens(settings)
-
-
 @asynccontextmanager
 async def _listening(
-    settings: HttpSettings, server: web.Server, connections: Connections
+    settings: HttpSettings,
+    certificate: "Certificate | None",
+    server: web.Server,
+    connections: Connections,
 ) -> AsyncIterator[str]:
     """Accept connections until the block ends; the value is the address of the plain listener."""
     accept = connections.accepting(server)
     with closing(await _listen(accept, settings.listen)) as listener:
-        async with _serving_tls(settings, accept, connections):
+        async with _serving_tls(settings.tls_listen, certificate, accept, connections):
             yield _address(listener)
 
 
 @asynccontextmanager
 async def _serving_tls(
-    settings: HttpSettings, accept: Callable[[], asyncio.Protocol], connections: Connections
+    listen: str,
+    certificate: "Certificate | None",
+    accept: Callable[[], asyncio.Protocol],
+    connections: Connections,
 ) -> AsyncIterator[None]:
     """Run the second listener until the block ends, if there is one."""
-    if not settings.tls_listen:
+    if certificate is None:
         yield
         return
-    from discoagent.doors.http.certificate import Certificate
     from discoagent.doors.http.tls_listener import TlsListener
 
-    certificate = Certificate(settings.tls_cert_file, settings.tls_key_file)
     tls = TlsListener(certificate, accept, connections)
     try:
-        listener = await _listen(tls.accept, settings.tls_listen)
+        listener = await _listen(tls.accept, listen)
     except OSError as error:
-        raise ListenError(error.errno, error.strerror, settings.tls_listen) from error
+        raise ListenError(error.errno, error.strerror, listen) from error
     _log.info("serving TLS on %s", _address(listener))
     renewing = asyncio.create_task(certificate.follow())
     try:
