@@ -195,7 +195,7 @@ class Reconciler:
 
     async def _read_agent_host(self) -> None:
         """Ask a restarted agent for its address, which decides what ports can be registered."""
-        host = endpoints.parse((await self._disco.status())["advertise"]).host
+        host = endpoints.host_of((await self._disco.status())["advertise"])
         if host != self._agent_host:
             self._agent_host = host
             self._applied.clear()
