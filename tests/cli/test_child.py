@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -52,9 +52,22 @@ def running(
     with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, env=environment()) as wrapper:
         try:
             assert wrapper.stdout is not None
-            yield wrapper, int(wrapper.stdout.readline())
+            pid = int(wrapper.stdout.readline())
+            with killed_afterwards(pid):
+                yield wrapper, pid
         finally:
             wrapper.kill()
+
+
+@contextmanager
+def killed_afterwards(pid: int) -> Iterator[None]:
+    """The end of its wrapper only sends the script a SIGTERM, which some of them take."""
+    with watching(pid) as process:
+        try:
+            yield
+        finally:
+            with suppress(ProcessLookupError):
+                signal.pidfd_send_signal(process, signal.SIGKILL)
 
 
 @contextmanager
