@@ -28,8 +28,8 @@ def test_the_smaller_side_waits() -> None:
             assert [states[f"h{number}"] for number in (1, 2, 3)] == ["suspect"] * 3
             assert DOWN_AFTER / 2 < (host.disco.stale or 0) < now() - begin + 2
 
+        healed = now()  # first, because the hosts may meet before `heal` has returned
         cluster.lab.heal()
-        healed = now()
         for host, number in itertools.product(larger, (4, 5)):
             host.app.wait_for("added", f"web/web-80@h{number}", healed, HEALED)
         cluster.wait_until_known()
