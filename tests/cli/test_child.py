@@ -66,8 +66,9 @@ def killed_afterwards(pid: int) -> Iterator[None]:
         try:
             yield
         finally:
-            with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(process, signal.SIGKILL)
+            if not select.select([process], [], [], 0)[0]:  # so the pid is still the script's
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
 
 
 @contextmanager
