@@ -2,6 +2,7 @@
 
 `state.py` computes the state from outcomes, `schedule.py` orders the checks; both are pure.
 `tcp_check.py`, `exec_check.py`, `http_check.py`, `grpc_check.py` and `port_check.py` run one check
-each, `checker.py` runs all of them on the agent's event loop. `process_reaper.py` and
-`group_killer.py` end their commands with the agent. `targets.py` decides where they may connect.
+each, `checker.py` runs all of them on the agent's event loop. `command.py` runs a command, and
+`process_reaper.py` and `group_killer.py` end it with the agent. `targets.py` decides where checks
+may connect.
 """

@@ -114,8 +114,8 @@ class Checker:
         self._environment = environment
         self._barred = barred
         self._workers: dict[int, Workers] = {}  # by user, because one user may block all of them
-        self._guard = ProcessReaper()
-        self._orphans = Orphans(loop, self._guard, self._has_commands) if adopts else None
+        self.guard = ProcessReaper()
+        self._orphans = Orphans(loop, self.guard, self._has_commands) if adopts else None
         self._commands: list[Running] = []
         self._schedule: Schedule[ScheduledCheck] = Schedule(LANES, rng, PACES)
         self._expired = expired
@@ -224,7 +224,7 @@ class Checker:
         self.ports.close()
         for workers in (self._own_workers, *self._workers.values()):
             workers.close()
-        self._guard.close()
+        self.guard.close()
         self._starved.clear()
 
     def report_ttl(self, key: Key, state: str, note: str, check: str | None = None) -> bool | None:
@@ -369,6 +369,11 @@ class Checker:
             workers = self._workers[uid] = Workers(self._loop)
         return workers
 
+    def expect_orphans(self) -> None:
+        """End what the commands of `guard` leave behind; call it before each one starts."""
+        if self._orphans is not None:
+            self._orphans.expect()
+
     def _has_commands(self) -> bool:
         return any(it.lingers for it in self._commands)
 
@@ -378,8 +383,7 @@ class Checker:
         if one.running is not None and one.running.lingers:
             done(CheckOutcome.failed("the last run was killed but has not ended yet"))
             return _nothing
-        if self._orphans is not None:
-            self._orphans.expect()
+        self.expect_orphans()
         one.running = Running(
             self._loop,
             self._workers_of(one.entry.uid),
@@ -389,7 +393,7 @@ class Checker:
             uid=one.entry.uid,
             users=self._users,
             environment={**self._environment, **_about(one.entry)},
-            guard=self._guard,
+            guard=self.guard,
         )
         # Includes dropped runs, which must have ended when the agent ends.
         self._commands = [it for it in self._commands if it.lingers] + [one.running]

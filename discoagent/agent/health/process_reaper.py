@@ -86,7 +86,7 @@ class ProcessReaper:
                 start_new_session=True,
             )
         except OSError as error:
-            text = f"if this agent is killed, its check commands will continue: {error}"
+            text = f"if this agent is killed, its commands will continue: {error}"
             self._unguarded.report(None, text, f"check that it can start {sys.executable}")
             return
         self._unguarded.end(None)

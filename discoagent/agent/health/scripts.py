@@ -6,13 +6,15 @@ import shutil
 import stat
 from errno import ENOENT, ENOEXEC
 
+from discoagent.agent.health.command import StartError
+
 FIRST_LINE_BYTES = 256  # as many as the kernel reads
 CRLF = "its #! line ends in a carriage return: convert its line ends from CRLF to LF"
 
 _interpreter = re.compile(rb"#![ \t]*([^ \t\n]*)").match
 
 
-class ScriptError(Exception):
+class ScriptError(StartError):
     """A program cannot be run. `reason` has no text of the file, `detail` may."""
 
     def __init__(self, reason: str, detail: str | None = None) -> None:

@@ -51,7 +51,7 @@ async def ran(
     try:
         if hangs_after is not None:
             async with asyncio.timeout(DEADLINE):
-                while hangs_after not in running._said():
+                while hangs_after.encode() not in running._kept()[0]:
                     await _a_moment()
             now = loop.time
             loop.time = lambda: now() + within

@@ -119,4 +119,4 @@ def test_the_reaper_cannot_be_started(
         guard.close()
 
     (record,) = caplog.records
-    assert "its check commands will continue" in record.getMessage()
+    assert "its commands will continue" in record.getMessage()
