@@ -51,6 +51,8 @@ class Seeds:
         self._reached = reached
         self._answered: dict[str, str] = {}
         self._found: dict[str, tuple[str, ...]] = {}
+        self._names: list[str] = []  # the seeds that must be looked up
+        self._addresses: set[str] = set()  # the others
         self._configured: Collection[str] = ()
         self._lookups = Troubles("lookup", lasts=UNTIL_ENDED)
         self._round = 0
@@ -63,11 +65,15 @@ class Seeds:
         self.reached = False
 
     def use(self, seeds: Sequence[str], former: Iterable[str] = ()) -> None:
-        """Set the seeds and the endpoints of former peers, and contact them immediately."""
+        """Set the seeds, and further endpoints such as those of former peers; contact them now."""
         for seed in set(self._configured).difference(seeds):
             self._lookups.end(seed)
         self._configured = frozenset(seeds)
         self.seeds = tuple(dict.fromkeys((*seeds, *former)))
+        self._names = [it for it in self.seeds if not endpoints.is_literal(endpoints.host_of(it))]
+        self._addresses = set(self.seeds).difference(self._names)
+        known = {name: self._found[name] for name in self._names if name in self._found}
+        self._found = known | {address: (address,) for address in self._addresses}
         self._changed.set()
 
     def greeted(self, effect: Greeted) -> None:
@@ -85,7 +91,9 @@ class Seeds:
             while True:
                 self._changed.clear()
                 self._open.clear()
-                await asyncio.gather(*(self._try(seed) for seed in self.seeds))
+                if addresses := self._lost(self._addresses):  # together: there may be thousands
+                    self._greet(addresses)
+                await asyncio.gather(*map(self._try, self._names))
                 await self._pause(ROUNDS_REACHED if self.reached else 1)
         finally:
             self._lookups.clear()
