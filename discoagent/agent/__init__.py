@@ -16,6 +16,7 @@ stored/         what this node stores about them, and when it is written
 health/         the health checks of these entries
 events/         events for watches, and the log of past events
 peers/          the other agents: discovery and replication acknowledgements
+join/           `beacon` and `exec=COMMAND`, the sources of seeds; loaded if `join` has one
 datacenters     passes requests about other datacenters on, and loads `remote/` at the first one
 remote/         other datacenters: the driver of their protocol, views and queries
 operator/       status, diagnosis, and the log as a stream

@@ -102,7 +102,12 @@ class Daemon(click.Command):
     metavar="HOST:PORT",
     help="Address at which peers reach this agent, if not --bind.",
 )
-@click.option("--join", metavar="HOST:PORT", multiple=True, help="Address of a peer; repeatable.")
+@click.option(
+    "--join",
+    metavar="HOST:PORT",
+    multiple=True,
+    help="Address of a peer, or `beacon` or `exec=COMMAND` to find peers; repeatable.",
+)
 @click.option("--socket", metavar="PATH", help="Unix socket for applications on this host.")
 @click.option("--state-dir", metavar="DIR", help="Directory for the state across restarts.")
 @click.option("--key-file", metavar="FILE", help="Cluster key, created by `discoctl keygen`.")

@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from dataclasses import asdict, replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from discoagent import __version__
 from discoagent.agent.api_server import ApiServer
@@ -62,7 +62,7 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.entry import GATEWAY, Cause, CauseWord, MemberRecord, ReplicaId
-from discoagent.core.messages import DeltaMessage, Envelope, Parting, SyncRequest
+from discoagent.core.messages import DeltaMessage, Envelope, Hello, Parting, SyncRequest
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
@@ -73,6 +73,9 @@ from discoagent.store.store import Recalled, Store
 from discoagent.system.memory import return_free_memory
 from discoagent.wire.fields import WireError
 
+if TYPE_CHECKING:
+    from discoagent.agent.join.sources import Sources
+
 TICK_MIN = 0.01
 TRIM_CHUNKS = 8  # of syncs, after which much of the heap may be free
 
@@ -81,6 +84,8 @@ _log = logging.getLogger("discoagent")
 
 class Incarnation:
     """All parts of one incarnation. `ended`: None, or the reason for starting another one."""
+
+    _sources: "Sources | None" = None  # until `join` has one
 
     def __init__(
         self,
@@ -169,7 +174,7 @@ class Incarnation:
         self._reachability = Reachability(
             driver=self._driver,
             bound=self.bound,
-            seeds=lambda: self._config.join,
+            seeds=lambda: self._config.seeds,
             former=last_present(former.peers),
             moved_for=moved_for,
             advertise=config.advertise,
@@ -193,6 +198,7 @@ class Incarnation:
             doors=config.doors,
             warnings=lambda: self._config.warnings,
             datacenters=self._datacenters.examine,
+            sources=lambda: self._sources.examine() if self._sources else (),
             bad_paths=self._stalls.behind_bad_path,
             next_start=next_start,
         )
@@ -312,6 +318,7 @@ class Incarnation:
                 "remote": self._datacenters.counters,
             },
             hide_after=lambda: self._config.remote.hide_after,
+            sources=lambda: self._sources.reports() if self._sources else [],
             datacenter=self._config.datacenter,
         )
 
@@ -340,8 +347,11 @@ class Incarnation:
     def _settings(self) -> dict[str, Any]:
         return asdict(self._config)
 
-    def start(self) -> None:
-        """Start serving applications, sending heartbeats and contacting peers."""
+    def start(self, found: Collection[str] = ()) -> None:
+        """Start serving applications, sending heartbeats and contacting peers.
+
+        `found` are endpoints that the previous incarnation was about to greet.
+        """
         self._loop.set_exception_handler(self._fail)
         self._restore()
         self._transport.start()
@@ -352,10 +362,37 @@ class Incarnation:
             before_requests=self._driver.begin_turn,
             before_answers=self._driver.end_turn,
         )
-        self._discovery.use(self._config.join)
+        self._use_join()
         self.spawn(self._discovery.run())
+        if found:
+            self._driver.greet(found)
         self._look_after_peers()
         self._tick()
+
+    def _use_join(self) -> None:
+        """Contact the seeds in `join`, and run its sources."""
+        entries = self._config.sources
+        self._discovery.use(self._config.seeds, (it.name for it in entries))
+        if entries and self._sources is None:
+            self._sources = self._new_sources()
+        if self._sources is not None:
+            self._sources.use(entries)
+
+    def _new_sources(self) -> "Sources":
+        from discoagent.agent.join.source import Surroundings  # few agents need its memory
+        from discoagent.agent.join.sources import Sources
+
+        agent = Surroundings(
+            loop=self._loop,
+            driver=self._driver,
+            bound=self.bound,
+            keys=lambda: self._keyring.keys.cluster,
+            workers=self._workers,
+            checker=self.registry.checking,
+            spawn=self.spawn,
+            choose_address=self._reachability.choose_towards,
+        )
+        return Sources(agent, self._discovery.found)
 
     def _restore(self) -> None:
         """Restore the entries of the previous incarnation, before contacting any peer."""
@@ -400,6 +437,8 @@ class Incarnation:
             timer.cancel()
         for task in self._tasks:
             task.cancel()
+        if self._sources is not None:
+            self._sources.close()
         self._settling.close()
         self._stalls.close()
         self._datacenters.close()
@@ -510,7 +549,7 @@ class Incarnation:
         self._datacenters.reconfigure(config)
         self._config = config
         self.privileges.policy = config.policy
-        self._discovery.use(config.join)
+        self._use_join()
         record = self._replica.own.record
         if record is not None:
             cause = Cause(CauseWord.UPDATED, b"", self._clock.wall_ms())
@@ -521,11 +560,20 @@ class Incarnation:
     def _on_envelope(self, envelope: Envelope) -> None:
         if type(envelope.message) is DeltaMessage:
             self._socket.serve_after(self._driver.receive, envelope)
+        elif type(envelope.message) is Hello and self._sources and self._reachability.is_undecided:
+            self.spawn(self._receive_first_hello(envelope, envelope.message))
         else:
             observed = self._events.observed or self._config.gateway is not None
             self._driver.receive(envelope, observed=observed)
             if type(envelope.message) is SyncRequest and envelope.sender is not None:
                 self._stalls.asked(envelope.sender.node, envelope.message)
+
+    async def _receive_first_hello(self, envelope: Envelope, hello: Hello) -> None:
+        """Choose the address before the answer tells it: a wrong one makes this node `suspect`."""
+        if hello.cluster != self._config.cluster or (
+            await self._reachability.choose_towards([hello.endpoint])
+        ):
+            self._driver.receive(envelope)
 
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)

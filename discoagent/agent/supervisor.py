@@ -124,6 +124,7 @@ class Supervisor:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
         moved_for: set[str] = set()
+        found: tuple[str, ...] = ()
         while True:
             began = self._clock.now()
             random = int.from_bytes(os.urandom(8), "big") % RANDOM_BELOW
@@ -143,7 +144,7 @@ class Supervisor:
                 moved_for=moved_for,
             )
             try:
-                incarnation.start()
+                incarnation.start(found)
                 if self._reload_waits:  # the former incarnation has ended before it
                     self._reload_waits = False
                     self.reload()
@@ -158,9 +159,9 @@ class Supervisor:
                 former = replace(incarnation.legacy(), incarnation=taken)
             finally:
                 incarnation.close()
-            bind = incarnation.bound
+            bind, found = incarnation.bound, ()
             if isinstance(why, AddressChanged):
-                host = why.host
+                host, found = why.host, why.found
                 moved_for |= why.peers
                 continue
             if self._clock.now() - began > RISES_SECONDS:
@@ -349,9 +350,14 @@ class Supervisor:
         listening = await network.listenable(bind, "bind")
         if self.config.advertise is not None:
             return listening, endpoints.parse(self.config.advertise).host
-        seeds = [endpoints.parse(seed, field="join") for seed in self.config.join]
+        seeds = [endpoints.parse(seed, field="join") for seed in self.config.seeds]
         known = map(endpoints.parse, last_present(peers).values())
-        return listening, (await network.advertised(bind, seeds, known)).host
+        try:
+            return listening, (await network.advertised(bind, seeds, known)).host
+        except network.NoAddressError:
+            if not self.config.sources:
+                raise
+        return listening, (await network.advertised(bind, ())).host  # until a source finds a host
 
 
 def _log_reload(

@@ -34,6 +34,7 @@ EVERY_ADDRESS, WITH_IPV6 = f"0.0.0.0:{PORT}", f"[::]:{PORT}"
     "init",
     example="discoctl init --keygen                  # on the first host\n"
     "discoctl init --join 10.0.0.1           # on each other host, once it has the key\n"
+    "discoctl init --beacon                  # instead: find the hosts of this network\n"
     "discoctl init ./agent.toml --bind 127.0.0.1:7900",
     exits={6: "the configuration exists already; it is not changed"},
     formats=output.NAMED,
@@ -47,6 +48,9 @@ EVERY_ADDRESS, WITH_IPV6 = f"0.0.0.0:{PORT}", f"[::]:{PORT}"
     help="Join the cluster of the agent on HOST; repeat it for several.",
 )
 @click.option(
+    "--beacon", is_flag=True, help="Find the other hosts of this network by UDP broadcasts."
+)
+@click.option(
     "--bind",
     metavar="HOST[:PORT]",
     help=f"Address for other agents.  [default: {EVERY_ADDRESS} with a cluster key ({WITH_IPV6} "
@@ -58,6 +62,7 @@ def init(
     file: str | None,
     *,
     seeds: tuple[str, ...],
+    beacon: bool,
     bind: str | None,
     keygen: bool,
 ) -> int:
@@ -69,7 +74,7 @@ def init(
     printer = options.printer()
     path = Path(file or Path("/", CONFIG)).absolute()
     key = path.with_name(KEY.name)
-    settings = first_settings(seeds, bind, key if keygen or key.exists() else None)
+    settings = first_settings(seeds, bind, key if keygen or key.exists() else None, beacon=beacon)
     text = with_settings(_unset_configuration(path), settings)
     steps = [key_step(key)] if keygen else []
     printer.many(taken([*steps, writing(path, text)], dry_run=False), STEPS)
@@ -89,10 +94,11 @@ def init(
     if "key_file" in settings:
         here = network.usual_source() or "THIS-HOST"
         here = f"[{here}]" if ":" in here else here
+        joining = "--beacon" if beacon else f"--join {seeds[0] if seeds else here}"
         commands = [
             *install,
             (f"scp -p root@{here}:{key} {key}", "the cluster key"),
-            (f"discoctl init --join {seeds[0] if seeds else here}", ""),
+            (f"discoctl init {joining}", ""),
             *starting([AGENT]),
         ]
         output.next_steps("then on each further host:", commands, quiet=options.quiet)
@@ -100,7 +106,7 @@ def init(
 
 
 def first_settings(
-    seeds: Iterable[str], bind: str | None, key: Path | None
+    seeds: Iterable[str], bind: str | None, key: Path | None, *, beacon: bool = False
 ) -> dict[str, str | list[str]]:
     """Return the settings of a new agent. `key` is the file of the cluster key, if there is one.
 
@@ -109,18 +115,30 @@ def first_settings(
     join = [_address(it, "join") for it in seeds]
     bound = _address(bind, "bind") if bind else None
     elsewhere = [it for it in [*join, *([bound] if bound else [])] if not _is_here(it)]
-    if elsewhere and key is None:
+    if (elsewhere or beacon) and key is None:
+        why = f"{elsewhere[0]} is not on this host" if elsewhere else "--beacon finds other hosts"
         usage(
-            f"{elsewhere[0]} is not on this host, so the agents need a cluster key: copy /{KEY} "
-            "from a host of the cluster, or add --keygen on the first one",
+            f"{why}, so the agents need a cluster key: copy /{KEY} from a host of the cluster, or "
+            "add --keygen on the first one",
             "keygen",
         )
     if bound is None and key is not None:
         bound = WITH_IPV6 if _needs_ipv6(join) else EVERY_ADDRESS
     if bound is not None and _is_here(bound) and any(not _is_here(it) for it in join):
         usage(f"--bind: {bound} cannot be reached by {join[0]}; leave out --bind", "bind")
+    if beacon and bound is not None:
+        _check_for_beacon(bound)
+        join.insert(0, "beacon")
     found = {"bind": bound, "join": join, "key_file": str(key) if key else None}
     return {name: value for name, value in found.items() if value}
+
+
+def _check_for_beacon(bind: str) -> None:
+    host = endpoints.host_of(bind)
+    if _is_here(bind):
+        usage(f"--bind: other hosts cannot reach {bind}; leave out --bind with --beacon", "bind")
+    if ":" in host and not endpoints.is_wildcard(host):
+        usage(f"--bind: --beacon works only over IPv4, which {bind} is not", "bind")
 
 
 def _needs_ipv6(seeds: Iterable[str]) -> bool:

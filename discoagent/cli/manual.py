@@ -25,7 +25,8 @@ KINDS = {
     "intro": ("start", "concepts", "glossary"),
     "guide": (
         *("services", "checks", "python", "presence", "integrations", "containers", "consul"),
-        *("operating", "security", "production", "monitoring", "runbooks", "datacenters"),
+        *("operating", "joining", "security", "production", "monitoring", "runbooks"),
+        "datacenters",
     ),
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),

@@ -447,12 +447,22 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
     if it.get("gateways"):
         yield "Gateways", ", ".join(it["gateways"])
     yield "Members", ", ".join(f"{n} {state}" for state, n in it["members"].items()) or "-"
+    for source in it.get("join", ()):
+        yield "Join", plain(_source_line(source, alone=it["alone"]))
     yield "Instances", f"{it['instances']['local']} local, {it['instances']['total']} in all"
     yield "Bind", plain(f"{it['bind']}, advertised as {it['advertise']}")
     yield "Socket", plain(str(it["socket"]))
     yield "Main PID", str(it["pid"])
     yield "Uptime", span(it["uptime_ms"])
     yield "Incarnation", f"{it['incarnation']}, wire version {it['wire']}"
+
+
+def _source_line(it: JsonView, *, alone: bool) -> str:
+    more = [f"and {it['found'] - len(it['addresses'])} more"] * (it["found"] > len(it["addresses"]))
+    found = " ".join([", ".join(it["addresses"]) or "nothing so far", *more])
+    advice = "`discoctl doctor` says what to check" if alone else None
+    remark = it["error"] or advice
+    return f"{it['source']} has found {found}" + (f"; {remark}" if remark else "")
 
 
 def version_lines(it: JsonView) -> Iterator[tuple[str, str]]:

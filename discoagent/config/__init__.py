@@ -2,6 +2,7 @@
 
 config       files, environment and flags, merged and validated
 settings     all keys, and how the value of each is parsed
+join         the entries `beacon` and `exec=COMMAND` of `join`
 policy       the table `[policy]`: what local users may do
 datacenters  the tables `[remote]` and `[gateway]`
 """

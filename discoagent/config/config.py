@@ -21,6 +21,7 @@ from discoagent.config.datacenters import (
     RemoteGateways,
     RemoteSettings,
 )
+from discoagent.config.join import SOURCES_MAX, BeaconEntry, SourceEntry, is_source, parse_source
 from discoagent.config.policy import Policy
 from discoagent.config.settings import DOORS, REMOTES, DnsSettings, DoorSettings, HttpSettings
 from discoagent.core import limits
@@ -97,6 +98,16 @@ class Config:
     datacenter: str | None = None
     remote: RemoteSettings = field(default_factory=RemoteSettings)
     gateway: GatewaySettings | None = None
+
+    @property
+    def seeds(self) -> tuple[str, ...]:
+        """The addresses in `join`."""
+        return tuple(entry for entry in self.join if not is_source(entry))
+
+    @property
+    def sources(self) -> tuple[SourceEntry, ...]:
+        """The other entries of `join`, which find further seeds."""
+        return tuple(dict.fromkeys(parse_source(it) for it in self.join if is_source(it)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -538,6 +549,7 @@ def _broken_relations(config: Config, broken: Collection[str]) -> Iterator[str]:
         yield from config.timing.problems()
     if not {"bind", "join", "advertise", "insecure", "key_file"} & set(broken):
         yield from _address_problems(config)
+        yield from _source_problems(config)
     own = config.datacenter or DEFAULT_DATACENTER
     if not any(_top(key) in ("datacenter", "remote") for key in broken):
         yield from config.remote.problems(own)
@@ -554,7 +566,7 @@ def _address_problems(config: Config) -> Iterator[str]:
                 "share (`discoctl keygen` creates one), or --insecure to accept that"
             )
         seed = (
-            _first_elsewhere(config.join)
+            _first_elsewhere(config.seeds)
             if config.advertise and _is_here(config.advertise)
             else None
         )
@@ -563,10 +575,39 @@ def _address_problems(config: Config) -> Iterator[str]:
                 f"advertise {config.advertise} is a loopback address, at which join {seed} cannot "
                 "reach this agent; set --advertise to an address of this host"
             )
-    elif seed := _first_elsewhere(config.join):
+    elif seed := _first_elsewhere(config.seeds):
         yield (
             f"bind {config.bind} is a loopback address, at which join {seed} cannot reach this "
             "agent; set --bind to an address of this host"
+        )
+
+
+def _source_problems(config: Config) -> Iterator[str]:
+    sources = config.sources
+    if len(sources) > SOURCES_MAX:
+        yield f"join must have at most {SOURCES_MAX} of `beacon` and `exec=`, not {len(sources)}"
+    if not any(isinstance(it, BeaconEntry) for it in sources):
+        return
+    if config.key_file is None:
+        yield (
+            "join has `beacon`, whose datagrams are signed with the cluster key; set key_file to a "
+            "key that all hosts share (`discoctl keygen` creates one)"
+        )
+    host = endpoints.host_of(config.bind)
+    if not exposed(config):
+        yield (
+            f"bind {config.bind} is a loopback address, at which the hosts that `beacon` in join "
+            "finds cannot reach this agent; set bind to 0.0.0.0:PORT or an address of this host"
+        )
+    elif ":" in host and not endpoints.is_wildcard(host):
+        yield (
+            f"bind {config.bind} is an IPv6 address, but `beacon` in join works only over IPv4; "
+            "set bind to [::]:PORT or an IPv4 address of this host"
+        )
+    if config.advertise and _is_here(config.advertise):
+        yield (
+            f"advertise {config.advertise} is a loopback address, at which the hosts that `beacon` "
+            "in join finds cannot reach this agent; set advertise to an address of this host"
         )
 
 

@@ -36,7 +36,7 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.api import socket_path
 from discoagent.api.rules import LOG_LEVELS
-from discoagent.config import datacenters, policy
+from discoagent.config import datacenters, join, policy
 from discoagent.core import limits
 from discoagent.core.limits import NUMBER_MAX
 from discoagent.core.names import has_control, is_label, is_name
@@ -247,6 +247,14 @@ def _endpoints(
     most: int, port_max: int = endpoints.PORT_MAX
 ) -> Callable[[object], tuple[str, ...]]:
     return _list(lambda it: _reachable(it, port_max), "HOST:PORT", most, "addresses")
+
+
+def _join_entry(value: object) -> str:
+    text = _text(value).strip()
+    if not join.is_source(text):
+        return _reachable(text)
+    source = join.parse_source(text)
+    return source.name if isinstance(source, join.BeaconEntry) else text
 
 
 def datacenter(value: object) -> str:
@@ -495,7 +503,7 @@ KEYS: Mapping[str, Key] = {
     "datacenter": Key(datacenter),
     "bind": Key(_bind),
     "advertise": Key(_reachable),
-    "join": Key(_endpoints(limits.NODES_MAX), _listed),
+    "join": Key(_list(_join_entry, "HOST:PORT", limits.NODES_MAX, "addresses"), _listed),
     "socket": Key(_socket_path),
     "socket_mode": Key(_mode),
     "socket_group": Key(_group),

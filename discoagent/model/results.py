@@ -22,6 +22,15 @@ class InstanceCounts(TypedDict):
     total: int
 
 
+class SeedSource(TypedDict):
+    """What `beacon` or an `exec=` in `join` has found: the number of addresses, and a few."""
+
+    source: str
+    found: int
+    addresses: list[str]
+    error: str | None
+
+
 class StatusResult(TypedDict):
     """The status of an agent: `status`."""
 
@@ -35,6 +44,7 @@ class StatusResult(TypedDict):
     wire: int
     ready: bool
     alone: bool
+    join: list[SeedSource]
     isolated: bool
     isolated_since: str | None
     overloaded: bool

@@ -226,6 +226,13 @@ def test_a_first_configuration_with_a_seed_of_ipv6(ask: Ask, tmp_path: Path) -> 
     assert load(tmp_path / "agent.toml", {}, {}).bind == "[::]:7800"
 
 
+def test_a_first_configuration_with_a_beacon(ask, tmp_path):
+    assert (
+        ask("init", tmp_path / "agent.toml", "--keygen", "--beacon", "--join", "10.0.0.1").code == 0
+    )
+    assert load(tmp_path / "agent.toml", {}, {}).join == ("beacon", "10.0.0.1:7800")
+
+
 def test_a_first_configuration_retains_comments(ask: Ask, tmp_path: Path) -> None:
     """Only the settings are added to a file in which nothing is set."""
     file = tmp_path / "agent.toml"
@@ -240,6 +247,9 @@ def test_a_first_configuration_retains_comments(ask: Ask, tmp_path: Path) -> Non
         (["--join", "10.0.0.1"], "copy /etc/discoagent/cluster.key from a host of the cluster"),
         (["--bind", "0.0.0.0"], "add --keygen on the first one"),
         (["--join", "10.0.0.1", "--bind", "127.0.0.1", "--keygen"], "leave out --bind"),
+        (["--beacon"], "--beacon finds other hosts, so the agents need a cluster key"),
+        (["--beacon", "--keygen", "--bind", "127.0.0.1"], "leave out --bind with --beacon"),
+        (["--beacon", "--keygen", "--bind", "[fd00::1]"], "only over IPv4"),
         (["--join", "no host"], "--join: 'no host'"),
     ],
 )

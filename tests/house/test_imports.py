@@ -28,7 +28,7 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("health",),
     ("registry",),
     ("events", "operator", "peers"),
-    ("remote",),
+    ("join", "remote"),
     ("datacenters",),
     ("api_server", "door_processes"),
     ("keyring",),

@@ -31,6 +31,7 @@ def diagnose(facts: Facts) -> list[Finding]:
     """Return the findings for all subjects, in an order that suits a reader."""
     return [
         _readiness(facts),
+        *facts.sources,
         *_load(facts),
         _advertise(facts),
         _key(facts),
@@ -62,7 +63,9 @@ def _readiness(facts: Facts) -> Finding:
             "no peer was reached since the start: this agent is alone",
             _unless_overloaded(
                 facts,
-                "check `join`, and that this host can connect to each address in it, on the "
+                "see the finding `join`"
+                if facts.sources
+                else "check `join`, and that this host can connect to each address in it, on the "
                 "given port and the next one",
             ),
         )

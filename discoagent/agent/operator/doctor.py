@@ -58,14 +58,15 @@ class Doctor:
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
+        sources: Callable[[], Collection[Finding]],
         bad_paths: Callable[[], Collection[str]],
         next_start: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
         """`store` has the state directory; `services` have the errors of service files.
 
         `doors`: those that this host may run. `warnings` returns those of the configuration.
-        `datacenters` examines the gateways. `bad_paths` returns the peers behind a wrong MTU.
-        `next_start` examines whether the agent would start again.
+        `datacenters` examines the gateways, and `sources` those in `join`. `bad_paths` returns the
+        peers behind a wrong MTU. `next_start` examines whether the agent would start again.
         """
         self._privileges = privileges
         self._driver = driver
@@ -77,6 +78,7 @@ class Doctor:
         self._doors = doors
         self._warnings = warnings
         self._datacenters = datacenters
+        self._sources = sources
         self._bad_paths = bad_paths
         self._next_start = next_start
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
@@ -139,6 +141,7 @@ class Doctor:
                     for peer in peers
                 ),
                 troubles=tuple(troubles.current()),
+                sources=tuple(self._sources()),
             )
         )
         return [*found, *refused, *restart, *gateways, *doors]

@@ -79,6 +79,7 @@ class Facts(NamedTuple):
     - `store`: None without a state directory.
     - `overload`: the present one. `lately_overloaded`: there is one, or was within the last minute.
     - `troubles`: what the parts of the agent have refused or dropped lately, or wait for.
+    - `sources`: a finding for each `beacon` and `exec=` in `join`.
     """
 
     node: str
@@ -105,3 +106,4 @@ class Facts(NamedTuple):
     lately_overloaded: bool = False
     present: tuple[str, ...] = ()
     troubles: tuple[Trouble, ...] = ()
+    sources: tuple[Finding, ...] = ()

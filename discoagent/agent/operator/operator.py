@@ -40,6 +40,7 @@ class Operator:
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
+        sources: Callable[[], Collection[Finding]],
         bad_paths: Callable[[], Collection[str]],
         next_start: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
@@ -60,6 +61,7 @@ class Operator:
             doors=doors,
             warnings=warnings,
             datacenters=datacenters,
+            sources=sources,
             bad_paths=bad_paths,
             next_start=next_start,
         )

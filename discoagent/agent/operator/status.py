@@ -12,6 +12,7 @@ from discoagent.api.protocol import API_VERSION
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import rfc3339
+from discoagent.model.results import SeedSource
 from discoagent.wire.codec import WIRE_VERSION
 
 Counters = Mapping[Any, int]
@@ -33,12 +34,14 @@ class AgentStatus:
         state_error: Callable[[], str | None],
         counters: Mapping[str, Counters],
         hide_after: Callable[[], float],
+        sources: Callable[[], Sequence[SeedSource]],
         datacenter: str | None = None,
     ) -> None:
         """`reported_down_by` returns the peers that consider this node down.
 
         `keys`: see `mesh.curve.Keys`. `state_error` returns the error because of which the state
-        directory cannot be written. `hide_after` returns that setting of `[remote]`.
+        directory cannot be written. `hide_after` returns that setting of `[remote]`, and `sources`
+        what the sources in `join` have found.
 
         `bound` and `socket` are the addresses on which it listens; `counters` has the counters of
         each part.
@@ -55,6 +58,7 @@ class AgentStatus:
         self._counters = counters
         self._datacenter = datacenter
         self._hide_after = hide_after
+        self._sources = sources
         self._began = driver.now()
 
     def hello(self) -> dict[str, Any]:
@@ -80,6 +84,7 @@ class AgentStatus:
             "wire": WIRE_VERSION,
             "ready": self._readiness.ready,
             "alone": self._readiness.alone,
+            "join": list(self._sources()),
             **self._isolation(),
             **self._overload(),
             "bind": self._bound,

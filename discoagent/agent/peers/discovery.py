@@ -58,13 +58,25 @@ class Discovery:
         self._ready_line = ready_line
         self._alone: asyncio.TimerHandle | None = None
         self._seeds = Seeds(driver.greet, driver.replica.reached, driver.seed_unreachable, accepted)
+        self._configured: tuple[str, ...] = ()
+        self._found: tuple[str, ...] = ()
+        self._tried: tuple[str, ...] = ()
         self._joins = Joins(driver.join)
         self.readiness = Readiness(loop)
         self.readiness.awaits_peers = bool(self._missed)
 
-    def use(self, seeds: Iterable[str]) -> None:
-        """Contact these seeds and the former peers from now on."""
-        self._seeds.use(tuple(seeds), (it.endpoint for it in self._former))
+    def use(self, seeds: Iterable[str], sources: Iterable[str] = ()) -> None:
+        """Contact these seeds and the former peers from now on. `sources` name those of `join`."""
+        self._configured = tuple(seeds)
+        former = [it.endpoint for it in self._former]
+        self._tried = tuple(dict.fromkeys((*sources, *self._configured, *former)))
+        self._seeds.use(self._configured, (*self._found, *former))
+
+    def found(self, seeds: Iterable[str]) -> None:
+        """Contact these seeds, which the sources have found, instead of those found before."""
+        if (found := tuple(seeds)) != self._found:
+            self._found = found
+            self._seeds.use(self._configured, (*found, *(it.endpoint for it in self._former)))
 
     async def run(self) -> None:
         """Contact seeds and former peers until cancelled. Without any, become ready immediately."""
@@ -72,7 +84,7 @@ class Discovery:
         patience = max(timing.down_after, timing.settle_after) + LATE
         grace = self._now() + max(patience, timing.restart_grace)
         self._catching_up = self._loop.call_later(patience, self._lose_patience, grace)
-        if self._seeds.seeds:
+        if self._tried:
             self._alone = self._loop.call_later(ALONE_AFTER, self._serve_alone)
         else:
             self._be_ready()
@@ -160,6 +172,6 @@ class Discovery:
         _log.warning(
             "no peer was reached in %g s (tried %s): serving alone, and retrying",
             ALONE_AFTER,
-            ", ".join(self._seeds.seeds),
+            ", ".join(self._tried),
         )
         self._be_ready()

@@ -28,6 +28,7 @@ class AddressChanged(NamedTuple):
 
     host: str
     peers: frozenset[str]  # for which it changes: those that reported, else the present ones
+    found: tuple[str, ...] = ()  # the endpoints that the next incarnation should greet
 
 
 class Reachability:
@@ -66,6 +67,28 @@ class Reachability:
         self._looking = False
         self._lookups = Troubles(None)  # `doctor` has the finding `advertise`
         self._awaits_peer = self._chosen and not moved_for
+        self._is_new = self._awaits_peer and not former
+
+    @property
+    def is_undecided(self) -> bool:
+        """True while no peer has had a part in the choice of the address."""
+        self._is_new = self._is_new and not self._present()
+        return self._is_new
+
+    async def choose_towards(self, found: Sequence[str]) -> bool:
+        """Let the first hosts that are found decide the address, before they are told a wrong one.
+
+        Otherwise two hosts whose default routes lead elsewhere would never meet. Returns False if
+        the address changes, and with it the incarnation.
+        """
+        if not self.is_undecided:
+            return True
+        host = await self._choose([endpoints.parse(it) for it in found])
+        if host is None or not self.is_undecided:
+            return True
+        _log.info("this host's address is %s, on the route to the hosts that it has found", host)
+        self._changed(AddressChanged(host, frozenset(found), tuple(found)))
+        return False
 
     @property
     def reported_by(self) -> list[str]:
@@ -110,16 +133,22 @@ class Reachability:
         """Choose the address again, as at the start."""
         reported_by = frozenset(self.reported_by)
         try:
-            seeds = [endpoints.parse(seed) for seed in self._seeds()]
-            host = (await network.advertised(self._bound, seeds, self._deciding(reported_by))).host
-        except network.NoAddressError as error:
-            self._lookups.report(None, f"cannot find this host's address again: {error}")
-            return
+            host = await self._choose(self._deciding(reported_by))
         finally:
             self._looking = False
-        if host != self._host and not endpoints.is_loopback(host):
+        if host is not None:
             _log.warning("this host's address has changed from %s to %s", self._host, host)
             self._changed(AddressChanged(host, reported_by or self._present()))
+
+    async def _choose(self, peers: list[Endpoint]) -> str | None:
+        """Return the address for the seeds and these peers, if it is a better one."""
+        seeds = [endpoints.parse(seed) for seed in self._seeds()]
+        try:
+            host = (await network.advertised(self._bound, seeds, peers)).host
+        except network.NoAddressError as error:
+            self._lookups.report(None, f"cannot find this host's address again: {error}")
+            return None
+        return host if host != self._host and not endpoints.is_loopback(host) else None
 
     def _deciding(self, reported_by: frozenset[str]) -> list[Endpoint]:
         """Return the peers whose routes count: those that cannot reach this node, else all.
