@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from discoagent.model.check import Check
     from discoagent.model.datacenter import Datacenter
     from discoagent.model.instance import Event, Instance, Lifetime, Member, Owner
+    from discoagent.model.message import Message
     from discoagent.model.presence import PresenceEvent, Tracked
 
 __version__ = "0.5.0"
@@ -45,6 +46,7 @@ __all__ = [
     "InvalidRequest",
     "Lifetime",
     "Member",
+    "Message",
     "NoInstance",
     "Owner",
     "PresenceEvent",
@@ -57,6 +59,7 @@ _HOMES = {
     "Check": "discoagent.model.check",
     "Datacenter": "discoagent.model.datacenter",
     "Disco": "discoagent.client",
+    "Message": "discoagent.model.message",
     **dict.fromkeys(
         ("Event", "Instance", "Lifetime", "Member", "Owner"), "discoagent.model.instance"
     ),

@@ -16,6 +16,7 @@ from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.queries import EntryQueries, Queries, Scope, pages_of
 from discoagent.agent.local_api.refusals import RefusalLog
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading
+from discoagent.agent.messaging import Messaging
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers.replication_wait import ReplicationQuestion, ReplicationWait
@@ -67,6 +68,7 @@ class ApiServer:
         monitors: LogStreams,
         replication: ReplicationWait,
         datacenters: Datacenters,
+        messaging: Messaging,
     ) -> None:
         """`send` returns whether the client is connected; `stream` sends frames as it reads.
 
@@ -84,6 +86,7 @@ class ApiServer:
         self._monitors = monitors
         self._replication = replication
         self._datacenters = datacenters
+        self._messaging = messaging
         self.refusals = RefusalLog()
         self._done: dict[type, Callable[[Caller, Any], None]] = {
             operations.HelloCall: self._hello,
@@ -111,6 +114,7 @@ class ApiServer:
             operations.MoreCall: self._more,
             operations.JoinCall: self._join,
             operations.LeaveCall: self._leave,
+            **messaging.handlers(self),
         }
 
     def add(self, handlers: Mapping[type, Callable[[Caller, Any], None]]) -> None:
@@ -400,10 +404,14 @@ class ApiServer:
     def _cancel(self, caller: Caller, call: operations.CancelCall) -> None:
         self._watches.cancel(caller.name, call.watch)
         self._monitors.cancel(caller.name, call.watch)
+        if (broadcasts := self._messaging.running) is not None:
+            broadcasts.streams.cancel(caller.name, call.watch)
         self.answer(caller, {})
 
     def _more(self, caller: Caller, call: operations.MoreCall) -> None:
         self._watches.more(caller.name, call.watch, call.batches)
+        if (broadcasts := self._messaging.running) is not None:
+            broadcasts.streams.more(caller.name, call.watch, call.batches)
 
     # -- replication acknowledgements
 

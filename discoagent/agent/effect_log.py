@@ -31,6 +31,7 @@ from discoagent.core.effects import (
     SeenBy,
     Send,
     StateChanged,
+    TopicPollReceived,
 )
 from discoagent.core.messages import RefusalKind
 from discoagent.endpoints import host_of
@@ -111,7 +112,9 @@ class EffectLog:
                 self._greeted(effect)
             case Connect() | Dial() | Redial() | Disconnect():
                 _log.debug("= %s %s", type(effect).__name__.lower(), effect.endpoint)
-            case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived() | PollReceived():
+            case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived():
+                pass
+            case PollReceived() | TopicPollReceived():
                 pass
             case NameConflict() | IncarnationTooLow():
                 pass  # they end this incarnation, which is logged then

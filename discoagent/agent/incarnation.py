@@ -26,6 +26,7 @@ from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.rows import RowFormat
+from discoagent.agent.messaging import Messaging
 from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
@@ -61,7 +62,7 @@ from discoagent.core.effects import (
     Send,
     StateChanged,
 )
-from discoagent.core.entry import GATEWAY, Cause, CauseWord, MemberRecord, ReplicaId
+from discoagent.core.entry import BROADCASTS, GATEWAY, Cause, CauseWord, MemberRecord, ReplicaId
 from discoagent.core.messages import DeltaMessage, Envelope, Hello, Parting, SyncRequest
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
@@ -86,6 +87,7 @@ class Incarnation:
     """All parts of one incarnation. `ended`: None, or the reason for starting another one."""
 
     _sources: "Sources | None" = None  # until `join` has one
+    _chunks_at_trim = 0
 
     def __init__(
         self,
@@ -119,7 +121,6 @@ class Incarnation:
         self.ended = self._loop.create_future()
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._chunks_at_trim = 0
         self._id = ReplicaId(config.node, incarnation)
         self._socket = LocalSocket(
             daemon_path(config.socket), mode=config.socket_mode, group=config.socket_group
@@ -133,6 +134,7 @@ class Incarnation:
         self._boot = credentials.boot_id()
         self._driver = Driver(self._new_replica(host), clock)
         self._replica = self._driver.replica
+        self._messaging = Messaging(self._driver, self._socket, self.privileges)
         self._queries = Queries(
             self._driver,
             keyring.node_key,
@@ -240,6 +242,8 @@ class Incarnation:
     def _drop_watches(self, name: bytes) -> None:
         self._watches.drop(name)
         self._operator.monitors.drop(name)
+        if (broadcasts := self._messaging.running) is not None:
+            broadcasts.streams.drop(name)
 
     def _open_transport(self, bind: Endpoint) -> Transport:
         return Transport(
@@ -273,7 +277,8 @@ class Incarnation:
         )
 
     def _configured(self, record: MemberRecord) -> MemberRecord:
-        features = (GATEWAY,) if self._config.gateway else ()
+        features: tuple[str, ...] = (GATEWAY,) if self._config.gateway else ()
+        features += (BROADCASTS,) if BROADCASTS in record.features else ()
         return replace(record, labels=dict(self._config.labels), features=features)
 
     def _new_registry(self, reload: Reloads) -> LocalRegistry:
@@ -316,6 +321,7 @@ class Incarnation:
                 "received": self._driver.received,
                 "replica": self._replica.counters,
                 "remote": self._datacenters.counters,
+                "broadcast": self._messaging.counters,
             },
             hide_after=lambda: self._config.remote.hide_after,
             sources=lambda: self._sources.reports() if self._sources else [],
@@ -336,6 +342,7 @@ class Incarnation:
             monitors=self._operator.monitors,
             replication=self._replication,
             datacenters=self._datacenters,
+            messaging=self._messaging,
         )
         for part in (self._operator, self.registry, self._events.history, self._cluster_keys):
             server.add(part.handlers(server))
@@ -439,6 +446,7 @@ class Incarnation:
             task.cancel()
         if self._sources is not None:
             self._sources.close()
+        self._messaging.stop()
         self._settling.close()
         self._stalls.close()
         self._datacenters.close()
@@ -467,6 +475,7 @@ class Incarnation:
         self.persistence.release()
         if parting is Parting.LEAVE:
             self.persistence.leave(self._replica.own)
+        self._messaging.stop()
         self._driver.depart(parting, cause)
         _log.info("left the cluster" if parting is Parting.LEAVE else "stopped")
         self.ended.set_result(None)
@@ -560,6 +569,8 @@ class Incarnation:
     def _on_envelope(self, envelope: Envelope) -> None:
         if type(envelope.message) is DeltaMessage:
             self._socket.serve_after(self._driver.receive, envelope)
+            if (broadcasts := self._messaging.running) is not None and envelope.sender:
+                broadcasts.follow(envelope.sender.node)  # it may have sent its first message
         elif type(envelope.message) is Hello and self._sources and self._reachability.is_undecided:
             self.spawn(self._receive_first_hello(envelope, envelope.message))
         else:
@@ -589,6 +600,8 @@ class Incarnation:
             return
         if up:
             self._driver.link_up(endpoint)
+            if (broadcasts := self._messaging.running) is not None:
+                broadcasts.connected(endpoint)
         else:
             # Process heartbeats first, so that they count as older than the end of the connection.
             self._driver.hear(self._transport.drain_heartbeats())

@@ -28,10 +28,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from discoagent.client._async.client import AsyncDisco
     from discoagent.client._async.handles import AsyncRegistration, AsyncTrack
-    from discoagent.client._async.watch import AsyncMixedWatch, AsyncPresenceWatch, AsyncWatch
+    from discoagent.client._async.watch import (
+        AsyncListener,
+        AsyncMixedWatch,
+        AsyncPresenceWatch,
+        AsyncWatch,
+    )
 
 __all__ = [
     "AsyncDisco",
+    "AsyncListener",
     "AsyncMixedWatch",
     "AsyncPresenceWatch",
     "AsyncRegistration",

@@ -389,7 +389,7 @@ def json_meta(value: object, field: str) -> dict[str, Any]:
             f"{field}: must not have the key 'ref', which the agent adds", field=field
         )
     said = dict(value)
-    _check_json(said, field)
+    check_json(said, field, META_BYTES_MAX)
     packed = json.dumps(said, ensure_ascii=False, separators=(",", ":"))
     size = utf8_length(packed, field)
     if size > META_BYTES_MAX:
@@ -400,8 +400,8 @@ def json_meta(value: object, field: str) -> dict[str, Any]:
     return said
 
 
-def _check_json(value: object, field: str) -> None:
-    """Refuse values that JSON does not have, level by level."""
+def check_json(value: object, field: str, most: int) -> None:
+    """Refuse values that JSON does not have, level by level, and far more than `most` bytes."""
     level: list[object] = [value]
     for _ in range(META_DEPTH_MAX):
         inner: list[object] = []
@@ -416,8 +416,8 @@ def _check_json(value: object, field: str) -> None:
                 _check_scalar(each, field)
         if not inner:
             return
-        if len(inner) > META_BYTES_MAX:
-            refuse(field, f"at most {META_BYTES_MAX} bytes of JSON", value)
+        if len(inner) > most:
+            refuse(field, f"at most {most} bytes of JSON", value)
         level = inner
     raise InvalidRequest(f"{field}: must be nested at most {META_DEPTH_MAX} deep", field=field)
 
@@ -453,3 +453,46 @@ def meta_id(value: object, field: str) -> tuple[int, int]:
     if named.node is not None:
         refuse(field, "INCARNATION.CLOCK, the id of an earlier answer", value)
     return named.ref
+
+
+# -- broadcasts ------------------------------------------------------------------------------------
+
+PAYLOAD_BYTES_MAX = 16 * 1024  # as JSON, without spaces
+RESERVED_EVENTS = ("phx_", "presence_", "chan_reply_")  # browsers take them for the protocol
+
+_compact_json = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+
+
+def some_topics(value: object, field: str) -> tuple[str, ...]:
+    """Validate a list of at least one topic; duplicates are removed."""
+    if not (found := topics(value, field)):
+        refuse(field, "a list of at least one topic", value)
+    return tuple(dict.fromkeys(found))
+
+
+def event(value: object, field: str) -> str:
+    """Validate the name of a message."""
+    found = topic(value, field)
+    if found == "missed" or found.startswith(RESERVED_EVENTS):
+        reserved = ", ".join(f"{it}*" for it in RESERVED_EVENTS)
+        refuse(field, f"another name than missed, {reserved}, which are reserved", value)
+    return found
+
+
+def payload(value: object, field: str) -> dict[str, Any]:
+    """Validate the payload of a message that msgpack has unpacked, or `check_json` has passed."""
+    if type(value) is not dict:
+        refuse(field, "a JSON object", value)
+    try:
+        packed = _compact_json(value)
+    except (TypeError, ValueError, RecursionError):
+        check_json(value, field, PAYLOAD_BYTES_MAX)  # which is slower, and names the fault
+        refuse(field, "a JSON object", value)
+    if (size := utf8_length(packed, field)) > PAYLOAD_BYTES_MAX:
+        raise InvalidRequest(
+            f"{field}: must be at most {PAYLOAD_BYTES_MAX} bytes of JSON, this is {size}",
+            field=field,
+        )
+    if size > 2 * META_DEPTH_MAX and packed.count("{") + packed.count("[") >= META_DEPTH_MAX:
+        check_json(value, field, PAYLOAD_BYTES_MAX)  # for its depth
+    return value

@@ -24,7 +24,8 @@ CONFIGURATION, OUTPUTS = "agent.toml", "outputs"  # made from the file of `init`
 KINDS = {
     "intro": ("start", "concepts", "glossary"),
     "guide": (
-        *("services", "checks", "python", "presence", "integrations", "containers", "consul"),
+        *("services", "checks", "python", "presence", "broadcast"),
+        *("integrations", "containers", "consul"),
         *("operating", "joining", "security", "production", "monitoring", "runbooks"),
         "datacenters",
     ),

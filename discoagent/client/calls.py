@@ -40,6 +40,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 EXAMINATION_SECONDS = 30.0  # the agent dials many peers
 RELOAD_SECONDS = 30.0  # the service files may have thousands of services
 WHOLE_NODE_SECONDS = 30.0  # the agent changes each instance, and other work has turns meanwhile
+THROTTLE_SECONDS = 1.0  # for which the answer to a broadcast may wait
 CONVERGE_SECONDS = 1.0
 FIRST_VIEW_SECONDS = FIRST_WAIT  # for the CLI, too, which does not import the core
 WITH_PORT = "port > 0"
@@ -463,6 +464,29 @@ def watch(
     if filter is not None:
         arguments["filter"] = filter
     return Call("watch", arguments, _nothing)
+
+
+def broadcast(topic: str, event: str, payload: object, via: str | None = None) -> Call[None]:
+    """Send a message. The agent may delay its answer to a user who sends fast."""
+    arguments: dict[str, Any] = {"topic": topic, "event": event}
+    if payload is not None:
+        from discoagent.api import rules
+
+        if not isinstance(payload, dict | Mapping):
+            rules.refuse("payload", "a JSON object", payload)
+        # Here too, because the agent could not even read a request with other keys, or a huge one.
+        rules.check_json(whole := dict(payload), "payload", rules.PAYLOAD_BYTES_MAX)
+        arguments["payload"] = rules.payload(whole, "payload")
+    if via is not None:
+        arguments["via"] = via
+    return Call("broadcast", arguments, _nothing, extra_seconds=THROTTLE_SECONDS)
+
+
+def listen(topics: Iterable[str]) -> Call[None]:
+    """Ask for the messages of these topics from now on, as a stream."""
+    from discoagent.api import rules
+
+    return Call("listen", {"topics": rules.some_topics(list(topics), "topics")}, _nothing)
 
 
 def more(number: int, batches: int) -> Call[None]:

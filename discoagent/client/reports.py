@@ -47,6 +47,6 @@ class Outage:
 _of_watches = new_troubles(once=True)  # a process may have thousands, which fail together
 
 
-def watch_outage() -> Outage:
-    """Return the outage of a watch."""
-    return Outage("a watch waits for the agent", _of_watches)
+def watch_outage(noun: str = "watch") -> Outage:
+    """Return the outage of a watch, or of a listener."""
+    return Outage(f"a {noun} waits for the agent", _of_watches)

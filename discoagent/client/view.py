@@ -13,10 +13,11 @@ An instance that a snapshot lacks may still exist: an agent that was just restar
 yet. So it is *missing*, and still shown, until the agent reports that it has `caught-up`.
 """
 
+from abc import abstractmethod
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import chain, takewhile
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import msgpack
 
@@ -265,37 +266,35 @@ class WatchView(Generic[E]):
         return ["removed", self._last_ms, None, before, "unknown", b"", self._standing(), None]
 
 
-class WatchProgress(Generic[E]):
-    """The part of a watch that threads and tasks share: its events, and its flow control."""
+class Progress(Generic[E]):
+    """The part of a watch or a listener that threads and tasks share: events, and flow control."""
 
-    def __init__(
-        self,
-        read: Callable[[EventRow], E],
-        call: Callable[[Since | None], Call[None]],
-        token: str | None,
-        on_link: Callable[[bool], None] | None,
-    ) -> None:
-        """`call` returns the request that starts the watch, from a point or with a snapshot."""
+    noun = "watch"
+
+    def __init__(self, on_link: Callable[[bool], None] | None) -> None:
         self.ready: deque[E] = deque()
         self.tries = 0  # to reach an agent that is away
-        self.view = WatchView(read, token)
-        self._call = call
-        self._on_link = on_link
+        self.on_link = on_link
         self._away = False
         self._consumed = 0
 
+    @property
+    def awaits_answer(self) -> bool:
+        """True if it has not begun until the agent has answered the request."""
+        return False
+
+    @abstractmethod
     def begin(self) -> Call[None]:
-        """Return the request that starts the watch, or continues it with a restarted agent."""
-        self._consumed = self.tries = 0
-        call = self._call(self.view.begin())
-        if self.view.synced and "dc" in call.arguments:  # the datacenter may be unreachable now
-            return call._replace(arguments={**call.arguments, "resumed": True})
-        return call
+        """Return the request that starts it, or continues it with a restarted agent."""
+
+    @abstractmethod
+    def _take(self, batch: Iterable[Any], now: float) -> None:
+        """Add the events of a batch to `ready`."""
 
     def receive(self, reply: Reply, now: float) -> bool:
-        """Process a reply of the agent; return False if the agent has ended the watch.
+        """Process a reply of the agent; return False if the agent has ended the request.
 
-        The client has not cancelled the watch, so the agent is stopping. Raises the agent's error.
+        The client has not cancelled it, so the agent is stopping. Raises the agent's error.
         """
         if reply.status is Status.ERROR:
             reply.outcome().result()
@@ -303,7 +302,7 @@ class WatchProgress(Generic[E]):
             return False
         batch = reply.bodies[0]
         self._consumed += 1 if batch else 0
-        self.ready.extend(self.view.receive(batch, now))
+        self._take(batch, now)
         return True
 
     def room(self) -> int:
@@ -317,20 +316,54 @@ class WatchProgress(Generic[E]):
         return batches
 
     def pause(self, now: float, *ends: float | None) -> float | None:
-        """Return the seconds until the first of these times, or until a removal is due."""
-        known = [end for end in (*ends, self.view.deadline()) if end is not None]
+        """Return the seconds until the first of these times."""
+        known = [end for end in ends if end is not None]
         return min(known) - now if known else None
 
     def expire(self, now: float) -> None:
-        """Show the removals that are due."""
-        self.ready.extend(self.view.expire(now))
+        """Show the events that are due without a reply, if there are such."""
 
     def report_link(self, *, up: bool) -> None:
         """Call `on_link`, once for each time that the agent goes away or comes back."""
         if self._away is up:
             self._away = not up
-            if self._on_link is not None:
-                self._on_link(up)
+            if self.on_link is not None:
+                self.on_link(up)
+
+
+class WatchProgress(Progress[E]):
+    """The progress of a watch."""
+
+    def __init__(
+        self,
+        read: Callable[[EventRow], E],
+        call: Callable[[Since | None], Call[None]],
+        token: str | None,
+        on_link: Callable[[bool], None] | None,
+    ) -> None:
+        """`call` returns the request that starts the watch, from a point or with a snapshot."""
+        super().__init__(on_link)
+        self.view = WatchView(read, token)
+        self._call = call
+
+    def begin(self) -> Call[None]:
+        """Return the request that starts the watch, or continues it with a restarted agent."""
+        self._consumed = self.tries = 0
+        call = self._call(self.view.begin())
+        if self.view.synced and "dc" in call.arguments:  # the datacenter may be unreachable now
+            return call._replace(arguments={**call.arguments, "resumed": True})
+        return call
+
+    def _take(self, batch: Iterable[Any], now: float) -> None:
+        self.ready.extend(self.view.receive(batch, now))
+
+    def pause(self, now: float, *ends: float | None) -> float | None:
+        """Return the seconds until the first of these times, or until a removal is due."""
+        return super().pause(now, *ends, self.view.deadline())
+
+    def expire(self, now: float) -> None:
+        """Show the removals that are due."""
+        self.ready.extend(self.view.expire(now))
 
 
 def _with_token(row: EventRow, token: str | None) -> EventRow:

@@ -6,9 +6,12 @@
     maintainers = ["discoagent-door"]
     register = { "web*" = ["www-data", "@deploy"], "db" = ["postgres"], "*" = ["*"] }
     check_networks = ["10.0.0.0/8"]
+    broadcast = { "ops:*" = [] }
+    listen = { "user:*" = ["www-data"] }
 
 A user is a name or a uid, a group begins with `@`, and `*` means everyone. In `register` the first
 pattern that matches the name of the service decides; without a match everyone may register it.
+`broadcast` and `listen` do the same for topics, which match whole and in their case.
 
 The doors ignore case and read `TAG.NAME`. So a pattern also guards the other spellings of its
 names, and the names that end with one of them. These further matches can only refuse.
@@ -23,6 +26,7 @@ from itertools import takewhile
 
 EVERYBODY = "*"
 DOOR_USER = "discoagent-door"
+TOPIC_TABLES = ("broadcast", "listen")  # named as their operations
 WILDCARD_PATTERNS_MAX = 10_000  # `fnmatch` keeps them compiled, each in two cases
 Grants = tuple[tuple[str, tuple[str, ...]], ...]
 WHO_RULE = 'a list of users, of groups as "@staff", or "*"'
@@ -42,6 +46,13 @@ class Policy:
     verify_ports: bool = False
     check_networks: tuple[str, ...] = ()
     maintainers: tuple[str, ...] = (DOOR_USER,)  # the HTTP door does this for root alone
+    broadcast: Grants = ()
+    listen: Grants = ()
+
+    def topic_grant(self, table: str, topic: str) -> tuple[str, tuple[str, ...]] | None:
+        """Return the pattern for a topic in one of TOPIC_TABLES, and its users; None: everyone."""
+        grants: Grants = getattr(self, table)
+        return next((it for it in grants if _matches(topic, it[0])), None)
 
     def grant(self, service: str) -> tuple[str, tuple[str, ...]] | None:
         """Return the pattern for a service and its users; None if everyone may register it."""

@@ -516,6 +516,8 @@ KEYS: Mapping[str, Key] = {
     "policy.operators": Key(_read(policy.who), _listed),
     "policy.maintainers": Key(_read(policy.who), _listed),
     "policy.register": Key(_read(policy.grants)),
+    "policy.broadcast": Key(_read(policy.grants)),
+    "policy.listen": Key(_read(policy.grants)),
     "policy.check_networks": Key(_read(policy.networks), _listed),
     "history.rows": Key(_whole(EVENTS_LEAST, HISTORY_ROWS_MAX)),
     "history.days": Key(_whole(1, HISTORY_DAYS_MAX)),

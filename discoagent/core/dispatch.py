@@ -12,6 +12,7 @@ from discoagent.core.effects import (
     PollReceived,
     ReportedDown,
     Send,
+    TopicPollReceived,
 )
 from discoagent.core.entry import CauseWord, ReplicaId
 from discoagent.core.failure_detector import FailureDetector
@@ -33,6 +34,8 @@ from discoagent.core.messages import (
     Message,
     Notice,
     PackedAsk,
+    PackedBatch,
+    PackedFetch,
     PackedTell,
     Parting,
     Probe,
@@ -188,6 +191,9 @@ class Dispatcher:
             case PackedAsk() | PackedTell():
                 known = sender.node in self._members.peers
                 return [PollReceived(message, sender)] if known else self._unknown("poll")
+            case PackedFetch() | PackedBatch():
+                known = sender.node in self._members.peers
+                return [TopicPollReceived(message, sender)] if known else self._unknown("poll")
             case Heartbeat():
                 return []
             case _:

@@ -6,7 +6,16 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 from discoagent.core.entry import Cause, Entry, ReplicaId
-from discoagent.core.messages import Heartbeat, KeyRing, Message, PackedAsk, PackedTell, RefusalKind
+from discoagent.core.messages import (
+    Heartbeat,
+    KeyRing,
+    Message,
+    PackedAsk,
+    PackedBatch,
+    PackedFetch,
+    PackedTell,
+    RefusalKind,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +237,14 @@ class PollReceived:
     sender: ReplicaId
 
 
+@dataclass(frozen=True, slots=True)
+class TopicPollReceived:
+    """A peer asks for broadcasts or sends some, for `broadcast/exchange.py`."""
+
+    message: PackedFetch | PackedBatch
+    sender: ReplicaId
+
+
 Effect = (
     Broadcast
     | Send
@@ -248,4 +265,5 @@ Effect = (
     | KeyReplaced
     | KeysReceived
     | PollReceived
+    | TopicPollReceived
 )

@@ -16,6 +16,7 @@ RANDOM_BELOW = 2**20  # of incarnation numbers
 WALL_US_MAX = 2**52  # in the year 2112; a clock beyond that is broken
 AHEAD_US = 100 * 365 * 24 * 3600 * 1_000_000
 GATEWAY = "gateway"  # in the features of a member record: the node answers a `PackedAsk`
+BROADCASTS = "broadcasts"  # likewise: the node has sent messages, and answers a `PackedFetch`
 
 assert WALL_US_MAX + AHEAD_US + RANDOM_BELOW < NUMBER_MAX
 

@@ -10,6 +10,7 @@ NAME_BYTES_MAX = 128
 HOST_BYTES_MAX = 253
 OWNER_IDENTITY_BYTES = 8
 NUMBER_MAX = 2**53  # of counters and times: JSON readers represent integers exactly up to here
+TIME_MS_MAX = 253_402_300_799_999  # the end of the year 9999: RFC 3339 has no later time
 OWNER_BYTES_MAX = 5 * 1024  # packed path of the executable (PATH_MAX) and systemd unit
 ACTOR_BYTES_MAX = OWNER_BYTES_MAX
 ENTRY_BYTES_MAX = 16 * 1024  # as registered

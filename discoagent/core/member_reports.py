@@ -63,6 +63,15 @@ class Contact(NamedTuple):
     agrees: bool
 
 
+class PeerView(NamedTuple):
+    """The current incarnation of a peer. It has no `features` until its record has arrived."""
+
+    replica: ReplicaId
+    endpoint: str
+    state: NodeState
+    features: tuple[str, ...]
+
+
 class ReportBudget:
     """Paces lists of all members: one for each peer would cost the square of the cluster's size."""
 

@@ -359,6 +359,20 @@ class PackedTell:
     frame: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class PackedFetch:
+    """A question for broadcasts, as `broadcast/codec.py` packs it. Only their senders get one."""
+
+    frame: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class PackedBatch:
+    """The answer to a `PackedFetch`."""
+
+    frame: bytes
+
+
 Message = (
     Heartbeat
     | DeltaMessage
@@ -378,6 +392,8 @@ Message = (
     | KeyRing
     | PackedAsk
     | PackedTell
+    | PackedFetch
+    | PackedBatch
 )
 
 

@@ -26,7 +26,7 @@ from discoagent.core.index import Place, Shown, steps_after
 from discoagent.core.isolation import Isolation
 from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, Budgets
 from discoagent.core.local_health import DELAY_MIN, LocalHealth, Overload, WitnessedClock
-from discoagent.core.member_reports import Contact, MemberView, Progress, views
+from discoagent.core.member_reports import Contact, MemberView, PeerView, Progress, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
 from discoagent.core.peer import PRESENT
@@ -485,6 +485,18 @@ class Replica:
         agrees = peer.last_digests == (digests.set, digests.vector)
         return Contact(peer.endpoint, self._clock.now - peer.arrival, agrees)
 
+    def peer(self, node: str) -> PeerView | None:
+        """Return what is known of another node; None if it is unknown."""
+        if (peer := self._members.peers.get(node)) is None:
+            return None
+        record = peer.node.chain.record
+        return PeerView(peer.replica, peer.endpoint, peer.state, record.features if record else ())
+
+    def nodes_with(self, feature: str) -> list[str]:
+        """Return the known nodes whose records have a feature, also those that are down."""
+        records = ((name, node.chain.record) for name, node in self._members.index.nodes.items())
+        return [name for name, record in records if record and feature in record.features]
+
     def overlay(self, node: str) -> NodeState | None:
         """Return SUSPECT or RESTARTING if the node is in that state; its entries then show it."""
         peer = self._members.peers.get(node)
@@ -494,8 +506,7 @@ class Replica:
 
     def gateways(self) -> list[str]:
         """Return the known nodes that are gateways, also those that are down."""
-        records = ((name, node.chain.record) for name, node in self._members.index.nodes.items())
-        return [name for name, record in records if record and GATEWAY in record.features]
+        return self.nodes_with(GATEWAY)
 
     def gateway_at(self, node: str) -> str | None:
         """Return the endpoint of a node if it is present, and a gateway."""

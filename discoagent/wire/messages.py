@@ -16,6 +16,7 @@
     NOTICE        member
     KEY_RING      number, used, [secret...], [removed...]
     ASK, TELL     frame (bytes)
+    FETCH, BATCH  frame (bytes)
     member        [node, incarnation, endpoint, clock, standing, age ms, beat, refused ms + 1 | 0]
 
 `chains.py` has the codecs of deltas and parts, `codec.py` the frame around these fields.
@@ -64,6 +65,8 @@ from discoagent.core.messages import (
     Message,
     Notice,
     PackedAsk,
+    PackedBatch,
+    PackedFetch,
     PackedTell,
     Parting,
     Probe,
@@ -114,6 +117,8 @@ class Number(IntEnum):
     KEY_RING = 15
     ASK = 16
     TELL = 17
+    FETCH = 18
+    BATCH = 19
 
 
 def _pack_delta_message(it: DeltaMessage) -> list[Any]:
@@ -341,7 +346,7 @@ def _read_key_ring(reader: Reader) -> KeyRing:
     )
 
 
-def _pack_poll(it: PackedAsk | PackedTell) -> list[Any]:
+def _pack_poll(it: PackedAsk | PackedTell | PackedFetch | PackedBatch) -> list[Any]:
     return [it.frame]
 
 
@@ -351,6 +356,14 @@ def _read_ask(reader: Reader) -> PackedAsk:
 
 def _read_tell(reader: Reader) -> PackedTell:
     return PackedTell(reader.blob("tell.frame", MESSAGE_BYTES_MAX))
+
+
+def _read_fetch(reader: Reader) -> PackedFetch:
+    return PackedFetch(reader.blob("fetch.frame", MESSAGE_BYTES_MAX))
+
+
+def _read_batch(reader: Reader) -> PackedBatch:
+    return PackedBatch(reader.blob("batch.frame", MESSAGE_BYTES_MAX))
 
 
 @dataclass(frozen=True, slots=True)
@@ -381,6 +394,8 @@ BY_TYPE: Mapping[type, Codec] = {
     KeyRing: Codec(Number.KEY_RING, 4, _pack_key_ring, _read_key_ring),
     PackedAsk: Codec(Number.ASK, 1, _pack_poll, _read_ask),
     PackedTell: Codec(Number.TELL, 1, _pack_poll, _read_tell),
+    PackedFetch: Codec(Number.FETCH, 1, _pack_poll, _read_fetch),
+    PackedBatch: Codec(Number.BATCH, 1, _pack_poll, _read_batch),
 }
 BY_NUMBER: Mapping[int, Codec] = {codec.number: codec for codec in BY_TYPE.values()}
 

@@ -33,6 +33,7 @@ OWNERS = "10-owners.conf"
 CONFIG = Path("etc/discoagent/agent.toml")
 EXAMPLES = {  # settings without a default
     "node", "advertise", "join", "key_file", "labels.zone", "socket", "state_dir", "log_format",
+    "policy.broadcast", "policy.listen",
     "policy.register", "policy.operators", "policy.check_networks",
     "datacenter", "gateway.key_file", "gateway.listen", "gateway.remote",
 }  # fmt: skip

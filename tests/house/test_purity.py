@@ -85,6 +85,21 @@ def test_the_protocol_between_datacenters_only_computes() -> None:
     assert foreign == set()
 
 
+def test_the_protocol_of_broadcasts_only_computes():
+    allowed = COMPUTES | {"contextlib", "msgpack"}
+    ours = tuple(
+        f"discoagent.{it}" for it in ("broadcast", "core", "wire", "api", "errors", "quota")
+    )
+    foreign = {
+        f"{shown(path)}: {name}"
+        for path in python_files("discoagent/broadcast")
+        for name in imports(path)
+        if not name.startswith(ours) and name not in allowed
+    }
+
+    assert foreign == set()
+
+
 STORY = """
 import sys
 

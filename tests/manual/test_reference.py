@@ -31,6 +31,18 @@ LIMITS = {
     "a lease": "TTL_MS_MIN TTL_MS_MAX",
     "instances and presence metas of one user on a node": "ENTRIES_PER_USER_MAX",
     "their total size": "ENTRIES_BYTES_PER_USER_MAX",
+    "a payload, as compact JSON in UTF-8": "PAYLOAD_BYTES_MAX",
+    "messages of one user in a second": "USER_BYTES_PER_SECOND",
+    "what a message counts there beyond its size": "MESSAGE_OVERHEAD",
+    "messages that a node keeps for other agents to fetch": "broadcast/RING_BYTES",
+    "time for which it keeps them": "RING_SECONDS",
+    "listeners": "LISTENERS_MAX",
+    "listeners of one user": "LISTENERS_PER_USER_MAX",
+    "topics named in all listeners": "broadcast/TOPICS_MAX",
+    "messages that wait for one listener": "QUEUE_BYTES",
+    "messages that wait for all listeners; one user may have half of what the others leave": (
+        "QUEUES_BYTES"
+    ),
     "a file": "system/BYTES_MAX",
     "TOML: parts of a dotted key, and levels of brackets": "system/DEPTH_MAX",
     "TOML: characters of a number, or of a key without quotes": "system/WORD_MAX",

@@ -13,7 +13,15 @@ import sys
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parents[2] / "discoagent" / "client"
-SOURCES = ("client.py", "handles.py", "operating.py", "polling.py", "registering.py", "resolver.py")
+SOURCES = (
+    "broadcasting.py",
+    "client.py",
+    "handles.py",
+    "operating.py",
+    "polling.py",
+    "registering.py",
+    "resolver.py",
+)
 
 RULES = [
     (re.compile(pattern, re.MULTILINE), replacement)
@@ -29,6 +37,7 @@ RULES = [
         (r"\b_async\b", "_sync"),
         (r"for the tasks of one event loop", "for all threads of a process"),
         (r"^ *When its event loop is closed(?:.+\n)+\n", ""),  # a paragraph
+        (r"^ *It is in place once it has been awaited(?:.+\n)+\n", ""),
         (r"\bto this task\b", "to this thread"),
     )
 ]

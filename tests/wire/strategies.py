@@ -29,6 +29,8 @@ from discoagent.core.messages import (
     Message,
     Notice,
     PackedAsk,
+    PackedBatch,
+    PackedFetch,
     PackedTell,
     Page,
     Parting,
@@ -168,6 +170,8 @@ BY_KIND: Mapping[type[Message], st.SearchStrategy[Message]] = {
     Notice: st.builds(Notice, member_reports),
     PackedAsk: st.builds(PackedAsk, st.binary(max_size=64)),
     PackedTell: st.builds(PackedTell, st.binary(max_size=64)),
+    PackedFetch: st.builds(PackedFetch, st.binary(max_size=64)),
+    PackedBatch: st.builds(PackedBatch, st.binary(max_size=64)),
     KeyRing: st.builds(
         KeyRing,
         counts,

@@ -94,6 +94,19 @@ class Privileges:
                 )
         return None
 
+    def check_topics(
+        self, asker: ClientCredentials, table: str, topics: Iterable[str], field: str
+    ) -> None:
+        """Raise Refused unless `broadcast` or `listen` of the policy permits all these topics."""
+        for topic in () if self.is_trusted(asker.uid) else topics:
+            grant = self.policy.topic_grant(table, topic)
+            if grant is not None and not self._may(asker, grant[1]):
+                raise Refused(
+                    f"{field}: uid {asker.uid} may not {table} on {topic}: {_reserved(*grant)}",
+                    kind="policy",
+                    field=field,
+                )
+
     def sees_output(self, asker: ClientCredentials, owner: bytes) -> bool:
         """Return whether the client may see the output of this owner's checks (maybe secrets)."""
         return asker.uid == unpack_owner(owner).uid or self.is_operator(asker)

@@ -242,13 +242,13 @@ class ConvergedCall(NamedTuple):
 
 
 class CancelCall(NamedTuple):
-    """End a watch."""
+    """End a watch or a listener."""
 
     watch: int
 
 
 class MoreCall(NamedTuple):
-    """Permit a watch to send more batches."""
+    """Permit a watch or a listener to send more batches."""
 
     watch: int
     batches: int
@@ -378,6 +378,21 @@ class UntrackCall(NamedTuple):
     topic: str
     id: MetaName
     cause: str | None = None
+
+
+class BroadcastCall(NamedTuple):
+    """Send a message to all listeners of a topic."""
+
+    topic: str
+    event: str
+    payload: Mapping[str, Any] = {}
+    via: str | None = None
+
+
+class ListenCall(NamedTuple):
+    """Get the messages of these topics from now on."""
+
+    topics: tuple[str, ...]
 
 
 def _filter(value: Any, field: str) -> Filter:
@@ -569,6 +584,16 @@ OPERATIONS: Mapping[str, Operation] = {
             **_WAIT,
         },
     ),
+    "broadcast": Operation(
+        BroadcastCall,
+        {
+            "topic": rules.topic,
+            "event": rules.event,
+            "payload": rules.payload,
+            "via": rules.or_none(rules.topic),
+        },
+    ),
+    "listen": Operation(ListenCall, {"topics": rules.some_topics}),
     "seen": Operation(SeenCall, {"nodes": rules.or_none(_nodes), **_WAIT}),
     "converged": Operation(ConvergedCall, _WAIT),
     "cancel": Operation(CancelCall, {"watch": rules.number}),

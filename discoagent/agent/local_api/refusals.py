@@ -10,18 +10,19 @@ findings, so an error that may quote a value of the request is reported without 
 from discoagent.agent.local_api.operations import OPERATIONS
 from discoagent.agent.local_api.replies import Caller
 from discoagent.api.protocol import Request
+from discoagent.config.policy import TOPIC_TABLES
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused, shorten
 from discoagent.system.troubles import Troubles
 
-# The operations that change the entries of this node.
+# The operations that change the entries of this node, or that the policy restricts.
 CHANGES = frozenset(
     {"register", "update", "renew", "ttl", "deregister", "maint", "drain"}
-    | {"track", "retrack", "untrack"}
+    | {"track", "retrack", "untrack", "broadcast", "listen"}
     | {"add-check", "remove-check", "add-node-check", "remove-node-check", "node-ttl"}
 )
 _CORRECT = "correct the program that sends it"
 _REMEDIES = {
-    "policy": "permit it in `register` of [policy] and run `discoctl reload`, or use another name",
+    "policy": "permit it in `{}` of [policy] and run `discoctl reload`, or use another name",
     "limit": "see `discoctl manual limits`",
     "permission": "send it as a user who may, or correct the program",
 }
@@ -56,7 +57,8 @@ class RefusalLog:
             self._limits.report(error.message, f"refused {_described(caller)}: {error.message}")
         elif request.operation in CHANGES and (cause := _cause(request, error)):
             key = (uid, request.operation, _name(request), error.kind, error.field)
-            remedy = _REMEDIES.get(error.kind, _CORRECT)
+            table = request.operation if request.operation in TOPIC_TABLES else "register"
+            remedy = _REMEDIES.get(error.kind, _CORRECT).format(table)
             self._refused.report(key, f"refused {_described(caller)}: {cause}", remedy)
 
     def bug(self, caller: Caller, error: Exception) -> None:

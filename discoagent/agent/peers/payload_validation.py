@@ -19,7 +19,7 @@ from discoagent import endpoints
 from discoagent.api.rules import is_address
 from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord
-from discoagent.core.limits import NAME_BYTES_MAX, NODES_MAX, OWNER_IDENTITY_BYTES
+from discoagent.core.limits import NAME_BYTES_MAX, NODES_MAX, OWNER_IDENTITY_BYTES, TIME_MS_MAX
 from discoagent.core.member_reports import AGE_MAX
 from discoagent.core.messages import (
     Delta,
@@ -38,7 +38,6 @@ from discoagent.core.messages import (
 from discoagent.core.names import has_control
 from discoagent.wire.fields import WireError
 
-TIME_MS_MAX = 253_402_300_799_999  # the end of the year 9999: RFC 3339 has no later time
 _ENTRY, _CAUSE = itemgetter(0), itemgetter(1)  # of an addition
 _SCALARS = frozenset({bool, int, str})
 _CHECK_FIELDS = {"kind": str, "state": str, "flapping": bool, "interval_ms": int}  # of each check

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from discoagent.client import calls
+from discoagent.client._async.broadcasting import AsyncBroadcastMethods
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool
 from discoagent.client._async.operating import AsyncOperatorMethods
 from discoagent.client._async.registering import AsyncRegistrationMethods
@@ -33,7 +34,9 @@ READY_CHUNK_SECONDS = 1.0
 Instances = list[Instance]
 
 
-class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
+class AsyncDisco(
+    AsyncRegistrationMethods, AsyncOperatorMethods, AsyncBroadcastMethods, AsyncClosing
+):
     """A client of the agent on this host, for the tasks of one event loop.
 
     It connects when it is first used. At the end of `async with` it is closed: what it registered
@@ -590,6 +593,8 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
         *,
         dc: str | None,
     ) -> W:
+        from discoagent.client.view import WatchProgress
+
         self._pool.check()
         if dc is not None and from_token is not None:
             raise InvalidRequest(
@@ -598,14 +603,14 @@ class AsyncDisco(AsyncRegistrationMethods, AsyncOperatorMethods, AsyncClosing):
             )
         call = partial(call, dc=dc)
         limit = calls.longest(timeout, "timeout")
-        watch = kind(self._pool, call, from_token=from_token, timeout=limit, on_link=on_link)
+        watch = kind(self._pool, WatchProgress(kind.read, call, from_token, on_link), limit)
         self._state.watches.add(watch)
         return watch
 
 
 def _adopt_methods() -> None:
     """Make the methods of the parts the client's own: `help` and errors then name it alone."""
-    for part in (AsyncRegistrationMethods, AsyncOperatorMethods):
+    for part in (AsyncRegistrationMethods, AsyncOperatorMethods, AsyncBroadcastMethods):
         for name, member in vars(part).items():
             if not name.startswith("_"):
                 if callable(member):

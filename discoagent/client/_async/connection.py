@@ -40,6 +40,10 @@ class Stream:
         """The reason why no more replies arrive, or None; earlier replies can still be taken."""
         return self._connection.lost
 
+    def silent(self, timeout: float) -> TimeoutExpired:
+        """Return the error for a reply that did not arrive in time."""
+        return self._connection.silent(timeout)
+
     def take(self) -> Reply | None:
         """Return the next reply that has arrived, or None."""
         return self._replies.popleft() if self._replies else None
@@ -99,6 +103,10 @@ class AsyncConnection:
         if self.lost is None and self._connection.lost:
             self._look()
         return self.lost is None
+
+    def silent(self, timeout: float) -> TimeoutExpired:
+        """Return the error for an answer that did not arrive in time."""
+        return self._connection.silent(timeout)
 
     async def ask(self, call: Call[Any], timeout: float) -> CallOutcome:
         """Make a call, and wait at most `timeout` seconds for its outcome."""

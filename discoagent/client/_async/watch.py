@@ -3,19 +3,18 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Generator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, Generic, Self, TypeVar
 
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
 from discoagent.client._sync.connection import pause_before
-from discoagent.client.calls import Since
 from discoagent.client.reports import watch_outage
 from discoagent.client.rows import Rows
-from discoagent.client.session import Call
-from discoagent.client.view import WatchProgress
+from discoagent.client.view import Progress, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
+from discoagent.model.message import Message
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
 from discoagent.model.rows import EventRow
 
@@ -34,21 +33,15 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
     """Makes an event of its row."""
 
     def __init__(
-        self,
-        pool: AsyncConnectionPool,
-        call: Callable[[Since | None], Call[None]],
-        *,
-        from_token: str | None = None,
-        timeout: float | None = None,
-        on_link: Callable[[bool], None] | None = None,
+        self, pool: AsyncConnectionPool, progress: Progress[E], timeout: float | None
     ) -> None:
-        """Prepare to ask the agent; see `Disco.watch`. `call` makes the request."""
+        """Prepare to ask the agent; see `Disco.watch`. `progress` makes the request."""
         self._pool = pool
         self._timeout = timeout
         self._deadline = None if timeout is None else time.monotonic() + timeout
-        self._progress = WatchProgress(self.read, call, from_token, on_link)
-        self._outage = watch_outage()
-        self._logs_absence = on_link is None  # otherwise the application learns of it
+        self._progress = progress
+        self._outage = watch_outage(progress.noun)
+        self._logs_absence = progress.on_link is None  # otherwise the application learns of it
         self._reading = asyncio.Lock()
         self._closing = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None  # of the last reader
@@ -64,7 +57,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         if event is None:
             if self.closed:
                 raise StopAsyncIteration
-            raise TimeoutExpired(f"the watch timed out after {self._timeout:g} s")
+            raise TimeoutExpired(f"the {self._progress.noun} timed out after {self._timeout:g} s")
         return event
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -180,10 +173,25 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         await connection.greeting(self._pool.timeout)
         if self.closed:
             return
-        self._stream = connection.stream(self._progress.begin())
+        stream = connection.stream(self._progress.begin())
+        if self._progress.awaits_answer and not self._began:
+            await self._await_answer(stream)
+        self._stream = stream
         self._began = True
         self._outage.end()
         self._progress.report_link(up=True)
+        if self._closing.is_set():  # meanwhile
+            await self.close()
+
+    async def _await_answer(self, stream: Stream) -> None:
+        """Process the first reply. Without one, cancel the request and raise the reason."""
+        with ExitStack() as undo:
+            undo.callback(stream.close)
+            await stream.wait(self._pool.timeout)
+            if (reply := stream.take()) is None:
+                raise stream.lost or stream.silent(self._pool.timeout)
+            self._progress.receive(reply, time.monotonic())
+            undo.pop_all()
 
     async def _reopen(self, deadline: float | None) -> None:
         """Try to reach the agent again, after a pause."""
@@ -224,7 +232,9 @@ def keeping(watch: AsyncWatch, rows: Rows) -> AsyncWatch:
     It shows only the differences from the rows that are there. They are ahead of the events while
     a batch is read, during which no other task runs unless the reader awaits something else.
     """
-    watch._progress.view.rows = rows  # noqa: SLF001 - not for the users of the library
+    progress = watch._progress  # noqa: SLF001 - not for the users of the library
+    assert isinstance(progress, WatchProgress)
+    progress.view.rows = rows
     return watch
 
 
@@ -238,3 +248,7 @@ class AsyncMixedWatch(AsyncWatchBase[AnyEvent]):
     """Events of services and of topics."""
 
     read = staticmethod(event_of)
+
+
+class AsyncListener(AsyncWatchBase[Message]):
+    """The messages of topics, and `missed` where some may be lacking. It has no `synced`."""

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from discoagent.client import calls
+from discoagent.client._sync.broadcasting import BroadcastMethods
 from discoagent.client._sync.connection import Closing, ConnectionPool
 from discoagent.client._sync.operating import OperatorMethods
 from discoagent.client._sync.registering import RegistrationMethods
@@ -34,7 +35,7 @@ READY_CHUNK_SECONDS = 1.0
 Instances = list[Instance]
 
 
-class Disco(RegistrationMethods, OperatorMethods, Closing):
+class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
     """A client of the agent on this host, for all threads of a process.
 
     It connects when it is first used. At the end of `with` it is closed: what it registered
@@ -586,6 +587,8 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
         *,
         dc: str | None,
     ) -> W:
+        from discoagent.client.view import WatchProgress
+
         self._pool.check()
         if dc is not None and from_token is not None:
             raise InvalidRequest(
@@ -594,14 +597,14 @@ class Disco(RegistrationMethods, OperatorMethods, Closing):
             )
         call = partial(call, dc=dc)
         limit = calls.longest(timeout, "timeout")
-        watch = kind(self._pool, call, from_token=from_token, timeout=limit, on_link=on_link)
+        watch = kind(self._pool, WatchProgress(kind.read, call, from_token, on_link), limit)
         self._state.watches.add(watch)
         return watch
 
 
 def _adopt_methods() -> None:
     """Make the methods of the parts the client's own: `help` and errors then name it alone."""
-    for part in (RegistrationMethods, OperatorMethods):
+    for part in (RegistrationMethods, OperatorMethods, BroadcastMethods):
         for name, member in vars(part).items():
             if not name.startswith("_"):
                 if callable(member):

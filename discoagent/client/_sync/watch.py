@@ -15,12 +15,12 @@ from discoagent.client._sync.connection import (
     forked,
     pause_before,
 )
-from discoagent.client.calls import Since
 from discoagent.client.reports import watch_outage
-from discoagent.client.session import Call, Reply
-from discoagent.client.view import WatchProgress
+from discoagent.client.session import Reply
+from discoagent.client.view import Progress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
+from discoagent.model.message import Message
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
 from discoagent.model.rows import EventRow
 
@@ -39,22 +39,14 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
     read: Callable[[EventRow], E]
     """Makes an event of its row."""
 
-    def __init__(
-        self,
-        pool: ConnectionPool,
-        call: Callable[[Since | None], Call[None]],
-        *,
-        from_token: str | None = None,
-        timeout: float | None = None,
-        on_link: Callable[[bool], None] | None = None,
-    ) -> None:
-        """Ask the agent; see `Disco.watch`. `call` makes the request."""
+    def __init__(self, pool: ConnectionPool, progress: Progress[E], timeout: float | None) -> None:
+        """Ask the agent; see `Disco.watch`. `progress` makes the request."""
         self._pool = pool
         self._timeout = timeout
         self._deadline = None if timeout is None else time.monotonic() + timeout
-        self._progress = WatchProgress(self.read, call, from_token, on_link)
-        self._outage = watch_outage()
-        self._logs_absence = on_link is None  # otherwise the application learns of it
+        self._progress = progress
+        self._outage = watch_outage(progress.noun)
+        self._logs_absence = progress.on_link is None  # otherwise the application learns of it
         self._reading = threading.Lock()
         self._waker = Waker()
         self._closed = False
@@ -78,7 +70,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         if event is None:
             if self._closed:
                 raise StopIteration
-            raise TimeoutExpired(f"the watch timed out after {self._timeout:g} s")
+            raise TimeoutExpired(f"the {self._progress.noun} timed out after {self._timeout:g} s")
         return event
 
     def poll(self, timeout: float) -> E | None:
@@ -108,7 +100,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
 
     def _next(self, deadline: float | None) -> E | None:
         if not self._pool.ours:
-            raise forked("watch", self._pool.pid)
+            raise forked(self._progress.noun, self._pool.pid)
         ready = self._progress.ready
         try:
             with self._reading:
@@ -152,7 +144,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
             now = time.monotonic()
             if reply is not None:
                 self._take(connection, reply, now)
-            elif self._watch is None and now >= self._answer_by:
+            elif self._unconfirmed and now >= self._answer_by:
                 self._unanswered(connection)
             else:
                 self._wait(connection, deadline, now)
@@ -181,7 +173,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         self._progress.expire(now)
         if not self._progress.ready:
             self._make_room(connection)
-            answer_by = self._answer_by if self._watch is None else None
+            answer_by = self._answer_by if self._unconfirmed else None
             connection.wait(self._progress.pause(now, deadline, answer_by))
 
     def _make_room(self, connection: Connection) -> None:
@@ -190,12 +182,16 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
 
     # -- the connection ----------------------------------------------------------------------------
 
+    @property
+    def _unconfirmed(self) -> bool:
+        return self._watch is None or self._progress.awaits_answer
+
     def _begin(self) -> None:
         """Ask the agent for the first time. Raises AgentUnavailable, TimeoutExpired."""
         deadline = None if self._pool.require else self._deadline
         try:
             self._open()
-            while self._watch is None and (deadline is None or time.monotonic() < deadline):
+            while self._unconfirmed and (deadline is None or time.monotonic() < deadline):
                 self._step(deadline)
         except (AgentUnavailable, TimeoutExpired):
             if self._pool.require:
@@ -261,3 +257,7 @@ class MixedWatch(WatchBase[AnyEvent]):
     """Events of services and of topics."""
 
     read = staticmethod(event_of)
+
+
+class Listener(WatchBase[Message]):
+    """The messages of topics, and `missed` where some may be lacking. It has no `synced`."""

@@ -1,0 +1,5 @@
+"""The agent's part of broadcasts. `discoagent/broadcast/README.md` has the protocol.
+
+driver   the clock, the messages between agents, and the share of the time
+streams  the rows for each listener's connection, by its credit
+"""

@@ -1,0 +1,68 @@
+"""The part of a listener that threads and tasks share. It has no socket."""
+
+import time
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from discoagent.client.session import Call, protocol_error
+from discoagent.client.view import Progress
+from discoagent.model.instance import rfc3339
+from discoagent.model.message import Message
+
+
+class ListenProgress(Progress[Message]):
+    """The messages that have arrived. The agent's first answer says that it is in place."""
+
+    noun = "listener"
+
+    def __init__(self, call: Call[None], on_link: Callable[[bool], None] | None) -> None:
+        super().__init__(on_link)
+        self._call = call
+        self._is_in_place = False
+        self._latest: dict[str, tuple[int, int]] = {}  # by node: an incarnation and a number
+
+    @property
+    def awaits_answer(self) -> bool:
+        """True until the agent has confirmed the request."""
+        return not self._is_in_place
+
+    def begin(self) -> Call[None]:
+        """Return the request."""
+        self._consumed, self._is_in_place = 0, False
+        return self._call
+
+    def report_link(self, *, up: bool) -> None:
+        """Call `on_link`; the agent is back only when the listener is in place again."""
+        if not up:
+            self._is_in_place = False
+        if up == self._is_in_place:
+            super().report_link(up=up)
+
+    def _take(self, batch: Iterable[Any], now: float) -> None:
+        if not self._is_in_place:
+            self._is_in_place, self.tries = True, 0
+            # Not before: a program that reacts, for example by a flush, must miss nothing later.
+            if self._away:
+                at = rfc3339(time.time_ns() // 1_000_000)
+                for topic in self._call.arguments["topics"]:
+                    self.ready.append(Message("missed", topic, at=at, cause="agent-away"))
+            self.report_link(up=True)
+        try:
+            self.ready.extend(Message.from_row(row) for row in batch if self._is_new(row))
+        except (TypeError, ValueError, IndexError, OverflowError) as error:
+            raise protocol_error("it sent a malformed message") from error
+
+    def _is_new(self, row: list[Any]) -> bool:
+        """Return whether to show a row.
+
+        A restarted agent knows the age of a message only as exactly as its way was short. So over a
+        slow network it may take one for new that its predecessor has delivered.
+        """
+        if row[0] != "message":
+            return bool(row[0] == "missed")  # a later release may have further kinds
+        node, place = row[2], (row[3], row[4])
+        latest = self._latest.get(node)
+        if latest is not None and place[0] == latest[0] and place <= latest:
+            return False
+        self._latest[node] = place
+        return True
