@@ -103,8 +103,8 @@ def has_read_token() -> bool:
 def read_token_refusal() -> Refused:
     """Return the error for a request that the read token does not permit."""
     return Refused(
-        "the read token permits only reading; changes and the presence socket need the token of "
-        "`token_file`",
+        "the read token permits only reading; changes, broadcasts and the presence socket need the "
+        "token of `token_file`",
         kind="read-only",
     )
 

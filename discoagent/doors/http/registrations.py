@@ -78,6 +78,23 @@ class Registrar:
             )
         return user
 
+    def check_listener(self, request: web.BaseRequest) -> None:
+        """Raise Refused if the user that makes a request may not listen to broadcasts.
+
+        The agent's policy sees only the user of this door, and does not restrict a privileged one.
+        """
+        if has_read_token():
+            raise read_token_refusal()
+        if not self._is_privileged():
+            return
+        try:
+            self.requester(request)
+        except Refused as error:
+            raise Refused(
+                f"a privileged door listens only for those whose changes it accepts: {error}",
+                kind=error.kind,
+            ) from None
+
     def _is_privileged(self) -> bool:
         """Return whether this process is root or the agent's user."""
         if os.geteuid() == 0:
