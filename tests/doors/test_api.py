@@ -100,7 +100,7 @@ def test_a_body_that_cannot_be_decoded(host: Host) -> None:
 
 
 class Stream:
-    """The events of a request to `/v1/watch`."""
+    """The events of a request to `/v1/watch` or `/v1/listen`."""
 
     def __init__(self, door: HttpDoor, path: str = "/v1/watch", **headers: str) -> None:
         self.connection = http.client.HTTPConnection("127.0.0.1", door.port, timeout=DEADLINE)

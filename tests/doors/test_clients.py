@@ -218,6 +218,18 @@ def _address(port: int) -> Any:
     return {"socket_address": {"address": "127.0.0.1", "port_value": port}}
 
 
+def test_curl_sends_and_listens(host):
+    curl, url = program("curl", "curl"), f"http://127.0.0.1:{host.door.port}/v1"
+    body = '{"topic": "room:1", "event": "said", "payload": {"text": "one\\n\\ntwo"}}'
+    with Running([curl, "-sSN", f"{url}/listen?topic=room:1"]) as stream:
+        stream.line("^: listening$")
+        with Running([curl, "-sS", "-w", "%{http_code}", f"{url}/broadcast", "-d", body]) as post:
+            assert (post.code(), post.lines) == (0, ["204"])
+
+        assert json.loads(stream.line("^data: (.*)")[1])["payload"] == {"text": "one\n\ntwo"}
+        assert "event: message" in stream.lines
+
+
 PORTS = range(1, 101)
 
 

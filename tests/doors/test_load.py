@@ -36,6 +36,8 @@ TEMPLATES = (
     request("GET /v1/instances?filter=port+%3E+80+and+%22v2%22+in+tags"),
     request("PUT /v1/agent/service/register", '{"Name":"web","Port":80,"Check":{"TTL":"1s"}}'),
     request("PUT /v1/instances/web/x", '{"ttl":"1s","port":8080,"checks":["tcp"]}'),
+    request("POST /v1/broadcast", '{"topic":"cache","event":"flush","payload":{"key":[1.5]}}'),
+    request("GET /v1/listen?topic=cache&topic=room%3A1"),
     request("POST /v3/discovery:endpoints", '{"resource_names":["web"]}'),
 )
 PIECES = (b"\r\n", b"\0", b"%00", b"%ff", b"\xff\xfe", b"[" * 99, b'{"', b"null", b"-1", b"9" * 40)

@@ -15,7 +15,7 @@ from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, trusting
 from tests.processes import DEADLINE
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH")
-SOCKET, ENVOY = "/v1/socket/websocket", "/v3/discovery:endpoints"
+SOCKET, LISTEN, ENVOY = "/v1/socket/websocket", "/v1/listen", "/v3/discovery:endpoints"
 OUTPUT = "what the check said"
 NAMES = {"service": "kept", "name": "kept", "id": "one", "word": "fail", "node": "a"}
 BODY = json.dumps({"ttl": "1h"})
@@ -36,7 +36,7 @@ def door(host, tmp_path_factory):
 def paths(door):
     """Return the path of each route, with the names of the instance that exists."""
     routes = {line.split()[2] for line in door.lines if line.startswith("route ")}
-    assert {SOCKET, ENVOY, "/metrics", "/v1/agent/service/register"} <= routes
+    assert {SOCKET, LISTEN, ENVOY, "/metrics", "/v1/agent/service/register"} <= routes
     return sorted(re.sub(r"{(\w+)}", lambda it: NAMES.get(it[1], "one"), it) for it in routes)
 
 
@@ -71,7 +71,8 @@ def state(disco):
 
 
 def is_read(method, path):
-    return (method, path) == ("POST", ENVOY) or (method in ("GET", "HEAD") and path != SOCKET)
+    is_get = method in ("GET", "HEAD") and path not in (SOCKET, LISTEN)
+    return is_get or (method, path) == ("POST", ENVOY)
 
 
 @pytest.mark.parametrize(

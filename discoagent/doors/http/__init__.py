@@ -10,6 +10,7 @@ tls_connection TLS on one connection
 certificate    the certificate, and its renewal
 api            discoagent's own API
 streams        its events, as Server-Sent Events
+broadcasts     sends messages on topics, and streams them
 datacenters    its parameters `dc` and `failover`
 presence       topics and their metas, also over WebSockets
 consul         the part of Consul's API that its clients use

@@ -32,6 +32,7 @@ from discoagent.errors import Refused
 
 OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
 PRESENCE_SOCKET = "/v1/socket/websocket"  # a GET that leads to changes
+LISTEN = "/v1/listen"  # a GET for the messages of applications, which are no part of the registry
 ENVOY_PATH = "/v3/discovery:endpoints"  # a POST that changes nothing
 # Only these take the token from the query, because some of Consul's clients can send no header.
 OF_CONSUL = tuple(
@@ -112,7 +113,7 @@ def read_token_refusal() -> Refused:
 def _only_reads(request: web.BaseRequest) -> bool:
     if request.method == "POST":
         return request.path == ENVOY_PATH
-    return request.method in {"GET", "HEAD"} and request.path != PRESENCE_SOCKET
+    return request.method in {"GET", "HEAD"} and request.path not in {PRESENCE_SOCKET, LISTEN}
 
 
 def _token_of(request: web.BaseRequest) -> str:

@@ -89,14 +89,14 @@ class RequestBody:
         return f" (at {' or '.join(places + more)})" if places else ""
 
     def _keys(self) -> Iterator[tuple[str, int]]:
-        """Yield each key and its offset, except those within the meta, which are the user's."""
-        in_meta = False
+        """Yield each key and its offset, except the user's own: those in a meta or a payload."""
+        is_users = False
         for token, depth in _nested(self._text):
             if token["colon"]:
                 key = json.loads(token["text"])
                 if depth == 1:
-                    in_meta = folded(key) == "meta"
-                if depth == 1 or not in_meta:
+                    is_users = folded(key) in {"meta", "payload"}
+                if depth == 1 or not is_users:
                     yield key, token.start()
 
 

@@ -127,7 +127,7 @@ def _discreet_message(request: web.Request, error: DiscoError, *, is_read: bool)
     if isinstance(error, InvalidRequest) and error.kind == InvalidRequest.default_kind:
         if error.field == "query":
             return "it has an unknown query parameter, which the answer names"
-        if error.field and (is_read or error.field in request.query):
+        if error.field and (is_read or error.field in request.query or error.field == "payload"):
             return f"its `{error.field}` is invalid, as the answer explains"
     message = without_excerpts(error.message)
     for value in filter(None, request.query.values()):

@@ -19,6 +19,7 @@ from discoagent.doors.http.access import OPEN, Access
 from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
 from discoagent.doors.http.api import Api
 from discoagent.doors.http.body import BODY_BYTES_MAX
+from discoagent.doors.http.broadcasts import BroadcastRoutes
 from discoagent.doors.http.cluster_metrics import ClusterMetrics
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.consul.missing import refusal
@@ -88,18 +89,18 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     refusals = Refusals(tokens, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
     remotes = Remotes(follower)
-    streams = EventStreams(follower, refusals)
-    metrics = Metrics(follower)
+    streams, metrics = EventStreams(follower, refusals), Metrics(follower)
     connections = Connections(connections_max())
     rules = _Rules(follower, access, metrics, connections, refusals)
     app = web.Application(middlewares=[rules.apply], client_max_size=BODY_BYTES_MAX)
     registrar = Registrar(follower, write=settings.write)
     consul = Consul(follower, registrar, remotes, refusals)
-    api = Api(follower, registrar, remotes)
     presence = PresenceRoutes(follower, registrar, remotes.disco)
+    broadcasts = BroadcastRoutes(follower, registrar, remotes, streams)
     for part in (
-        api,
+        Api(follower, registrar, remotes),
         streams,
+        broadcasts,
         presence,
         TargetDiscovery(follower),
         metrics,
@@ -130,6 +131,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
                 ending.cancel()
     finally:
         await runner.cleanup()
+        await broadcasts.close()
         await remotes.close()
 
 

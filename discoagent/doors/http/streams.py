@@ -1,13 +1,16 @@
 """The events of discoagent's own HTTP API, as Server-Sent Events."""
 
 import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+import re
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
 from functools import partial
+from typing import TypeVar
 
 from aiohttp import web
 
 from discoagent.aio import AsyncWatch
+from discoagent.client._async.watch import AsyncWatchBase
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query, dump, status_of
 from discoagent.doors.http.connections import reset
@@ -15,19 +18,26 @@ from discoagent.doors.http.datacenters import other_datacenter, refuse_together
 from discoagent.doors.http.refusals import Refusals
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event
+from discoagent.model.message import Message
 
 COMMENT_SECONDS = 15.0  # without an event, until a comment shows that the connection works
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that is away
 STREAMS_MAX = 500  # half of the watches that the agent permits a user: the door itself needs one
 BEHIND_BYTES_MAX = 1024 * 1024  # of unread events for one client
 BEHIND_SECONDS_MAX = 5.0  # for the client to read some of these
-BURST_EVENTS = 200  # written together
+BURST_BYTES = 64 * 1024  # of events that are written together
 WATCH = "/v1/watch"
 STREAM_HEADERS = {
     "Content-Type": "text/event-stream; charset=utf-8",
     "Cache-Control": "no-store",
     "X-Accel-Buffering": "no",  # nginx would hold the events back
 }
+
+E = TypeVar("E", Event, Message)
+
+# JSON permits these in a string, but terminals obey the controls, and some clients end a line at
+# U+0085, U+2028 and U+2029.
+_UNSAFE = re.compile(rb"\xc2[\x80-\x9f]|\xe2\x80[\xa8\xa9]")
 
 
 class EventStreams:
@@ -63,24 +73,36 @@ class EventStreams:
             raise AgentUnavailable("the agent has not answered yet")
         if dc and token:
             raise refuse_together("from", "dc")
+        ask = partial(
+            self._follower.disco.watch, *services, from_token=token, filter=expression, dc=dc
+        )
+        async with (
+            self.serving(request) as response,
+            await _opened(ask, request, response) as watch,
+        ):
+            first = await watch.poll(COMMENT_SECONDS)  # raises the agent's error, if any
+            if not response.prepared:
+                await response.prepare(request)
+            await _send(watch, first, request, response)
+        return response
+
+    @asynccontextmanager
+    async def serving(self, request: web.Request) -> AsyncIterator[web.StreamResponse]:
+        """Count the block as a stream, which `close` ends. The value is its unprepared response.
+
+        Raises AgentUnavailable at the limit, and the block's error until the status is sent.
+        """
         if len(self._tasks) >= STREAMS_MAX:
             raise AgentUnavailable(
                 f"{STREAMS_MAX} streams are open, which is the maximum; let one stream follow "
-                "several services"
+                "several services or topics"
             )
         task = asyncio.current_task()
         assert task is not None
         self._tasks.add(task)
         response = web.StreamResponse(headers=STREAM_HEADERS)
         try:
-            ask = partial(
-                self._follower.disco.watch, *services, from_token=token, filter=expression, dc=dc
-            )
-            async with await _opened(ask, request, response) as watch:
-                first = await watch.poll(COMMENT_SECONDS)  # raises the agent's error, if any
-                if not response.prepared:
-                    await response.prepare(request)
-                await _send(watch, first, request, response)
+            yield response
         except ConnectionError:
             pass  # the client has disconnected
         except DiscoError as error:
@@ -91,7 +113,6 @@ class EventStreams:
                 await response.write(_comment(error))
         finally:
             self._tasks.discard(task)
-        return response
 
 
 def is_event_source(request: web.Request) -> bool:
@@ -131,20 +152,35 @@ async def _send(
         return
     transport.set_write_buffer_limits(high=BEHIND_BYTES_MAX)
     while not watch.closed:
-        texts = [b":\n\n" if event is None else _text(event)]
-        while event is not None and len(texts) < BURST_EVENTS:
-            event = await watch.poll(0)
-            if event is not None:
-                texts.append(_text(event))
+        text = await _burst(watch, event)
         try:
             async with asyncio.timeout(BEHIND_SECONDS_MAX):
-                await response.write(b"".join(texts))
+                await response.write(text)
         except TimeoutError:
             reset(transport, "its events")
             return
         event = await watch.poll(COMMENT_SECONDS)
 
 
-def _text(event: Event) -> bytes:
-    token = b"" if event.token is None else b"id: %b\n" % event.token.encode()
-    return b"%bevent: %b\ndata: %b\n\n" % (token, event.kind.encode(), dump(event.to_json()))
+async def next_text(source: AsyncWatchBase[E]) -> bytes:
+    """Wait for the next events, and return their text; after a long silence, a comment."""
+    return await _burst(source, await source.poll(COMMENT_SECONDS))
+
+
+async def _burst(source: AsyncWatchBase[E], first: E | None) -> bytes:
+    """Return the text of an event and of some that have arrived after it; without one a comment."""
+    if first is None:
+        return b":\n\n"
+    text = bytearray(_text(first))
+    while len(text) < BURST_BYTES and (event := await source.poll(0)) is not None:
+        text += _text(event)
+    return bytes(text)
+
+
+def _text(event: Event | Message) -> bytes:
+    token = None if isinstance(event, Message) else event.token
+    start = b"" if token is None else b"id: %b\n" % token.encode()
+    data = dump(event.to_json())
+    if not data.isascii():
+        data = _UNSAFE.sub(lambda it: b"\\u%04x" % ord(it[0].decode()), data)
+    return b"%bevent: %b\ndata: %b\n\n" % (start, event.kind.encode(), data)

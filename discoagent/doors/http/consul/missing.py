@@ -24,7 +24,7 @@ REASONS = {
     "config": "discoagent has no configuration entries: use the meta and tags of a service",
     "snapshot": "discoagent has no snapshots: back up the service files and state of each host",
     "operator": "discoagent has no servers or Raft: use `discoctl members` and `discoctl doctor`",
-    "event": "discoagent has no user events: watch a service, and change its meta",
+    "event": "discoagent has no list of events: use POST /v1/broadcast and GET /v1/listen",
     "catalog/register": _ONLY_OWN.format("register"),
     "catalog/deregister": _ONLY_OWN.format("deregister/ID"),
     **dict.fromkeys(("connect", "agent/connect", "catalog/connect", "health/connect"), _NO_MESH),

@@ -1,0 +1,23 @@
+"""An agent with low limits for broadcasts.
+
+A user may have one listener, whose queue is short. The topic `fast` has no allowance left.
+"""
+
+from discoagent.agent.command import main
+from discoagent.broadcast import limits
+
+if __name__ == "__main__":
+    limits.LISTENERS_PER_USER_MAX, limits.QUEUE_BYTES = 1, 64 * 1024
+
+    from discoagent.broadcast.allowance import Allowances
+    from discoagent.broadcast.exchange import Exchange
+
+    post = Exchange.post
+
+    def post_unless_fast(exchange, uid, topic, body, now):
+        if topic == "fast":
+            Allowances().take(uid, 3 * limits.USER_BYTES_PER_SECOND, now)
+        return post(exchange, uid, topic, body, now)
+
+    Exchange.post = post_unless_fast
+    main()
