@@ -1,47 +1,49 @@
-"""A small chat room with presence: it lists the users online on all hosts of the cluster.
+"""A small chat room across all hosts of the cluster, with presence and broadcasts.
 
-python examples/chat/chat.py NAME [--room lobby] [--device tv] [--host 127.0.0.1]
+python examples/chat/chat.py NAME [--room lobby] [--device tv]
 
 Start it several times, with the same or different names, on one or several hosts. Each process
-tracks its user in the topic of the room, with its own address in the meta. A user is online as long
-as one of these processes runs. Messages go directly to the addresses in the metas by UDP, because
-presence does not carry messages. For browsers, see examples/room.
+tracks its user in the topic of the room, and broadcasts each line on that topic. A user is online
+as long as one of these processes runs. For browsers, see examples/room.
 
 Commands: `/who` lists the users, `/on DEVICE` changes the device, and Ctrl-D leaves the room.
 """
 
 import argparse
-import json
-import socket
 import sys
 import threading
+import uuid
 from collections.abc import Iterator
 
-from discoagent import Disco, PresenceEvent
+from discoagent import Disco, DiscoError, PresenceEvent
+
+
+def show(line: str) -> None:
+    """Print a line. Other users wrote parts of it, so escape what a terminal would obey."""
+    text = "".join(c if c.isprintable() else repr(c)[1:-1] for c in line)
+    print(f"{text}\n", end="", flush=True)  # in one piece, because several threads print
 
 
 class Room:
     """One device in the room: `people` are the metas of each name, by their refs."""
 
-    def __init__(self, disco: Disco, topic: str, name: str, device: str, host: str) -> None:
+    def __init__(self, disco: Disco, topic: str, name: str, device: str) -> None:
+        self.disco = disco
+        self.topic = topic
         self.name = name
-        self.socket = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        self.socket.bind((host, 0))
+        self.id = uuid.uuid4().hex  # to recognize the own lines, which come back too
         self.people: dict[str, dict[str, dict[str, object]]] = {}
         self.changed = threading.Lock()
         self.events = disco.watch_presence(topic)
-        self.me = disco.track(topic, name, self.meta(device))
-
-    def meta(self, device: str) -> dict[str, object]:
-        """Return the meta of this device."""
-        return {"device": device, "at": self.socket.getsockname()}
+        self.messages = disco.listen(topic)  # before `track`: whoever is shown also gets the lines
+        self.me = disco.track(topic, name, {"device": device})
 
     def follow(self) -> None:
         """Update the list of users, and print the changes."""
         for event in self.events:
             if event.key is not None:
                 for line in self.take(event, event.key):
-                    print(f"* {line}", flush=True)
+                    show(f"* {line}")
 
     def take(self, event: PresenceEvent, name: str) -> Iterator[str]:
         """Apply one change, and yield lines about it."""
@@ -69,19 +71,26 @@ class Room:
 
     def send(self, text: str) -> None:
         """Send a line to every other device."""
-        packet = json.dumps({"from": self.name, "text": text}).encode()
-        with self.changed:
-            places = [it["at"] for devices in self.people.values() for it in devices.values()]
-        mine = list(self.socket.getsockname())
-        for place in places:
-            if place != mine and isinstance(place, list):
-                self.socket.sendto(packet, (place[0], place[1]))
+        self.disco.broadcast(self.topic, "line", {"name": self.name, "text": text, "id": self.id})
 
     def receive(self) -> None:
-        """Print the messages of other users."""
-        while packet := self.socket.recv(65536):
-            message = json.loads(packet)
-            print(f"{message['from']}: {message['text']}", flush=True)
+        """Print the messages of other devices."""
+        for message in self.messages:
+            said = message.payload or {}
+            if message.kind == "missed":
+                show(f"* some lines may be missing ({message.cause})")
+            elif message.event == "line" and said.get("id") != self.id:
+                show(f"{said.get('name')}: {said.get('text')}")
+
+    def obey(self, line: str) -> None:
+        """Execute a command, or send the line."""
+        command, _, rest = line.partition(" ")
+        if command == "/who":
+            show(f"online: {', '.join(self.online())}")
+        elif command == "/on":
+            self.me.update({"device": rest})
+        elif line:
+            self.send(line)
 
 
 def main() -> None:
@@ -90,24 +99,17 @@ def main() -> None:
     parser.add_argument("name", help="your name; the same name may join several times")
     parser.add_argument("--room", default="lobby", help="name of the room")
     parser.add_argument("--device", default="terminal", help="name of this device")
-    parser.add_argument(
-        "--host", default="127.0.0.1", help="address at which other hosts reach this one"
-    )
     wanted = parser.parse_args()
 
     with Disco() as disco:
-        topic = f"chat:{wanted.room}"
-        room = Room(disco, topic, wanted.name, wanted.device, wanted.host)
+        room = Room(disco, f"chat:{wanted.room}", wanted.name, wanted.device)
         for work in (room.follow, room.receive):
-            threading.Thread(target=work, daemon=True).start()
+            threading.Thread(target=work).start()  # it ends when the client is closed
         for line in sys.stdin:
-            command, _, rest = line.strip().partition(" ")
-            if command == "/who":
-                print(f"online: {', '.join(room.online())}", flush=True)
-            elif command == "/on":
-                room.me.update(room.meta(rest))
-            else:
-                room.send(line.strip())
+            try:
+                room.obey(line.strip())
+            except DiscoError as error:  # the line is too long, or the agent is away
+                show(f"* failed: {error}")
 
 
 if __name__ == "__main__":

@@ -147,9 +147,14 @@ def test_a_chat_room(environ: dict[str, str], tmp_path: Path) -> None:
                 each.line("^[*] bob is here$")
                 online(each, "alice (phone, tv), bob (web)")
 
-            say(tv, "hello")
+            say(tv, "x" * 20_000)
+            tv.line("^[*] failed: payload: must be at most 16384 bytes")
+            say(tv, "hello \x1b[2J")
             for each in (phone, bob):
-                each.line("^alice: hello$")
+                each.line(r"^alice: hello \\x1b\[2J$")
+            say(bob, "hi")
+            tv.line("^bob: hi$")
+            assert not any("hello" in line for line in tv.lines)
             say(phone, "/on radio")
             tv.line("^[*] alice is on radio now$")
             bob.signal(signal.SIGKILL)
