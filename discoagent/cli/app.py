@@ -55,6 +55,10 @@ GROUPS: dict[str, dict[str, str]] = {
         "retrack": "presence:retrack",
         "untrack": "presence:untrack",
     },
+    "Message": {
+        "broadcast": "broadcast:broadcast",
+        "listen": "broadcast:listen",
+    },
     "Cluster": {
         "members": "cluster:members",
         "datacenters": "cluster:datacenters",
@@ -99,7 +103,7 @@ MEANT = {
     "services": "service catalog",
     "get": "show describe inspect instance-info",
     "resolve": "lookup find query address addresses dig",
-    "watch": "events follow subscribe tail stream",
+    "watch": "events follow tail stream",
     "register": "add create put new announce",
     "deregister": "unregister delete del remove rm",
     "update": "set edit change modify",
@@ -107,6 +111,8 @@ MEANT = {
     "ttl": "pass fail report",
     "maint": "maintenance disable enable",
     "run": "exec start",
+    "broadcast": "publish pub send emit event fire",
+    "listen": "subscribe sub receive",
     "members": "nodes node peers agents hosts cluster member",
     "datacenters": "datacenter dc dcs sites regions wan",
     "status": "info state self",

@@ -83,12 +83,14 @@ class Signals:
     """A queue of signals. The kernel queues a blocked signal even if it is ignored.
 
     Children inherit the ignored signals, so each child decides whether a signal that is passed on
-    has an effect.
+    has an effect. A signal that is unread at the end is discarded; without `discards` it then has
+    its usual effect.
     """
 
-    def __init__(self, wanted: Collection[int]) -> None:
+    def __init__(self, wanted: Collection[int], *, discards: bool = True) -> None:
         self.wanted = {*wanted, signal.SIGCHLD}
         self.before: set[int] = set()
+        self._discards = discards
         self._ignored_children = False
 
     def __enter__(self) -> Self:
@@ -104,7 +106,7 @@ class Signals:
         trace: TracebackType | None,
     ) -> None:
         # A signal that came after the end of the child must not change the exit code.
-        while self.next(0):
+        while self._discards and self.next(0):
             pass
         self.restore()
 

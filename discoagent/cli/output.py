@@ -138,9 +138,12 @@ class Printer:
         elif self.format == "name":
             self._lines(views.event_names(event))
         else:
-            at, kind, rest = views.event_line(event, wide=self.format == "wide")
-            self._lines([f"{at} {self.paint(kind.ljust(7), kind)} {rest}".rstrip()])
+            self.event_line(*views.event_line(event, wide=self.format == "wide"))
         self.flush()
+
+    def event_line(self, at: str, kind: str, rest: str) -> None:
+        """Write one line of a stream for people, and flush it."""
+        self.line(f"{at} {self.paint(kind.ljust(7), kind)} {rest}".rstrip())
 
     def events(self, events: "Sequence[AnyEvent]") -> None:
         """Write a complete list of events."""

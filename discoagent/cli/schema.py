@@ -64,6 +64,8 @@ OUTPUTS = (
     JsonOutput("track", "tracked"),
     JsonOutput("retrack", "tracked"),
     JsonOutput("untrack", "tracked"),
+    JsonOutput("broadcast", "sent"),
+    JsonOutput("listen", "message", LINES),
     JsonOutput("members", "member", ARRAY),
     JsonOutput("datacenters", "datacenter", ARRAY),
     JsonOutput("status", "status"),

@@ -44,6 +44,7 @@ COLOURS = {
     "stale": "yellow",
     "updated": "yellow",
     "reset": "yellow",
+    "missed": "yellow",
     "not ready": "yellow",
     "critical": "red",
     "down": "red",
@@ -122,6 +123,17 @@ def plain(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def plain_json(value: object) -> str:
+    """Return JSON on one line, with JSON's own escapes for all unprintable characters.
+
+    JSON itself permits C1 controls, bidi controls and Unicode's line separators in strings.
+    """
+    text = json.dumps(value, ensure_ascii=False)
+    if text.isprintable():
+        return text
+    return "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)
 
 
 def endpoint(host: str, port: int | None) -> str:

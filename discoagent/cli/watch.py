@@ -342,7 +342,12 @@ def reconnecting(
             raise
         if patience is not None and patience == bound:
             raise PatienceOverError from error
-        raise TimeoutExpired(f"ended by --timeout after {options.timeout:g} s") from error
+        raise timed_out(options) from error
+
+
+def timed_out(options: GlobalOptions) -> TimeoutExpired:
+    """Return the error of a command that `--timeout` has ended."""
+    return TimeoutExpired(f"ended by --timeout after {options.timeout:g} s")
 
 
 class TokenFile:

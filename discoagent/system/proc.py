@@ -43,6 +43,11 @@ class Stat:
         return int(self._fields[1])
 
     @property
+    def group(self) -> int:
+        """The id of its process group."""
+        return int(self._fields[2])
+
+    @property
     def forked(self) -> bool:
         """True if it has not executed a program since it was forked."""
         return bool(int(self._fields[6]) & _FORKED_WITHOUT_EXEC)

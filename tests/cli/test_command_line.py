@@ -16,7 +16,7 @@ from discoagent.cli.command import EXITS
 from tests.cli.ctl import ARGV, Ask, command, ctl, environment
 
 PROMISED = {
-    *("check", "datacenters"),
+    *("broadcast", "check", "datacenters", "listen"),
     *("list", "services", "get", "resolve", "register", "run", "update", "deregister", "ttl"),
     *("renew", "maint", "drain", "presence", "track", "retrack", "untrack", "watch", "wait"),
     *("members", "join", "leave", "forget", "status", "ping", "converged", "why", "history", "at"),
@@ -151,6 +151,9 @@ def test_errors_as_json(ask: Ask, no_agent: str) -> None:
         ["renew", "web-1"],
         ["watch"],
         ["wait", "web"],
+        ["broadcast", "cache", "flush"],
+        ["listen", "cache"],
+        ["listen", "cache", "--", "true"],
         ["members"],
         ["join", "127.0.0.1:1"],
         ["leave"],
@@ -292,7 +295,17 @@ def test_a_query_loads_no_more_than_it_needs() -> None:
         *("asyncio", "ctypes", "subprocess", "logging.handlers", "discoagent.wire", "tempfile"),
         *("discoagent.model.filters", "discoagent.client.choice", "click.shell_completion"),
         *(f"discoagent.cli.{name}" for name in ("register", "dev", "child", "watch", "cluster")),
+        *("discoagent.cli.broadcast", "discoagent.client.listening", "discoagent.model.message"),
     }
+
+
+def test_the_help_loads_nothing_for_messages() -> None:
+    """It needs the module of each command, but not what they use."""
+    loaded = ctl("--help", env={"PYTHONPROFILEIMPORTTIME": "1"}).err
+
+    assert "discoagent.cli.views" in loaded
+    for name in ("cli.handler", "cli.payload", "client.listening", "model.message"):
+        assert f"discoagent.{name}" not in loaded
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])

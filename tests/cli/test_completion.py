@@ -42,12 +42,13 @@ SHELLS = [
 
 @pytest.fixture(scope="module")
 def agent() -> Iterator[Agent]:
-    """Run one agent with two services for all tests of this file."""
+    """Run one agent with two services and a topic for all tests of this file."""
     with scratch_directory() as directory, Agent("node-a", directory) as agent:
         agent.start()
         with Disco(agent.socket, timeout=ANSWER_SECONDS) as disco:
             disco.register("web", id="web-80", port=80, static=True)
             disco.register("worker", static=True)
+            disco.track("lobby", "alice", static=True)
         yield agent
 
 
@@ -124,12 +125,14 @@ def test_words_and_names(shell: Shell) -> None:
 
     The names of the agent appear only if it answers quickly, so the test repeats TAB until they do.
     """
-    assert shell.completed("li") == ["list"]
+    assert shell.completed("ser") == ["services"]
     assert shell.completed("list --lim") == ["list", "--limit"]
     assert shell.completed("completion ba") == ["completion", "bash"]
     for typed, completed in (
         ("list -o jsonl wo", "worker"),
         ("list --node n", "node-a"),
+        ("broadcast lo", "lobby"),
+        ("listen cache lo", "lobby"),
         ("get web/", "web/web-80@node-a"),
         ("get web/web-80@no", "web/web-80@node-a"),
     ):

@@ -68,6 +68,9 @@ CASES: list[tuple[str, str, str, int]] = [
     ("track room bob --ttl 1h", "tracked", ONE, 0),
     ("retrack room REF", "tracked", ONE, 0),
     ("untrack room REF", "tracked", ONE, 0),
+    ("broadcast cache flush", "sent", ONE, 0),
+    ('broadcast cache flush {"key":[1]}', "sent", ONE, 0),
+    ("listen cache --timeout 10ms", "message", LINES, 124),  # test_broadcast.py has its lines
     ("members", "member", ARRAY, 0),
     ("datacenters", "datacenter", ARRAY, 0),
     ("status", "status", ONE, 0),
@@ -112,6 +115,8 @@ ERRORS: list[tuple[str, int]] = [
     ("dashboard --out none/page.html", 2),
     ("register x", 2),
     ("register x --static --tag=", 2),
+    ("broadcast cache flush []", 2),
+    ("listen cache --run-missed", 2),
     ("ping --socket /nowhere/agent.sock", 3),
     ("update remote --port 1", 4),
     ("forget a", 4),
