@@ -88,7 +88,7 @@ class Fetcher:
             sender.gone_since, sender.away_since, sender.is_lost = inf, now, True
         sender.endpoint = view.endpoint
         if view.state not in REACHABLE:
-            sender.away_since = min(sender.away_since, now)
+            self._goes_away(sender, now)
         elif sender.away_since != inf:
             sender.away_since = inf
             self._ask_anew(sender)
@@ -117,8 +117,14 @@ class Fetcher:
 
     def _end(self, sender: Sender, now: float) -> None:
         del self._current[sender.replica.node]
-        sender.gone_since, sender.away_since = now, min(sender.away_since, now)
+        sender.gone_since = now
+        self._goes_away(sender, now)
         self._lose(sender, sender.away_since)
+
+    @staticmethod
+    def _goes_away(sender: Sender, now: float) -> None:
+        if sender.away_since == inf:  # also if it was silent: listeners may have begun since
+            sender.away_since, sender.is_lost = now, False
 
     def _lose(self, sender: Sender, since: float) -> None:
         if not (sender.is_lost or sender.is_finished):
@@ -179,6 +185,7 @@ class Fetcher:
         """Advance beyond a valid Batch. Call `delivered` when the listeners have its items."""
         sender.cursor = max(sender.cursor, head.cursor)
         sender.is_busy, sender.is_finished = True, head.last
+        sender.is_lost = False  # a later gap needs a `missed` behind these messages
         self._ask_anew(sender)
 
     def delivered(self, sender: Sender) -> None:
