@@ -38,7 +38,7 @@ def main(*, rounds: int = ROUNDS, samples: int = SAMPLES, entries: int = ENTRIES
         pair = Pair(Rounds(), Rounds())
         for _ in range(rounds):
             _measure(pair.floor, ask, samples)
-            with _flood(agent, question):
+            with flooding(agent, question):
                 _measure(pair.figure, ask, samples)
         times("get beside a flood of gets", pair, at_most("p99", pair.figure.p99, 5, " ms"))
         before = resident(agent.pid)
@@ -62,7 +62,7 @@ def _measure(rounds: Rounds, ask: Callable[[], float], samples: int) -> None:
 
 
 @contextmanager
-def _flood(agent: AgentProcess, question: bytes) -> Iterator[None]:
+def flooding(agent: AgentProcess, question: bytes) -> Iterator[None]:
     """Ask as fast as the agent answers, from a process of another user, with a window of 500."""
     context = multiprocessing.get_context("fork")
     begun = context.Event()
@@ -81,6 +81,7 @@ def _ask_for_ever(path: str, question: bytes, begun: Event) -> None:
         os.setgid(STRANGER)
         os.setuid(STRANGER)
     with load.Bare(path) as asker:
+        asker.pipeline([question] * 500)
+        begun.set()
         while True:
             asker.pipeline([question] * 5_000)
-            begun.set()

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 
 from tests.benchmarks import (
     adapters,
+    broadcasts,
     browsers,
     cells,
     checks,
@@ -66,6 +67,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "adapters": (
         partial(adapters.main, rounds=1, requests_each=2, sizes=(20,)),
         ["async httpx, 20 instances", "requests, 20 instances", "after a pause"],
+    ),
+    "broadcasts": (
+        partial(broadcasts.main, rounds=1, samples=2, loop=5, listeners=3, sizes=(100,)),
+        ["register at the sender", "register at the receiver", "3 listeners"],
     ),
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),
