@@ -1,0 +1,325 @@
+"""Seeded worlds: three nodes send and listen under loss, restarts, splits and forgetting.
+
+Each listener's rows are compared with all that was sent. Two kinds of gaps are excused, as in the
+manual, and both mean the same here: since the listener began, its agent has never seen that
+incarnation as a sender that is present.
+"""
+
+import heapq
+import itertools
+import random
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import pytest
+
+from discoagent.broadcast import fetcher, ring, server
+from discoagent.core.effects import NodeState
+from discoagent.core.entry import ReplicaId
+from tests.broadcast.nodes import Node
+from tests.soak import in_soak
+
+NAMES = ("a", "b", "c")
+TOPICS = ("t0", "t1", "t2", "t3", "t4", "t5")
+DELAY_MAX, STORM, CALM = 2.0, 150.0, 25.0  # seconds
+
+
+class Sent(NamedTuple):
+    sender: ReplicaId
+    number: int
+    topic: str
+    at: float
+
+
+@dataclass
+class Ear:
+    """A listener, with all that it has read. `present`: the senders that its agent has seen."""
+
+    host: "Host"
+    listener: object
+    topics: list
+    began: float
+    is_lazy: bool
+    rows: list = field(default_factory=list)
+    present: set = field(default_factory=set)
+    is_open: bool = True
+
+
+class Host(Node):
+    """An incarnation with its own clock, and its views of the others."""
+
+    def __init__(self, world, name, incarnation):
+        super().__init__(name, incarnation, ring=6_000, queue_bytes=1_500, queues_bytes=20_000)
+        self.world = world
+        self.offset, self.rate = world.rng.uniform(0, 1e6), world.rng.uniform(0.9996, 1.0004)
+        self.views = {}
+        self.ears = []
+        self.state = NodeState.ALIVE
+        self.is_planned = False
+
+    @property
+    def now(self):
+        return self.offset + self.world.now * self.rate
+
+    def follow(self, name):
+        view = self.views.get(name)
+        self.exchange.fetcher.follow(name, view, self.now)
+        if view is not None and view.features and view.state in fetcher.REACHABLE:
+            for ear in self.ears:
+                ear.present.add(view.replica)
+
+
+class World:
+    def __init__(self, seed):
+        self.rng = random.Random(seed)
+        self.now = 0.0
+        self.loss = self.rng.choice((0, 0.05, 0.3))
+        self.hosts = {name: Host(self, name, 1) for name in NAMES}
+        self.cut = {}  # nodes without a network, and what the others make of that
+        self.sent, self.ears = [], []
+        self._agenda, self._order = [], itertools.count()
+
+    def later(self, seconds, work, *arguments):
+        heapq.heappush(self._agenda, (self.now + seconds, next(self._order), work, arguments))
+
+    def run(self):
+        at = 0.0
+        while (at := at + self.rng.expovariate(4)) < STORM:
+            self.later(at, self.act)
+        self.later(STORM, self.calm_down)
+        for name in NAMES:
+            self.later(self.rng.random(), self.tick, name)
+        while self.now < STORM + CALM:
+            self.now, _, work, arguments = heapq.heappop(self._agenda)
+            work(*arguments)
+        for ear in self.ears:
+            if ear.is_open:
+                ear.host.deliver()
+                ear.rows += ear.host.rows(ear.listener)
+        return self
+
+    def calm_down(self):
+        self.loss = 0
+        self.cut.clear()
+
+    # ---- users and faults
+
+    def act(self):
+        host = self.hosts[self.rng.choice(NAMES)]
+        acts = {self.post: 50, self.burst: 3, self.listen: 10, self.unlisten: 7}
+        acts |= {self.restart: 1.5, self.split: 1}
+        if host.state is NodeState.ALIVE:
+            self.rng.choices(list(acts), list(acts.values()))[0](host)
+            self.work_soon(host)
+
+    def post(self, host, topic=None):
+        topic = topic or self.rng.choice(TOPICS)
+        host.post(topic, "e", host.now)
+        self.sent.append(Sent(host.id, host.counters["sent"], topic, self.now))
+        if host.counters["sent"] == 1:
+            self.spread(host.name)
+
+    def burst(self, host):
+        topic = self.rng.choice(TOPICS)
+        for _ in range(self.rng.randint(5, 40)):
+            self.post(host, topic)
+
+    def listen(self, host):
+        if not host.ears:
+            self.follow_all(host)
+        topics = self.rng.sample(TOPICS, self.rng.randint(1, 2))
+        listener = host.listen(host.now + 1e-7, *topics, uid=self.rng.randrange(2))
+        self.now += 1e-6
+        ear = Ear(host, listener, topics, self.now, is_lazy=self.rng.random() < 0.3)
+        host.ears.append(ear)
+        self.ears.append(ear)
+        self.follow_all(host)
+        if self.rng.random() < 0.5:  # the race: a message right after `listen` has returned
+            self.later(self.rng.choice((1e-6, 1e-3)), self.post_anywhere, topics[0])
+
+    def post_anywhere(self, topic):
+        if (host := self.hosts[self.rng.choice(NAMES)]).state is NodeState.ALIVE:
+            self.post(host, topic)
+            self.post(host)
+            self.work_soon(host)
+
+    def unlisten(self, host):
+        if host.ears:
+            ear = host.ears.pop(self.rng.randrange(len(host.ears)))
+            ear.is_open = False
+            host.exchange.unlisten(ear.listener)
+
+    def restart(self, host):
+        if (other := self.hosts[self.rng.choice(NAMES)]).state is NodeState.ALIVE:
+            self.listen(other)  # whose Fetch comes too late for the last messages
+            self.post(host, other.ears[-1].topics[0])
+            self.work_soon(other)
+        if self.rng.random() < 0.6:
+            for asker, frame in host.exchange.stop(host.now):
+                self.send(host, asker.node, "answered", frame)
+        host.state = NodeState.RESTARTING
+        for ear in host.ears:
+            ear.is_open = False
+        self.spread(host.name)
+        self.later(self.rng.choice((0.1, 1, 8)), self.start, host.name, host.id.incarnation + 1)
+
+    def start(self, name, incarnation):
+        self.hosts[name] = Host(self, name, incarnation)
+        self.spread(name)
+
+    def split(self, host):
+        """The others see the node as down, or forget it, or reach it by witnesses alone."""
+        self.cut[host.name] = self.rng.choice((NodeState.DOWN, None, NodeState.ALIVE))
+        self.later(self.rng.choice((1, 12, 40, 80)), self.cut.pop, host.name, None)
+
+    # ---- the membership
+
+    def spread(self, name):
+        for observer in NAMES:
+            self.later(self.rng.random() / 10, self.learn, observer, name)
+
+    def learn(self, observer, name):
+        host, other = self.hosts[observer], self.hosts[name]
+        if observer == name or host.state is not NodeState.ALIVE:
+            return
+        view = other.view(other.state)
+        view = view if other.counters["sent"] else view._replace(features=())
+        state = self.cut.get(name, self.cut.get(observer, NodeState.ALIVE))
+        if state is not NodeState.ALIVE:
+            former = host.views.get(name)
+            view = former and state and former._replace(state=state)
+        host.views[name] = view
+        if host.ears:
+            host.follow(name)
+            self.work_soon(host)
+
+    def follow_all(self, host):
+        for name in host.views:
+            host.follow(name)
+
+    # ---- the driver
+
+    def tick(self, name):
+        self.later(0.5, self.tick, name)
+        host = self.hosts[name]
+        if host.state is NodeState.ALIVE:
+            for other in NAMES:
+                self.learn(name, other)
+            host.exchange.tick(host.now)
+            self.work_soon(host)
+
+    def work_soon(self, host):
+        if not host.is_planned:
+            host.is_planned = True
+            self.later(self.rng.choice((0, 0.002, 0.05)), self.work, host)
+
+    def work(self, host):
+        """Take a few steps of each kind, so that other things happen between any two."""
+        exchange, host.is_planned = host.exchange, False
+        if host.state is not NodeState.ALIVE:
+            return
+        for _ in range(self.rng.randint(1, 4)):
+            if exchange.server.is_due and (answer := exchange.serve(host.now)):
+                self.send(host, answer[0].node, "answered", answer[1])
+            if exchange.can_deliver:
+                exchange.deliver()
+        for endpoint, frame in itertools.islice(exchange.fetches(host.now), self.rng.randint(0, 2)):
+            self.send(host, endpoint, "asked", frame)
+        self.read(host)
+        if exchange.server.is_due or exchange.can_deliver or exchange.fetcher.is_due:
+            self.work_soon(host)
+
+    def read(self, host):
+        for ear in host.ears:
+            if self.rng.random() < (0.003 if ear.is_lazy else 0.8):
+                ear.rows += host.rows(ear.listener)
+
+    def send(self, host, to, verb, frame):
+        if not ({host.name, to} & self.cut.keys()):
+            for _ in range(self.rng.choices((0, 1, 2), (self.loss, 1, self.loss / 4))[0]):
+                longest = self.rng.choices((0.002, 0.1, DELAY_MAX), (20, 4, 1))[0]
+                self.later(self.rng.uniform(0, longest), self.arrive, host.id, to, verb, frame)
+
+    def arrive(self, sender, to, verb, frame):
+        if (host := self.hosts[to]).state is NodeState.ALIVE:
+            getattr(host.exchange, verb)(sender, frame, host.now)
+            self.work_soon(host)
+
+
+def check(world):
+    """Assert the promise for each listener; return what has occurred."""
+    seen = Counter()
+    sent = {(it.sender, it.number): it for it in world.sent}
+    for ear in world.ears:
+        places, latest = {}, defaultdict(tuple)
+        for place, row in enumerate(ear.rows):
+            assert row[1] in ear.topics
+            seen[row[0] if row[0] == "message" else row[3]] += 1
+            if row[0] == "message":
+                message = sent[ReplicaId(*row[2:4]), row[4]]
+                assert tuple(row[3:5]) > latest[row[2]], "out of order, or repeated"
+                assert message.topic == row[1]
+                assert message.at > ear.began - DELAY_MAX - 0.1, "replayed"
+                latest[row[2]], places[message] = tuple(row[3:5]), place
+        for node, topic in itertools.product(NAMES, ear.topics):
+            due = [it for it in world.sent if (it.sender.node, it.topic) == (node, topic)]
+            check_gaps(ear, [it for it in due if it.at >= ear.began or it in places], places, seen)
+    return seen
+
+
+def check_gaps(ear, due, places, seen):
+    """Between the messages around each gap, there must be a `missed` for its topic and node."""
+    before, gap = -1, []
+    for message in (*due, None):
+        if message is not None and message not in places:
+            gap.append(message)
+            continue
+        after = places.get(message, len(ear.rows))
+        is_owed = [it.sender == ear.host.id or it.sender in ear.present for it in gap]
+        is_owed = is_owed if message is not None or ear.is_open else []  # else it ended too early
+        if any(is_owed):
+            reports = {tuple(it[1:3]) for it in ear.rows[before + 1 : after] if it[0] == "missed"}
+            assert reports & {(gap[0].topic, gap[0].sender.node), (gap[0].topic, None)}, "a gap"
+            seen["gap"] += 1
+        seen["excused"] += is_owed.count(False)
+        before, gap = after, []
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(15), *(in_soak(range(it, it + 500)) for it in range(100, 5_100, 500))], ids=str
+)
+def test_in_order_at_most_once_and_every_gap_is_reported(seeds):
+    seen = Counter()
+    for seed in seeds:
+        try:
+            seen += check(World(seed).run())
+        except AssertionError as error:
+            raise AssertionError(f"in the world of seed {seed}") from error
+
+    assert seen.keys() == {"message", "slow", "behind", "node-lost", "gap", "excused"}
+    assert seen["message"] > 10 * seen["excused"]
+
+
+MUTANTS = {
+    "an answer without the new bit counts": (fetcher.Fetcher, "_covers", lambda _, it: it.fetch),
+    "losses are not named": (ring.Ring, "_lost", lambda *_: []),
+    "a lost node is not reported": (fetcher.Fetcher, "_lose", lambda *_: None),
+    "a forgotten cursor is dropped": (fetcher, "CURSOR_LIFE", 0),
+    "a last batch names nothing": (ring.Ring, "read_last", lambda it, _, *at: it.read(*at)[0]),
+    "a held fetch skips a message": (
+        server.Server,
+        "_release",
+        lambda it, node, at, release=server.Server._release: release(it, node, at + 1),
+    ),
+}
+
+
+@pytest.mark.mutants
+@pytest.mark.parametrize("mutant", MUTANTS)
+def test_the_worlds_notice_a_broken_rule(mutant, monkeypatch):
+    monkeypatch.setattr(*MUTANTS[mutant])
+
+    with pytest.raises(AssertionError, match=r"a gap|repeated"):  # noqa: PT012
+        for seed in range(100):
+            check(World(seed).run())
