@@ -1,4 +1,4 @@
-"""Presence for browsers: an ASGI application for the `Socket`, `Channel` and `Presence` of Phoenix.
+"""Presence and broadcasts for browsers: an ASGI application for the JavaScript client of Phoenix.
 
 async def authorize(scope, topic, payload):
     user = scope["session"].get("user")
@@ -20,14 +20,16 @@ from discoagent.channels import frames
 from discoagent.channels.faults import Faults
 from discoagent.channels.hub import Hub, close_client, patient_client
 from discoagent.channels.metas import Presence
-from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_event
+from discoagent.channels.policy import OWN_ID, Admission, Broadcast, Change, unknown_event
+from discoagent.channels.session import CLOSE_SECONDS, Session
 from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
 
 __all__ = ["PresenceApp", "auth_token"]
 
 BROWSER_CHANNELS_MAX = 1_000
-AUTHORIZE_SECONDS_MAX = 30.0
+AUTHORIZE_SECONDS_MAX = 30.0  # also for `on_push`
 UNAUTHORIZED = "unauthorized"
+SERVER_FIELDS = ("topics", "operation")  # of requests to the agent; no browser has chosen them
 DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 
 Scope = MutableMapping[str, Any]
@@ -37,6 +39,10 @@ Send = Callable[[Message], Awaitable[None]]
 Authorize = Callable[
     [Any, str, dict[str, Any]], Awaitable[tuple[object, Mapping[str, Any]] | bool | None]
 ]
+OnPush = Callable[
+    [Any, str, str | None, str, dict[str, Any]],
+    Awaitable[tuple[str, Mapping[str, Any]] | bool | None],
+]
 
 
 def auth_token(scope: Mapping[str, Any]) -> str | None:
@@ -45,7 +51,7 @@ def auth_token(scope: Mapping[str, Any]) -> str | None:
 
 
 class PresenceApp:
-    """Serves presence over WebSockets, at any path.
+    """Serves presence and broadcasts over WebSockets, at any path.
 
     Args:
         authorize: `async def authorize(scope, topic, payload)`, called for each join and `update`.
@@ -54,6 +60,10 @@ class PresenceApp:
         origins: the origins, besides that of the `Host`, whose pages may connect, such as
             "https://app.example".
         idle: the seconds without a message after which a socket is closed.
+        broadcasts: whether each channel gets the messages of its topic, and `missed`.
+        on_push: `async def on_push(scope, topic, key, event, payload)`, called for each push but
+            `update`; `key` is that of `authorize`, or None. It returns `(event, payload)` to
+            broadcast that, True only to acknowledge the push, or None to refuse it.
     """
 
     def __init__(
@@ -63,8 +73,14 @@ class PresenceApp:
         disco: AsyncDisco | None = None,
         origins: Iterable[str] = (),
         idle: float = 60,
+        broadcasts: bool = False,
+        on_push: OnPush | None = None,
     ) -> None:
-        self._authorize = authorize
+        if not isinstance(broadcasts, bool):  # a string such as "false" must not show messages
+            rules.refuse("broadcasts", "True or False", broadcasts)
+        if on_push is not None and not callable(on_push):
+            rules.refuse("on_push", "an async function", on_push)
+        self._authorize, self._on_push, self._broadcasts = authorize, on_push, broadcasts
         self._disco = disco
         self._origins = {_origin(it) for it in ([origins] if isinstance(origins, str) else origins)}
         if wrong := [it for it in self._origins if "://" not in it]:
@@ -102,7 +118,9 @@ class PresenceApp:
         )
         socket = _Socket(receive, send)
         async with self._hub() as hub:
-            browser = _Browser(self._authorize, scope, self._refusals)
+            browser = _Browser(
+                scope, self._authorize, self._on_push, self._refusals, broadcasts=self._broadcasts
+            )
             session = Session(hub, socket, browser, self._idle)
             try:
                 await session.run()
@@ -179,52 +197,77 @@ class _Socket:
 
 
 class _Browser:
-    """The policy for a browser: `authorize` decides, and a channel has at most one meta."""
+    """The policy for a browser: the application decides, and a channel has at most one meta."""
 
-    def __init__(self, authorize: Authorize, scope: Scope, refusals: Refusals) -> None:
+    def __init__(
+        self,
+        scope: Scope,
+        authorize: Authorize,
+        on_push: OnPush | None,
+        refusals: Refusals,
+        *,
+        broadcasts: bool,
+    ) -> None:
         self.channels_max = self.metas_max = BROWSER_CHANNELS_MAX
-        self._authorize = authorize
         self._scope = scope
+        self._authorize, self._on_push, self._broadcasts = authorize, on_push, broadcasts
         self._refusals = refusals
 
-    async def join(self, topic: str, payload: dict[str, Any]) -> Change:
-        verdict = await self._verdict(topic, payload)
-        match verdict:
-            case None | False:
-                raise Refused(UNAUTHORIZED, kind=UNAUTHORIZED)
-            case True:
-                return Change("", None)
-            case (key, meta):
-                return Change("", Presence.checked(str(key), meta))
-            case _:
-                wrong = shorten(verdict)
-                raise TypeError(f"authorize must return (key, meta), True or None, not {wrong}")
+    async def join(self, topic: str, payload: dict[str, Any]) -> Admission:
+        return Admission(await self._presence(topic, payload), self._broadcasts)
 
-    async def _verdict(self, topic: str, payload: dict[str, Any]) -> object:
-        task = asyncio.current_task()
-        assert task is not None
-        limit = asyncio.timeout(AUTHORIZE_SECONDS_MAX)
-        try:
-            async with limit:
-                return await self._authorize(self._scope, topic, payload)
-        except TimeoutError as error:
-            if limit.expired():
-                error.add_note(f"authorize must return within {AUTHORIZE_SECONDS_MAX:g} s")
-            raise
-        except (DiscoError, asyncio.CancelledError) as error:  # as any other of the application
-            raise RuntimeError("authorize failed") from error
-        finally:
-            if task.cancelling():  # the socket has ended, even if `authorize` has caught that
-                raise asyncio.CancelledError
-
-    async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
-        if event != "update":
+    async def push(
+        self, topic: str, key: str | None, event: str, payload: dict[str, Any]
+    ) -> Change | Broadcast | None:
+        if event == "update":
+            return Change(OWN_ID, await self._presence(topic, payload))
+        if self._on_push is None:
             raise unknown_event(event)
-        return await self.join(topic, payload)
+        match await _verdict("on_push", self._on_push, self._scope, topic, key, event, payload):
+            case True:
+                return None
+            case (name, body):
+                return Broadcast(rules.event(name, "event"), body)
+            case wrong:
+                shown = shorten(wrong)
+                raise TypeError(f"on_push must return (event, payload), True or None, not {shown}")
+
+    async def _presence(self, topic: str, payload: dict[str, Any]) -> Presence | None:
+        match await _verdict("authorize", self._authorize, self._scope, topic, payload):
+            case True:
+                return None
+            case (key, meta):
+                return Presence.checked(str(key), meta)
+            case wrong:
+                shown = shorten(wrong)
+                raise TypeError(f"authorize must return (key, meta), True or None, not {shown}")
 
     def reason(self, error: DiscoError) -> str:
         """Return a browser's own mistake; other messages name paths and users of the host."""
         if error.kind == UNAUTHORIZED:  # the application's own decision
             return error.message
         self._refusals.request(error)
-        return error.message if isinstance(error, InvalidRequest) and error.field else error.kind
+        is_own = isinstance(error, InvalidRequest) and error.field not in (None, *SERVER_FIELDS)
+        return error.message if is_own else error.kind
+
+
+async def _verdict(name: str, decide: Callable[..., Awaitable[Any]], *arguments: object) -> Any:
+    """Return what a function of the application decides. Raises Refused if it refuses."""
+    task = asyncio.current_task()
+    assert task is not None
+    limit = asyncio.timeout(AUTHORIZE_SECONDS_MAX)
+    try:
+        async with limit:
+            verdict = await decide(*arguments)
+    except TimeoutError as error:
+        if limit.expired():
+            error.add_note(f"{name} must return within {AUTHORIZE_SECONDS_MAX:g} s")
+        raise
+    except (DiscoError, asyncio.CancelledError) as error:  # as any other of the application
+        raise RuntimeError(f"{name} failed") from error
+    finally:
+        if task.cancelling():  # the socket has ended, even if the function has caught that
+            raise asyncio.CancelledError
+    if verdict is None or verdict is False:
+        raise Refused(UNAUTHORIZED, kind=UNAUTHORIZED)
+    return verdict

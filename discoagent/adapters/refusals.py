@@ -50,7 +50,14 @@ class Refusals:
     def request(self, error: DiscoError) -> None:
         """Report a request that got an error."""
         remedy = "`discoctl doctor` may say more"
-        if isinstance(error, InvalidRequest):
-            remedy = f"correct the page, or what `authorize` returns; {LIMITS}"
+        if error.kind == "old-agent":
+            remedy = "until then, leave out `broadcasts` and `on_push`"
+        elif error.kind == "policy":
+            remedy = "permit this server's user in `[policy]` of the agent"
+        elif error.kind == "limit":
+            remedy = LIMITS
+        elif isinstance(error, InvalidRequest):
+            function = "on_push" if error.field in ("event", "payload") else "authorize"
+            remedy = f"correct the page, or what `{function}` returns; {LIMITS}"
         text = f"PresenceApp refused a request: {error.message}"
         self._sockets.report((error.kind, error.field), text, remedy)

@@ -1,13 +1,17 @@
-"""Presence over Phoenix's channel protocol, version 2.0.0, for any server of WebSockets.
+"""Presence and broadcasts over Phoenix's channel protocol, version 2.0.0, for any WebSocket server.
 
 `manual/http.md` specifies the protocol. `adapters.phoenix` and the HTTP door serve it.
 
 frames    reads requests, and writes replies and pushes
 faults    bounded warnings about what fails on the server's side
+shared    a stream of the agent that the channels of a topic share
 topics    one watch for each topic, with its state and diffs, shared by all sockets
+relays    one listener for each topic, whose messages go to all sockets in slices
 metas     tracks the metas of a channel
 turns     the order in which the requests of a crowd are worked on
 hub       what all sockets of a server share
 outbox    the frames that one socket has not sent yet
+policy    what a server lets a client do
+channel   one join of a topic
 session   one socket: its requests and its channels
 """

@@ -30,14 +30,24 @@ class Faults:
         self._others.report(
             "stuck",
             f"refused a request for presence: {waiting} earlier ones of its socket have no reply",
-            "check that the agent answers (`discoctl doctor`), and that `authorize` is quick",
+            "check that the agent answers (`discoctl doctor`), "
+            "and that `authorize` and `on_push` are quick",
         )
 
-    def watch_ended(self, topic: str, error: DiscoError) -> None:
-        """Report a topic whose channels get no more diffs."""
+    def slow_socket(self, topic: str) -> None:
+        """Report a socket that begins to lose messages."""
         self._others.report(
-            ("watch", error.kind),
-            f"the agent ended the watch of the topic {shorten(topic)}: {error.message}",
+            "slow",
+            f"a WebSocket reads too slowly: it loses messages of {shorten(topic)}, "
+            "and gets `missed`",
+            "if many sockets are slow, send fewer or smaller messages",
+        )
+
+    def stream_ended(self, noun: str, topic: str, error: DiscoError) -> None:
+        """Report a topic whose channels get no more diffs, or no more messages."""
+        self._others.report(
+            (noun, error.kind),
+            f"the agent ended the {noun} of the topic {shorten(topic)}: {error.message}",
             "its clients were told to join again; `discoctl doctor` may say more",
         )
 

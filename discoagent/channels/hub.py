@@ -1,14 +1,16 @@
-"""What all sockets of a server share: the client of the agent, and the watches."""
+"""What all sockets of a server share: the client of the agent, the watches and the listeners."""
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Collection, Coroutine
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from discoagent.aio import AsyncDisco, AsyncTrack
 from discoagent.channels.faults import Faults
-from discoagent.channels.topics import CLOSED, Topic
+from discoagent.channels.relays import Pace, Relay
+from discoagent.channels.shared import CLOSED, SharedStream
+from discoagent.channels.topics import Topic
 from discoagent.channels.turns import Turns
 from discoagent.errors import AgentUnavailable, DiscoError
 
@@ -16,6 +18,8 @@ AGENT_WAIT_SECONDS = 10.0  # of a request, for an agent that is away
 CALLS_AT_ONCE = 64  # further ones wait here, where their client's timeout does not run yet
 CLIENT_TIMEOUT_SECONDS = 300.0
 CLIENT_CLOSE_SECONDS = 2.0
+
+S = TypeVar("S", bound=SharedStream[Any])
 
 
 def patient_client(socket: str | None = None) -> AsyncDisco:
@@ -46,6 +50,34 @@ async def waiting_for_agent() -> AsyncIterator[None]:
         ) from None
 
 
+class Streams(Generic[S]):
+    """The watches or the listeners of a server, one for each topic that has users."""
+
+    def __init__(self, make: Callable[[str], S], start: Callable[[S], asyncio.Task[None]]) -> None:
+        self._make, self._start = make, start
+        self._by_name: dict[str, S] = {}
+        self._running: dict[S, asyncio.Task[None]] = {}
+        self._users = Counter[S]()
+
+    def acquire(self, name: str) -> S:
+        """Return the stream of a topic, which runs until each user has released it."""
+        stream = self._by_name.get(name)
+        if stream is None or stream.error is not None:
+            stream = self._by_name[name] = self._make(name)
+            self._running[stream] = self._start(stream)
+        self._users[stream] += 1
+        return stream
+
+    def release(self, stream: S) -> None:
+        """Undo one `acquire`."""
+        self._users[stream] -= 1
+        if not self._users[stream]:
+            del self._users[stream]
+            self._running.pop(stream).cancel()
+            if self._by_name.get(stream.name) is stream:
+                del self._by_name[stream.name]
+
+
 class Hub:
     """The topics that have channels, and the work that must outlast a socket."""
 
@@ -57,28 +89,10 @@ class Hub:
         self.faults = faults or Faults()
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
         self.turns = Turns()
-        self._topics: dict[str, Topic] = {}
-        self._watching: dict[Topic, asyncio.Task[None]] = {}
-        self._users = Counter[Topic]()
+        pace = Pace()
+        self.topics = Streams[Topic](lambda name: Topic(disco, name), self._follow)
+        self.relays = Streams[Relay](lambda name: Relay(disco, name, pace), self._follow)
         self._tasks: set[asyncio.Task[None]] = set()
-
-    def acquire(self, name: str) -> Topic:
-        """Return a topic, which is watched until each user has released it."""
-        topic = self._topics.get(name)
-        if topic is None or topic.error is not None:
-            topic = self._topics[name] = Topic(self.disco, name)
-            self._watching[topic] = self._start(topic.run(self.faults))
-        self._users[topic] += 1
-        return topic
-
-    def release(self, topic: Topic) -> None:
-        """Undo one `acquire`."""
-        self._users[topic] -= 1
-        if not self._users[topic]:
-            del self._users[topic]
-            self._watching.pop(topic).cancel()
-            if self._topics.get(topic.name) is topic:
-                del self._topics[topic.name]
 
     def untrack(self, tracks: Collection[AsyncTrack]) -> asyncio.Task[None] | None:
         """Remove metas in a task of their own, which the end of a socket does not cancel."""
@@ -97,6 +111,9 @@ class Hub:
                             self.faults.meta_left(error)
 
         await asyncio.gather(*(work() for _ in range(min(len(tracks), CALLS_AT_ONCE))))
+
+    def _follow(self, stream: SharedStream[Any]) -> asyncio.Task[None]:
+        return self._start(stream.run(self.faults))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 from discoagent.aio import AsyncTrack
 from discoagent.api import rules
 from discoagent.channels.hub import Hub
-from discoagent.channels.topics import RETRY_SECONDS
+from discoagent.channels.shared import RETRY_SECONDS
 from discoagent.errors import AgentUnavailable, NoInstance
 
 T = TypeVar("T")
@@ -39,6 +39,10 @@ class Metas:
 
     def __contains__(self, name: str) -> bool:
         return name in self._tracks
+
+    def key(self, name: str) -> str | None:
+        """Return the key of the meta with this id, or None."""
+        return self._tracks[name][0] if name in self else None
 
     async def put(self, name: str, presence: Presence) -> None:
         """Add a meta, or replace that of this id. This waits while the agent is away."""

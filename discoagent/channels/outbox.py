@@ -2,14 +2,34 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
+from enum import Enum, auto
+from typing import NamedTuple
 
 from discoagent.channels.deadline import Deadline, deadline
 from discoagent.channels.frames import POLICY_VIOLATION, SocketError
 
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
+UNSENT_MESSAGE_BYTES_MAX = 1024 * 1024
 SEND_SECONDS_MAX = 10.0  # for the client to make room for the next frame
+MESSAGES_PER_PASS = 512  # that a socket sends; then other tasks get their turn
+
+
+class Kind(Enum):
+    """The limit that a frame counts towards."""
+
+    REPLY_OR_DIFF = auto()
+    STATE = auto()
+    MESSAGE = auto()
+    MISSED = auto()
+
+
+class Unsent(NamedTuple):
+    """A frame in a queue. That of a message is one object in the queues of all sockets."""
+
+    frame: str
+    kind: Kind
 
 
 class NotReadingError(SocketError):
@@ -24,12 +44,18 @@ class Outbox:
 
     Replies and diffs cannot wait, so too many of them end the socket. A state may be of any size,
     so states are counted apart, and a join waits for `room`.
+
+    Messages never end the socket: too many of them are dropped. They may also fill the network's
+    buffers, so a socket that has had one may take any time for a frame.
     """
 
     def __init__(self, send: Callable[[str], Awaitable[None]]) -> None:
         self._send = send
-        self._frames: deque[tuple[str, bool]] = deque()
-        self._bytes = self._state_bytes = 0
+        self._frames: deque[Unsent] = deque()
+        self._bytes = self._state_bytes = self._message_bytes = 0
+        self._had_message = False
+        self._messages_sent = 0  # since the last pause of `run` for other tasks
+        self._missed: dict[Hashable, bool] = {}  # the `skip` of each unsent one, in their order
         self._filled = asyncio.Event()
         self._state_sent = asyncio.Event()
         self._sending: Deadline | None = None
@@ -39,8 +65,7 @@ class Outbox:
         """Queue a reply or a diff."""
         if self._bytes <= UNSENT_BYTES_MAX:
             self._bytes += len(frame)
-            self._frames.append((frame, False))
-            self._filled.set()
+            self._append(Unsent(frame, Kind.REPLY_OR_DIFF))
         elif not self._overflown:
             self._overflown = True
             if self._sending is not None:
@@ -55,7 +80,33 @@ class Outbox:
     def put_state(self, frame: str) -> None:
         """Queue a state."""
         self._state_bytes += len(frame)
-        self._frames.append((frame, True))
+        self._append(Unsent(frame, Kind.STATE))
+
+    def put_message(self, message: Unsent) -> bool:
+        """Queue a message; return False if there is no room for it."""
+        if self._message_bytes >= UNSENT_MESSAGE_BYTES_MAX:
+            return False
+        self._had_message = True
+        self._message_bytes += len(message.frame)
+        self._append(message)
+        return True
+
+    def put_missed(self, channel: Hashable, missed: Unsent, *, skip: bool = False) -> None:
+        """Queue a channel's `missed`, unless one is still unsent.
+
+        With `skip`, the channel drops its messages until then. Otherwise a slow client would get
+        every few messages, with gaps that no `missed` marks.
+        """
+        if channel not in self._missed:
+            self._append(missed)
+        self._missed[channel] = skip or self.is_skipping(channel)
+
+    def is_skipping(self, channel: Hashable) -> bool:
+        """Return whether a channel has an unsent `missed` that stands for its further messages."""
+        return self._missed.get(channel, False)
+
+    def _append(self, unsent: Unsent) -> None:
+        self._frames.append(unsent)
         self._filled.set()
 
     async def run(self) -> None:
@@ -63,7 +114,10 @@ class Outbox:
         with suppress(TimeoutError):
             async with deadline() as limit:
                 while not self._overflown:
-                    if self._frames:
+                    if self._messages_sent >= MESSAGES_PER_PASS:
+                        self._messages_sent = 0
+                        await asyncio.sleep(0)  # `send` does not pause while the network has room
+                    elif self._frames:
                         await self._send_next(limit)
                     else:
                         self._filled.clear()
@@ -72,7 +126,8 @@ class Outbox:
 
     async def _send_next(self, limit: Deadline) -> None:
         self._sending = limit
-        limit.start(SEND_SECONDS_MAX)
+        if not self._had_message:
+            limit.start(SEND_SECONDS_MAX)
         try:
             await self._send(self._take())
         finally:
@@ -80,10 +135,15 @@ class Outbox:
             limit.stop()
 
     def _take(self) -> str:
-        frame, is_state = self._frames.popleft()
-        if is_state:
+        frame, kind = self._frames.popleft()
+        if kind is Kind.REPLY_OR_DIFF:
+            self._bytes -= len(frame)
+        elif kind is Kind.MESSAGE:
+            self._message_bytes -= len(frame)
+            self._messages_sent += 1
+        elif kind is Kind.STATE:
             self._state_bytes -= len(frame)
             self._state_sent.set()
         else:
-            self._bytes -= len(frame)
+            del self._missed[next(iter(self._missed))]
         return frame

@@ -7,18 +7,18 @@ no reply in time, and joins again; the work for such a join is skipped.
 
 import asyncio
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from discoagent.api import rules
 from discoagent.channels import frames
+from discoagent.channels.channel import Channel
 from discoagent.channels.deadline import deadline
-from discoagent.channels.frames import Ref, Request, SocketError
+from discoagent.channels.frames import Request, SocketError
 from discoagent.channels.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
-from discoagent.channels.metas import Metas, Presence
 from discoagent.channels.outbox import Outbox
+from discoagent.channels.policy import OWN_ID, Broadcast, Change, Policy
 from discoagent.channels.turns import Turn
 from discoagent.errors import DiscoError, InvalidRequest, shorten
 
@@ -51,76 +51,6 @@ class Transport(Protocol):
 
     async def send(self, frame: str) -> None:
         """Send a message, or wait while the client does not read. Raises ConnectionError."""
-
-
-class Change(NamedTuple):
-    """What a request does to the meta of an id within its channel. None removes it."""
-
-    id: str
-    presence: Presence | None
-
-
-class Policy(Protocol):
-    """What the client of a socket may do. A DiscoError refuses a request."""
-
-    channels_max: int
-    metas_max: int
-
-    async def join(self, topic: str, payload: dict[str, Any]) -> Change | None:
-        """Permit a join; return its meta, or None if it only watches."""
-
-    async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
-        """Return the meaning of any other request of a channel."""
-
-    def reason(self, error: DiscoError) -> str:
-        """Return what the client may learn of an error."""
-
-
-def unknown_event(event: str) -> InvalidRequest:
-    """Return the error for a request that a policy does not know."""
-    return InvalidRequest(f"event: {shorten(event)} is unknown", field="event")
-
-
-class Channel:
-    """One join of a topic, with its metas."""
-
-    def __init__(
-        self, hub: Hub, outbox: Outbox, join: Request, on_failure: Callable[["Channel"], object]
-    ) -> None:
-        self.join_ref: Ref = join.join_ref
-        self.late = False  # whether the reply to the join may have come after the client's timeout
-        self.topic = hub.acquire(join.topic)
-        self.metas = Metas(hub, join.topic)
-        self._hub = hub
-        self._outbox = outbox
-        self._on_failure = on_failure
-
-    def send(self, frame: str) -> None:
-        """Send a diff.
-
-        Phoenix's client keeps the diffs of a join that it has given up, and applies them to the
-        state of its next join, unless they have a `join_ref`. Metas that have left would stay.
-        """
-        self._outbox.put(frames.of_join(frame, self.join_ref) if self.late else frame)
-
-    def fail(self) -> None:
-        """Tell the client to join again."""
-        self._outbox.put(frames.push(self.join_ref, self.topic.name, "phx_error", "{}"))
-        self._on_failure(self)
-
-    def subscribe(self) -> None:
-        """Send the state, and from now on the diffs."""
-        topic = self.topic
-        self._outbox.put_state(
-            frames.push(self.join_ref, topic.name, "presence_state", topic.state())
-        )
-        topic.subscribers.add(self)
-
-    def close(self) -> asyncio.Task[None] | None:
-        """Stop the diffs, and begin to remove the metas."""
-        self.topic.subscribers.discard(self)
-        self._hub.release(self.topic)
-        return self.metas.clear()
 
 
 class Session:
@@ -290,14 +220,21 @@ class Session:
         elif channel is None:
             raise InvalidRequest(f"topic: {shorten(request.topic)} is not joined", field="topic")
         else:
-            turn = self._hub.turns.ask(self, request.topic)
-            try:
-                await turn.begun
-                change = await self._policy.change(request.topic, request.event, request.payload)
-                await self._change(channel, change)
-            finally:
-                self._hub.turns.end(turn)
+            await self._push(channel, request)
             self._reply(request)
+
+    async def _push(self, channel: Channel, request: Request) -> None:
+        turn = self._hub.turns.ask(self, request.topic)
+        try:
+            await turn.begun
+            key = channel.metas.key(OWN_ID)
+            meaning = await self._policy.push(request.topic, key, request.event, request.payload)
+            if isinstance(meaning, Change):
+                await self._change(channel, meaning)
+            elif isinstance(meaning, Broadcast):
+                await channel.broadcast(meaning)
+        finally:
+            self._hub.turns.end(turn)
 
     async def _join(self, request: Request) -> None:
         topic, most = rules.topic(request.topic, "topic"), self._policy.channels_max
@@ -325,17 +262,17 @@ class Session:
         try:
             await turn.begun
             self._check_wanted(request)
-            change = await self._policy.join(request.topic, request.payload)
+            presence, broadcasts = await self._policy.join(request.topic, request.payload)
             self._check_wanted(request)
-            channel = Channel(self._hub, self._outbox, request, self._close)
+            channel = Channel(self._hub, self._outbox, request, self._close, broadcasts=broadcasts)
             async with waiting_for_agent():
-                await channel.topic.current()
+                await channel.current()
                 self._check_wanted(request)
-                if change is not None and change.presence is not None:
-                    await channel.metas.put(change.id, change.presence)
+                if presence is not None:
+                    await channel.metas.put(OWN_ID, presence)
             self._end_turn(request.topic)
             await self._outbox.room()
-            channel.topic.check()
+            channel.check()
         except BaseException:
             if channel is not None:
                 channel.close()

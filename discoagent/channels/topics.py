@@ -10,55 +10,35 @@ from typing import Protocol
 
 from discoagent.aio import AsyncDisco, AsyncPresenceWatch
 from discoagent.channels import frames
-from discoagent.channels.faults import Faults
-from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.channels.shared import Failing, SharedStream, opened
 from discoagent.model.instance import Json
 from discoagent.model.presence import TopicEvent
 
 DIFF_EVENTS_MAX = 200  # in one diff; then other tasks get their turn
-RETRY_SECONDS = 0.25  # between two attempts to reach an agent that is away
-CLOSED = "closed"  # the kind of error of a client that was closed
 
 Shown = dict[str, tuple[str, str]]  # by its ref, the key and the JSON of each meta
 
 
-class Subscriber(Protocol):
+class Subscriber(Failing, Protocol):
     """A channel that has the state of a topic."""
 
     def send(self, frame: str) -> None:
         """Send a diff."""
 
-    def fail(self) -> None:
-        """End the channel, because no more diffs will come."""
 
+class Topic(SharedStream[Subscriber]):
+    """The metas of a topic. `run` updates them, and sends the diffs to `subscribers`."""
 
-class Topic:
-    """The metas of a topic. `run` updates them, and sends the diffs to `subscribers`.
-
-    `error`: the reason why the watch has ended, or None.
-    """
+    noun = "watch"
 
     def __init__(self, disco: AsyncDisco, name: str) -> None:
-        self.name = name
-        self.subscribers: set[Subscriber] = set()
-        self.error: DiscoError | None = None
+        super().__init__(name)
         self._disco = disco
         self._metas: Shown = {}
         self._joins: Shown = {}  # of the next diff
         self._leaves: Shown = {}
         self._state: str | None = None
         self._synced = False
-        self._current = asyncio.Event()
-
-    async def current(self) -> None:
-        """Wait until the state is complete and the agent is there. Raises the watch's error."""
-        await self._current.wait()
-        self.check()
-
-    def check(self) -> None:
-        """Raise the reason why the watch has ended, if it has."""
-        if self.error is not None:
-            raise self.error
 
     def state(self) -> str:
         """Return the payload of `presence_state`, as of the last diff."""
@@ -66,31 +46,12 @@ class Topic:
             self._state = frames.presences(self._metas.values())
         return self._state
 
-    async def run(self, faults: Faults) -> None:
-        """Follow the topic until this is cancelled, or the agent refuses the watch."""
-        try:
-            async with await self._watch() as watch:
-                async for event in watch:
-                    self.apply(await _burst(event, watch))
-                    await asyncio.sleep(0)
-            self.error = DiscoError("the client of the agent was closed", kind=CLOSED)
-        except DiscoError as error:
-            self.error = error
-            if self.subscribers and error.kind != CLOSED:  # a join that waits reports it itself
-                faults.watch_ended(self.name, error)
-        except Exception as error:  # noqa: BLE001 - or its channels would silently get no diffs
-            self.error = DiscoError("internal error")
-            faults.bug("watch", self.name, error)
-        self._current.set()
-        for subscriber in list(self.subscribers):
-            subscriber.fail()
-
-    async def _watch(self) -> AsyncPresenceWatch:
-        while True:
-            try:
-                return await self._disco.watch_presence(self.name, on_link=self._take_link)
-            except (AgentUnavailable, TimeoutExpired):
-                await asyncio.sleep(RETRY_SECONDS)
+    async def _follow(self) -> None:
+        watch = await opened(lambda: self._disco.watch_presence(self.name, on_link=self._take_link))
+        async with watch:
+            async for event in watch:
+                self.apply(await _burst(event, watch))
+                await asyncio.sleep(0)
 
     def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
         if not up:

@@ -99,6 +99,17 @@ class Client:
     def diffs(self):
         return [it[4] for it in self.frames if it[3] == "presence_diff"]
 
+    def messages(self):
+        """Return the event and the payload of each broadcast and `missed` that was read."""
+        return [(it[3], it[4]) for it in self.frames if not it[3].startswith(("phx_", "presence_"))]
+
+    async def message(self):
+        """Read until one more of these has come, and return it."""
+        known = len(self.messages())
+        while len(self.messages()) == known:
+            await self.read()
+        return self.messages()[-1]
+
     async def close_code(self):
         """Read until the server closes the socket."""
         try:

@@ -191,6 +191,34 @@ async def test_a_read_only_door_and_a_health_check_only_watch(host, tmp_path):
                 assert host.disco.presence("refused") == {}
 
 
+@in_loop
+async def test_only_a_channel_that_asks_for_broadcasts_gets_them(host):
+    async with connected(host.door) as plain, connected(host.door) as client:
+        await plain.join("news")
+        await client.join("news", broadcasts=True)
+        host.disco.broadcast("news", "said", {"n": 1})
+        assert await client.read() == [None, None, "news", "said", {"n": 1}]
+
+        assert await client.ask("news", "said") == error("event: 'said' is unknown")
+        wrong = await plain.ask("news", "phx_join", {"broadcasts": "yes"})
+        assert wrong["response"]["reason"].startswith("broadcasts: ")
+        assert plain.messages() == []
+
+
+@in_loop
+async def test_a_privileged_door_listens_only_for_those_who_may_write(host):
+    """Also if another socket has opened the listener."""
+    async with (
+        connected(host.door) as permitted,
+        connected(host.door, headers={CHECK_HEADER: "1"}) as client,
+    ):
+        await permitted.join("secret", broadcasts=True)
+        refused = await client.ask("secret", "phx_join", {"broadcasts": True})
+
+        assert "a privileged door listens only for" in refused["response"]["reason"]
+        await client.join("secret", broadcasts=False)
+
+
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
 @in_loop
 async def test_metas_end_with_the_door(host, ending):

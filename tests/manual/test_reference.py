@@ -130,12 +130,13 @@ LIMITS = {
     "unanswered requests of a socket": "channels/OPEN_REQUESTS_MAX",
     "the size of these requests": "channels/OPEN_BYTES_MAX",
     "time without a reply, until further requests are refused": "channels/STUCK_SECONDS",
-    "a call of `authorize`": "AUTHORIZE_SECONDS_MAX",
-    "joins and changes that a process works on at a time": "channels/TURNS_MAX",
+    "a call of `authorize` or `on_push`": "AUTHORIZE_SECONDS_MAX",
+    "joins and pushes that a process works on at a time": "channels/TURNS_MAX",
     "time after which a slow one no longer counts among these": "channels/TURN_SECONDS_MAX",
     "time for which a request waits for the agent": "channels/AGENT_WAIT_SECONDS",
     "unsent replies and diffs of a socket; then it is closed": "channels/UNSENT_BYTES_MAX",
     "unsent `presence_state` frames of a socket; further joins wait": "channels/UNSENT_BYTES_MAX",
+    "unsent messages of a socket; then it gets `missed`": "channels/UNSENT_MESSAGE_BYTES_MAX",
     "time for a client to read enough for the next frame; then its socket is closed": (
         "channels/SEND_SECONDS_MAX"
     ),

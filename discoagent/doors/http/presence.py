@@ -1,7 +1,8 @@
 """Presence over HTTP: queries, and Phoenix's channel protocol for servers in other languages.
 
 A meta belongs to its socket: the door holds it as its own, and only that socket can name it. The
-rules for changes are those for instances, see `Registrar.requester`.
+rules for changes are those for instances, see `Registrar.requester`. A channel may also get
+the broadcasts of its topic, by the rule of `Registrar.check_listener`.
 """
 
 import asyncio
@@ -18,7 +19,8 @@ from discoagent.channels import frames
 from discoagent.channels.hub import Hub, close_client, patient_client
 from discoagent.channels.metas import Presence
 from discoagent.channels.outbox import NotReadingError
-from discoagent.channels.session import CLOSE_SECONDS, Change, Session, unknown_event
+from discoagent.channels.policy import Admission, Change, unknown_event
+from discoagent.channels.session import CLOSE_SECONDS, Session
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import PRESENCE_SOCKET
 from discoagent.doors.http.answers import Query, answer
@@ -76,7 +78,10 @@ class PresenceRoutes:
         )
         if not response.can_prepare(request):
             raise InvalidRequest(f"{request.path} needs the handshake of a WebSocket")
-        policy = _Server(cache(partial(self._registrar.requester, request)))
+        policy = _Server(
+            cache(partial(self._registrar.requester, request)),
+            cache(partial(self._registrar.check_listener, request)),
+        )
         handler = asyncio.current_task()
         assert handler is not None
         self._handlers.add(handler)
@@ -128,16 +133,26 @@ class _Socket:
 
 
 class _Server:
-    """The policy for a server: it may watch any topic, and track if its user may write."""
+    """The policy for a server: it may watch any topic, and track or listen if its user may."""
 
-    def __init__(self, check_writer: Callable[[], object]) -> None:
+    def __init__(
+        self, check_writer: Callable[[], object], check_listener: Callable[[], None]
+    ) -> None:
         self.channels_max, self.metas_max = SERVER_CHANNELS_MAX, SERVER_METAS_MAX
         self._check_writer = check_writer
+        self._check_listener = check_listener
 
-    async def join(self, topic: str, payload: dict[str, Any]) -> None:
-        return None
+    async def join(self, topic: str, payload: dict[str, Any]) -> Admission:
+        broadcasts = payload.get("broadcasts", False)
+        if not isinstance(broadcasts, bool):
+            rules.refuse("broadcasts", "true or false", broadcasts)
+        if broadcasts:
+            self._check_listener()
+        return Admission(None, broadcasts)
 
-    async def change(self, topic: str, event: str, payload: dict[str, Any]) -> Change:
+    async def push(
+        self, topic: str, key: str | None, event: str, payload: dict[str, Any]
+    ) -> Change:
         if event not in EVENT_FIELDS:
             raise unknown_event(event)
         self._check_writer()

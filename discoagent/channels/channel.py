@@ -1,0 +1,97 @@
+"""One join of a topic: what it shares with other sockets, and what it sends to its own."""
+
+import asyncio
+from collections.abc import Callable
+
+from discoagent.channels import frames
+from discoagent.channels.frames import Ref, Request
+from discoagent.channels.hub import Hub, waiting_for_agent
+from discoagent.channels.metas import Metas
+from discoagent.channels.outbox import Kind, Outbox, Unsent
+from discoagent.channels.policy import Broadcast
+from discoagent.channels.relays import missed
+
+
+class Channel:
+    """One join of a topic, with its metas. With `broadcasts` it gets the topic's messages."""
+
+    def __init__(
+        self,
+        hub: Hub,
+        outbox: Outbox,
+        join: Request,
+        on_failure: Callable[["Channel"], object],
+        *,
+        broadcasts: bool,
+    ) -> None:
+        self.join_ref: Ref = join.join_ref
+        self.late = False  # whether the reply to the join may have come after the client's timeout
+        self.topic = hub.topics.acquire(join.topic)
+        self.metas = Metas(hub, join.topic)
+        self._relay = hub.relays.acquire(join.topic) if broadcasts else None
+        self._hub = hub
+        self._outbox = outbox
+        self._on_failure = on_failure
+
+    async def current(self) -> None:
+        """Wait until the state is complete and the listener is in place. Raises their errors."""
+        await self.topic.current()
+        if self._relay is not None:
+            await self._relay.current()
+
+    def check(self) -> None:
+        """Raise the reason why the watch or the listener has ended, if one has."""
+        self.topic.check()
+        if self._relay is not None:
+            self._relay.check()
+
+    def subscribe(self) -> None:
+        """Send the state, and from now on the diffs and messages."""
+        topic = self.topic
+        self._outbox.put_state(
+            frames.push(self.join_ref, topic.name, "presence_state", topic.state())
+        )
+        topic.subscribers.add(self)
+        if self._relay is not None:
+            self._relay.subscribers.add(self)
+
+    def send(self, frame: str) -> None:
+        """Send a diff.
+
+        Phoenix's client keeps the diffs of a join that it has given up, and applies them to the
+        state of its next join, unless they have a `join_ref`. Metas that have left would stay.
+        """
+        self._outbox.put(frames.of_join(frame, self.join_ref) if self.late else frame)
+
+    def deliver(self, message: Unsent) -> None:
+        """Send a message or `missed`. A client that is too slow gets `missed` for messages."""
+        outbox = self._outbox
+        if message.kind is Kind.MISSED:
+            outbox.put_missed(self, message)
+        elif not outbox.is_skipping(self) and not outbox.put_message(message):
+            outbox.put_missed(self, missed(self.topic.name), skip=True)
+            self._hub.faults.slow_socket(self.topic.name)
+
+    async def broadcast(self, message: Broadcast) -> None:
+        """Send a message on the topic. This waits while the agent is away.
+
+        It is never repeated, because an agent that ends may have sent it without an answer.
+        """
+        async with waiting_for_agent():
+            await self.current()
+            async with self._hub.calls:
+                await self._hub.disco.broadcast(self.topic.name, *message)
+
+    def fail(self) -> None:
+        """Tell the client to join again."""
+        self._outbox.put(frames.push(self.join_ref, self.topic.name, "phx_error", "{}"))
+        self._on_failure(self)
+
+    def close(self) -> asyncio.Task[None] | None:
+        """Stop the diffs and messages, and begin to remove the metas."""
+        self.topic.subscribers.discard(self)
+        self._hub.topics.release(self.topic)
+        if self._relay is not None:
+            self._relay.subscribers.discard(self)
+            self._hub.relays.release(self._relay)
+        return self.metas.clear()
