@@ -1,5 +1,6 @@
 """`examples/room` in Chromium and uvicorn: its command, its page, and Phoenix's own client."""
 
+import json
 import os
 import re
 import signal
@@ -14,6 +15,7 @@ import pytest
 from discoagent import Disco
 from tests.agent.harness import Cluster, scratch_directory, wait_until
 from tests.doors import test_browser
+from tests.doors.door import HttpDoor
 from tests.doors.test_browser import MARKUP, expect, opened
 from tests.house.project import ROOT
 from tests.lab import cluster as lab
@@ -27,12 +29,13 @@ pytestmark = pytest.mark.doors
 browser = test_browser.browser  # the fixture
 
 START = "examples/room/two_hosts.py"
+GAP = "Messages may be missing here."
 # The client as its documentation uses it. `log` has all that an application could notice.
 CLIENT = """name => {
   const socket = new Phoenix.Socket("/socket");
   const channel = socket.channel("room:lobby", {name});
   const presence = new Phoenix.Presence(channel);
-  Object.assign(window, {channel, log: []});
+  Object.assign(window, {channel, log: [], heard: []});
   presence.onJoin(key => log.push(`+${key}`));
   presence.onLeave(key => log.push(`-${key}`));
   presence.onSync(() => {
@@ -42,6 +45,7 @@ CLIENT = """name => {
   socket.onClose(() => log.push("closed"));
   channel.onError(() => log.push("error"));
   channel.on("presence_state", () => log.push("state"));
+  channel.on("new_msg", ({name, text}) => heard.push(`${name}: ${text}`));
   socket.connect();
   channel.join();
 }"""
@@ -112,6 +116,32 @@ def test_a_user_leaves_with_the_last_tab(servers, tab) -> None:
     shows(alice, "alice:a bob:b")
     second.close()
     shows(alice, "alice:a")
+
+
+def test_two_hosts_exchange_messages_in_chromium(servers, tab) -> None:
+    pages = alice, bob = tab(servers[0], "alice"), tab(servers[1], "bob")
+    for page in pages:
+        page.wait_for_function("() => log.includes('state')")
+
+    for count, (sender, text) in enumerate([(alice, "hello"), (bob, MARKUP)], 1):
+        sender.evaluate("text => { channel.push('new_msg', {text}) }", text)
+        for page in pages:
+            page.wait_for_function("count => heard.length >= count", arg=count)
+
+    assert [it.evaluate("heard") for it in pages] == [["alice: hello", f"bob: {MARKUP}"]] * 2
+
+
+def test_two_hosts_exchange_messages_in_node(cluster, servers, node_environment) -> None:
+    """A server at a door hears them too. The name is that of the join."""
+    urls = [f"{it.url.replace('http', 'ws')}/socket" for it in servers]
+    with HttpDoor(cluster["b"].socket) as door:
+        argv = ["node", "tests/doors/broadcast_client.js", *urls]
+        with Running([*argv, f"ws://127.0.0.1:{door.port}/v1/socket"], node_environment) as node:
+            heard = [json.loads(node.line(f"^{it} (.*)")[1]) for it in ("alice", "bob", "server")]
+            assert "unauthorized" in node.lines
+
+    said = [{"name": "alice", "text": "hello"}, {"name": "bob", "text": '<b>"Zoë"\n🦉'}]
+    assert heard == [said] * 3
 
 
 def test_a_killed_server_takes_its_users_along(cluster, servers, tab) -> None:
@@ -214,7 +244,7 @@ def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
         lists(alice, "A alice you 1 tab on a Online", "B bob 2 tabs on a and b Away")
 
         second.get_by_label("Your name").fill("carol")
-        second.get_by_role("button").click()
+        second.get_by_role("button", name="Change").click()
         lists(
             first,
             "A alice 1 tab on a Online",
@@ -222,6 +252,50 @@ def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
             "C carol 1 tab on b Online",
         )
         expect(first.get_by_role("status")).to_have_text("3 people are here")
+
+
+def say(page, text: str) -> None:
+    """Type into the field that has the focus from the start."""
+    expect(page.get_by_label("Your message")).to_be_focused()
+    page.keyboard.insert_text(text)
+    page.keyboard.press("Enter")
+
+
+def logs(page, *lines: str) -> None:
+    expect(page.get_by_role("log").locator("p")).to_have_text(list(lines))
+
+
+def test_a_chat_across_two_hosts_stays_text(browser, servers) -> None:
+    with visits(browser, (servers[0], "alice"), (servers[1], MARKUP)) as pages:
+        for page in pages:
+            expect(page.get_by_role("status")).to_contain_text("2 people")
+        said = []
+        for sender, name, text in [(pages[0], "alice", MARKUP), (pages[1], MARKUP, "&amp; 🦉")]:
+            say(sender, text)
+            said.append(f"{name} {text}")
+            for page in pages:
+                logs(page, *said)
+
+        for page in pages:
+            assert (page.locator("img").count(), page.title()) == (0, "Lobby")
+            expect(page.get_by_label("Your message")).to_have_value("")
+
+
+def test_the_page_shows_where_messages_may_be_missing(browser) -> None:
+    with (
+        Cluster("a") as cluster,
+        Server(cluster["a"].socket) as server,
+        visits(browser, (server, "alice")) as (page,),
+    ):
+        lists(page, "A alice you 1 tab on a Online")
+        say(page, "before")
+        logs(page, "alice before")
+
+        cluster["a"].stop()
+        cluster.start("a")
+        logs(page, "alice before", GAP)
+        say(page, "after")
+        logs(page, "alice before", GAP, "alice after")
 
 
 def test_names_stay_text(browser, servers, tab) -> None:
@@ -241,7 +315,7 @@ def test_a_refused_name_is_explained(browser, servers) -> None:
 
 
 def test_the_page_returns_with_its_server(browser, cluster) -> None:
-    """It shows no stale list meanwhile, and is still away afterwards."""
+    """It shows no stale list meanwhile, keeps what it cannot send, and is still away after."""
     with browser.new_page() as page:
         with Server(cluster["a"].socket) as server:
             page.goto(server.url)
@@ -249,17 +323,26 @@ def test_the_page_returns_with_its_server(browser, cluster) -> None:
             lists(page, "G guest you 1 tab on a Away")
         expect(page.get_by_role("status")).to_contain_text("The server is away")
         lists(page)
+        page.get_by_label("Your message").focus()
+        say(page, "anyone?")
+        expect(page.get_by_role("alert")).to_contain_text("the server is away")
         with Server(cluster["a"].socket, server.url.rpartition(":")[2]):
             lists(page, "G guest you 1 tab on a Away")
+            page.keyboard.press("Enter")
+            logs(page, GAP, "guest anyone?")
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_accessibility(browser, servers, scheme) -> None:
-    """axe finds nothing, and a long name fits on a phone."""
+    """axe finds nothing, and a long name or word fits on a phone."""
     axe = pytest.importorskip("axe_playwright_python.sync_playwright")
     options = {"color_scheme": scheme, "viewport": {"width": 320, "height": 600}}
     with visits(browser, (servers[0], "alice"), (servers[1], "b" * 128), **options) as pages:
         page = pages[0]
+        for count, each in enumerate(pages, 1):
+            expect(each.get_by_role("status")).to_contain_text("2 people")
+            say(each, "w" * 100)
+            expect(page.get_by_role("log").locator("p")).to_have_count(count)
         page.get_by_role("switch").check()
         expect(page.locator("li .state")).to_have_text(["Away", "Online"])
         found = axe.Axe().run(page)

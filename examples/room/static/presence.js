@@ -6,15 +6,21 @@ const RETRY_MS = 1_000;
 
 // Join a topic, also after each lost connection. `payload()` is what `authorize` gets.
 // `onSync` gets a Map of each key to its metas. `onTrouble` gets the reason of a refusal, or null
-// for a lost connection. Returns a function that sends the payload again.
-export function join(topic, { payload, onSync, onTrouble }) {
+// for a lost connection. `onMessage` gets the event and the payload of each broadcast, and `missed`
+// where some may be lacking. Returns `push(event, payload)`, whose promise fails as `onTrouble` does.
+export function join(topic, { payload, onSync, onTrouble, onMessage }) {
   const people = new Map();
+  const waiting = new Map(); // the requests that have no reply yet, by their refs
   let socket;
   let ref = 0;
+  let hasJoined = false;
 
-  function send(to, event, body) {
-    if (socket.readyState !== WebSocket.OPEN) return;
-    socket.send(JSON.stringify([to === topic ? "1" : null, String(++ref), to, event, body]));
+  function request(to, event, body) {
+    return new Promise((resolve, reject) => {
+      if (socket.readyState !== WebSocket.OPEN) return reject(null);
+      waiting.set(String(++ref), { resolve, reject });
+      socket.send(JSON.stringify([to === topic ? "1" : null, String(ref), to, event, body]));
+    });
   }
 
   function apply({ joins, leaves }) {
@@ -30,30 +36,39 @@ export function join(topic, { payload, onSync, onTrouble }) {
     onSync(people);
   }
 
-  function receive([, , , event, body]) {
-    if (event === "presence_state") {
+  function receive([, answered, , event, body]) {
+    if (event === "phx_reply") {
+      const { resolve, reject } = waiting.get(answered);
+      waiting.delete(answered);
+      if (body.status === "ok") resolve();
+      else reject(body.response.reason);
+    } else if (event === "presence_state") {
+      if (hasJoined) onMessage("missed", {}); // nothing is kept for a tab that was not connected
+      hasJoined = true;
       people.clear();
       apply({ joins: body, leaves: {} });
     } else if (event === "presence_diff") {
       apply(body);
     } else if (event === "phx_error") {
       socket.close();
-    } else if (body.status === "error") {
-      onTrouble(body.response.reason);
+    } else {
+      onMessage(event, body);
     }
   }
 
   function connect() {
     socket = new WebSocket(`${location.origin.replace("http", "ws")}/socket/websocket?vsn=2.0.0`);
-    socket.onopen = () => send(topic, "phx_join", payload());
+    socket.onopen = () => request(topic, "phx_join", payload()).catch(onTrouble);
     socket.onmessage = (message) => receive(JSON.parse(message.data));
     socket.onclose = () => {
+      for (const { reject } of waiting.values()) reject(null);
+      waiting.clear();
       onTrouble(null);
       setTimeout(connect, RETRY_MS);
     };
   }
 
   connect();
-  setInterval(() => send("phoenix", "heartbeat", {}), HEARTBEAT_MS);
-  return () => send(topic, "update", payload());
+  setInterval(() => request("phoenix", "heartbeat", {}).catch(() => {}), HEARTBEAT_MS);
+  return (event, body) => request(topic, event, body);
 }

@@ -1,25 +1,56 @@
 import { join } from "./presence.js";
 
+const LINES_MAX = 500;
+
 const $ = (id) => document.getElementById(id);
 const name = new URLSearchParams(location.search).get("name")?.trim() || "guest";
 const count = (number, one, many) => `${number} ${number === 1 ? one : many}`;
+const copy = (template) => $(template).content.firstElementChild.cloneNode(true);
+const hue = (key) => [...key].reduce((sum, it) => (sum * 31 + it.codePointAt(0)) % 360, 0);
 
-// Names come from other users: they go into the page as text only.
+// Names and messages come from other users: they go into the page as text only.
 function row(key, metas) {
-  const item = $("person").content.firstElementChild.cloneNode(true);
+  const item = copy("person");
   const part = (selector) => item.querySelector(selector);
   const away = metas.every((meta) => meta.away);
   const hosts = [...new Set(metas.map((meta) => meta.host))].sort();
-  const letters = [...key];
-  const hue = letters.reduce((sum, it) => (sum * 31 + it.codePointAt(0)) % 360, 0);
   item.classList.toggle("away", away);
-  part(".avatar").style.setProperty("--hue", hue);
-  part(".avatar").textContent = letters[0].toUpperCase();
+  part(".avatar").style.setProperty("--hue", hue(key));
+  part(".avatar").textContent = [...key][0].toUpperCase();
   part(".name").textContent = key;
   part(".you").hidden = key !== name;
   part(".tabs").textContent = `${count(metas.length, "tab", "tabs")} on ${hosts.join(" and ")}`;
   part(".state").textContent = away ? "Away" : "Online";
   return item;
+}
+
+function line({ name: from, text }) {
+  const item = copy("line");
+  item.classList.toggle("own", from === name);
+  item.style.setProperty("--hue", hue(String(from)));
+  item.querySelector(".from").textContent = from;
+  item.querySelector(".text").textContent = text;
+  return item;
+}
+
+// The log stays at its end, also when its size changes, unless the user has scrolled up.
+const lines = $("lines");
+let following = true;
+const follow = () => following && lines.scrollTo(0, lines.scrollHeight);
+lines.onscroll = () => (following = lines.scrollHeight - lines.scrollTop - lines.clientHeight < 24);
+new ResizeObserver(follow).observe(lines);
+
+function append(item) {
+  lines.append(item);
+  if (lines.childElementCount > LINES_MAX) lines.firstElementChild.remove();
+  following ||= item.matches(".own");
+  follow();
+}
+
+function receive(event, message) {
+  if (event === "new_msg") append(line(message));
+  // An application with a database would load the latest lines again instead.
+  else if (event === "missed" && !lines.lastElementChild?.matches(".gap")) append(copy("gap"));
 }
 
 function show(people) {
@@ -35,9 +66,24 @@ function complain(reason) {
   $("status").className = "trouble";
 }
 
+// A line appears when it comes back as a broadcast. After a failure it returns to the field.
+async function say(submit) {
+  submit.preventDefault();
+  const field = $("text");
+  const text = field.value.trim();
+  field.focus();
+  if (!text) return;
+  field.value = $("unsent").textContent = "";
+  try {
+    await push("new_msg", { text });
+  } catch (reason) {
+    field.value = `${text} ${field.value}`.trim();
+    $("unsent").textContent = `This may not have been sent: ${reason ?? "the server is away"}.`;
+  }
+}
+
+const payload = () => ({ name, away: $("away").checked });
+const push = join("room:lobby", { payload, onSync: show, onTrouble: complain, onMessage: receive });
 $("name").value = name;
-$("away").onchange = join("room:lobby", {
-  payload: () => ({ name, away: $("away").checked }),
-  onSync: show,
-  onTrouble: complain,
-});
+$("away").onchange = () => push("update", payload()).catch(complain);
+$("say").onsubmit = say;
