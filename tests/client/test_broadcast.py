@@ -2,11 +2,13 @@
 
 import os
 import re
+import signal
+import time
 
 import pytest
 
-from discoagent import AgentUnavailable, InvalidRequest, Message, TimeoutExpired
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent
+from discoagent import AgentUnavailable, Disco, InvalidRequest, Message, TimeoutExpired
+from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
 from tests.broadcast.test_codec import nested
 from tests.client.stub import GREETING, SHORT, Stub
 
@@ -147,3 +149,25 @@ def test_repeated_messages_and_later_kinds_are_skipped(path, connect):
 
     with Stub(path, handler), connect(path) as disco, disco.listen("t") as messages:
         assert [next(messages).event for _ in range(3)] == ["1.5", "1.6", "2.1"]
+
+
+def test_a_listener_that_is_polled_rarely_comes_back():
+    """Each step of its handshake is later than the timeout of the one before."""
+    with (
+        scratch_directory() as directory,
+        start_agent(directory) as agent,
+        Disco(agent.socket) as disco,
+        disco.listen("t") as messages,
+    ):
+        agent.stop()
+        with start_agent(directory) as successor:
+
+            def polled():
+                successor.signal(signal.SIGSTOP)  # so no answer comes within the poll
+                found = messages.poll(0)
+                successor.signal(signal.SIGCONT)
+                time.sleep(2 * disco._pool.timeout)
+                return found
+
+            disco._pool.timeout = 0.05
+            assert wait_until(polled).cause == "agent-away"

@@ -54,6 +54,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         self._hello: int | None = None
         self._watch: int | None = None
         self._answer_by = 0.0
+        self._paused_at = time.monotonic()  # when the reader last returned
         self._began = False  # from then on it survives restarts of the agent
         try:
             self._begin()
@@ -104,6 +105,8 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
         ready = self._progress.ready
         try:
             with self._reading:
+                # The handshake goes on only while the reader is here, so its pauses do not count.
+                self._answer_by += time.monotonic() - self._paused_at
                 while not ready and not self._closed:
                     now = time.monotonic()
                     if self._deadline is not None and now >= self._deadline:
@@ -116,6 +119,7 @@ class WatchBase(Closing, Iterator[E], Generic[E]):
             self.close()
             raise
         finally:
+            self._paused_at = time.monotonic()
             if self._closed:
                 self._release()
 
