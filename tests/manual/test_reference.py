@@ -151,9 +151,9 @@ LIMITS = {
     "HTTP: time for a client to read 64 KiB, while other answers wait for room": (
         "doors/http/READ_SECONDS"
     ),
-    "HTTP: event streams": "doors/http/STREAMS_MAX",
+    "HTTP: event streams, of `/v1/watch` and `/v1/listen` together": "doors/http/STREAMS_MAX",
     "HTTP: silence on a stream, until the door sends a comment": "COMMENT_SECONDS",
-    "HTTP: unread events of a stream": "BEHIND_BYTES_MAX",
+    "HTTP: unread events of a stream of `/v1/watch`": "BEHIND_BYTES_MAX",
     "HTTP: time for the client to read some of these events; then the stream is closed": (
         "BEHIND_SECONDS_MAX"
     ),
