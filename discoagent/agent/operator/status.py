@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from discoagent import __version__
 from discoagent.agent.driver import Driver
@@ -12,8 +12,10 @@ from discoagent.api.protocol import API_VERSION
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import rfc3339
-from discoagent.model.results import SeedSource
 from discoagent.wire.codec import WIRE_VERSION
+
+if TYPE_CHECKING:  # an agent has no other use for that module
+    from discoagent.model.results import SeedSource
 
 Counters = Mapping[Any, int]
 
@@ -34,7 +36,7 @@ class AgentStatus:
         state_error: Callable[[], str | None],
         counters: Mapping[str, Counters],
         hide_after: Callable[[], float],
-        sources: Callable[[], Sequence[SeedSource]],
+        sources: Callable[[], Sequence["SeedSource"]],
         datacenter: str | None = None,
     ) -> None:
         """`reported_down_by` returns the peers that consider this node down.
