@@ -50,6 +50,7 @@ def test_the_same_settings_and_services(code_of, release):
 
     (before, *old), (after, *new) = seen
     assert new == old
+    assert [after["policy"].pop(it) for it in ("broadcast", "listen")] == [[], []]  # new, and unset
     if release in UP_TO_0_2:
         del after["policy"]["maintainers"]  # they have no such setting
     kept = ("node", "labels", "log_level", "history", "policy", "services_dir")
