@@ -12,7 +12,7 @@ from tests.lab.netlab import NetLab
 
 pytestmark = pytest.mark.lab
 
-REST = 120.0
+REST = 75.0  # longer than a gateway keeps what nobody asks for
 # West is the gateway alone. East has a gateway, a plain host, and one with doors.
 WEST, EAST, PLAIN, DOORS = 1, 2, 3, 4
 UNITS = {

@@ -114,6 +114,7 @@ FAULTS = {
 }
 # Another fault of the same file, with the same consequence, runs in their place.
 REPEATED = {
+    "key for all",
     "key of a user",
     "key of another name",
     "empty token",
