@@ -9,7 +9,8 @@ import pytest
 
 from discoagent import Disco
 from discoagent.aio import AsyncDisco
-from discoagent.broadcast.limits import LISTENERS_PER_USER_MAX
+from discoagent.broadcast.allowance import BURST
+from discoagent.broadcast.limits import LISTENERS_PER_USER_MAX, USER_BYTES_PER_SECOND
 from tests.agent.harness import DEADLINE, Cluster
 from tests.agent.keyed import KeyedCluster
 from tests.soak import in_soak
@@ -32,18 +33,21 @@ def test_a_flood_and_a_stuck_listener(seconds):
         b.listen("quiet") as calm,
     ):
         before = {node: it.resident_kb for node, it in cluster.agents.items()}
-        outcomes, end = Counter(), time.monotonic() + seconds
-        while time.monotonic() < end or outcomes["sent"] < 900:  # more than the listener may hold
+        outcomes, began = Counter(), time.monotonic()
+        # 900 are more than the listener may hold.
+        while time.monotonic() < began + seconds or outcomes["sent"] < 900:
             for _ in range(600):
                 flooder.send("broadcast", topic="flood", event="e", payload={"": "x" * 16_000})
             outcomes.update(flooder.receive()[2].get("kind", "sent") for _ in range(600))
+        allowed = (time.monotonic() - began + BURST) * USER_BYTES_PER_SECOND
         a.broadcast("quiet", "after")
 
         assert calm.poll(DEADLINE).event == "after"
         flood = takewhile(lambda it: it.topic == "flood", stuck)
         heard = {(it.kind, it.cause) for it in flood}
         grown = {node: it.peak_kb - before[node] for node, it in cluster.agents.items()}
-        assert outcomes.keys() == {"sent", "limit"}
+        assert outcomes.keys() <= {"sent", "limit"}  # a busy host reads too slowly to refuse any
+        assert outcomes["sent"] * 16_000 <= allowed
         assert heard == {("message", None), ("missed", "slow")}
         assert (grown["a"] < 40 * MIB, grown["b"] < 30 * MIB) == (True, True), grown
         assert "too far behind" in str(cluster["b"].findings())
