@@ -94,7 +94,7 @@ class Cluster:
         running = self.running()
         everyone = {host.node for host in running}
         until(
-            lambda: all(host.is_ready() and host.alive() == everyone for host in running),
+            lambda: all(host.knows(everyone) for host in running),
             f"{sorted(everyone)} to know each other",
             within,
         )

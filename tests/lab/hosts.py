@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from discoagent import Disco, DiscoError
+from discoagent import AgentUnavailable, Disco, DiscoError
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import DEADLINE, until
 from tests.processes import Running, agent
@@ -235,6 +235,13 @@ class Host:
     def alive(self) -> set[str]:
         """Return the nodes that are alive, itself included."""
         return {node for node, state in self.states().items() if state == "alive"}
+
+    def knows(self, nodes):
+        """Is the agent ready, with exactly these nodes alive? A change of address restarts it."""
+        try:
+            return self.is_ready() and self.alive() == nodes
+        except AgentUnavailable:
+            return False
 
     def is_ready(self) -> bool:
         """Is the agent there, with all that its peers know?"""

@@ -56,7 +56,7 @@ class Lan(Site):
 
     def wait_for_island(self, *hosts):
         nodes = {self[it].node for it in hosts}
-        until(lambda: all(self[it].is_ready() and self[it].alive() == nodes for it in hosts), "all")
+        until(lambda: all(self[it].knows(nodes) for it in hosts), "all")
 
     def finding(self, host):
         until(self[host].is_ready, "the agent")
