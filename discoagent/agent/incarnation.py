@@ -233,6 +233,7 @@ class Incarnation:
         driver.on(Probed, self._operator.doctor.probed)
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self._known_peers.changed)
+        driver.on(StateChanged, lambda _: self._discovery.peers_changed())
         driver.on(NameConflict, self._end_for_namesake)
         driver.on(IncarnationTooLow, self._rise)
         driver.on(ReportedDown, self._reachability.reported)

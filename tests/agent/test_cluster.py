@@ -159,6 +159,17 @@ def test_alone_with_seeds() -> None:
         agent.logged("ready node=a ")
 
 
+def test_a_peer_that_greets_it_ends_alone_before_its_own_hello_is_answered():
+    program = "tests.agent.programs.lost_hellos"
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, "a", join=["127.0.0.1:1"], program=program) as first,
+    ):
+        assert first.status()["alone"]
+        with start_agent(directory, "b", join=[first.bind]):
+            assert not first.status()["alone"]
+
+
 def test_a_seed_by_name() -> None:
     """A DNS name is looked up, and every address of it tried."""
     with scratch_directory() as directory, start_agent(directory, "a") as first:

@@ -59,7 +59,7 @@ class Replies(Protocol):
 
 
 class Readiness:
-    """The state of the agent. `alone`: it became ready without reaching a peer.
+    """The state of the agent. `alone`: it became ready without reaching a peer, and has none.
 
     `awaits_peers`: it had peers before its restart, and has not caught up with them.
     """

@@ -58,6 +58,7 @@ class Discovery:
         self._ready_line = ready_line
         self._alone: asyncio.TimerHandle | None = None
         self._seeds = Seeds(driver.greet, driver.replica.reached, driver.seed_unreachable, accepted)
+        self._is_unanswered = False  # it became ready without a Welcome, and still has none
         self._configured: tuple[str, ...] = ()
         self._found: tuple[str, ...] = ()
         self._tried: tuple[str, ...] = ()
@@ -101,7 +102,12 @@ class Discovery:
         """Process a Welcome."""
         self._seeds.greeted(effect)
         self._joins.greeted(effect)
-        self.readiness.alone = False
+        self._is_unanswered = self.readiness.alone = False
+
+    def peers_changed(self) -> None:
+        """Process a change of a node's state. A peer may be present by its own Hello."""
+        if self._is_unanswered:
+            self.readiness.alone = set(self._replica.reached().values()) == {self._replica.id.node}
 
     def refused(self, effect: HelloRefused) -> None:
         """Process a refused Hello."""
@@ -168,10 +174,12 @@ class Discovery:
     def _serve_alone(self) -> None:
         if self._seeds.reached or self.readiness.ready:
             return
-        self.readiness.alone = True
-        _log.warning(
-            "no peer was reached in %g s (tried %s): serving alone, and retrying",
-            ALONE_AFTER,
-            ", ".join(self._tried),
-        )
+        self._is_unanswered = True
+        self.peers_changed()
+        if self.readiness.alone:
+            _log.warning(
+                "no peer was reached in %g s (tried %s): serving alone, and retrying",
+                ALONE_AFTER,
+                ", ".join(self._tried),
+            )
         self._be_ready()

@@ -1,4 +1,4 @@
-"""The moment at which a restarted agent has caught up with its former incarnation."""
+"""When an agent is ready, when it is alone, and when it has caught up after a restart."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,6 +8,7 @@ import pytest
 from discoagent.agent.driver import Driver
 from discoagent.agent.peers import discovery as module
 from discoagent.agent.peers.discovery import Discovery
+from discoagent.core.messages import Hello
 from discoagent.core.timing import Timing
 from discoagent.store.rows import KnownPeer
 from tests.agent.virtual_clock import VirtualClock
@@ -124,6 +125,40 @@ def test_a_first_sync_that_outlasts_all_patience(monkeypatch: pytest.MonkeyPatch
         cluster.start("b", "a")
         assert finding.update_readiness()
         assert finding.readiness.ready
+        searching.cancel()
+        finding.close()
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("greeted_late", [False, True])
+def test_an_agent_whose_hello_was_lost_is_not_alone_while_a_peer_is_present(
+    monkeypatch, caplog, greeted_late
+):
+    """Two hosts that find each other may both begin anew with another address at that moment."""
+    monkeypatch.setattr(module, "ALONE_AFTER", 0)
+    cluster = Cluster(lose=lambda by, _, message: by == "a" and isinstance(message, Hello))
+
+    async def story():
+        cluster.start("a")
+        finding, ready = finding_of(cluster, lambda: None), asyncio.Event()
+        finding.use(())
+        finding.readiness.wait(10_000, ready.set)
+        if not greeted_late:
+            cluster.start("b", "a")
+        searching = asyncio.ensure_future(finding.run())
+        await ready.wait()
+        assert (finding.readiness.ready, finding.readiness.alone) == (True, greeted_late)
+        assert ("serving alone" in caplog.text) == greeted_late
+
+        if greeted_late:
+            cluster.start("b", "a")
+            finding.peers_changed()
+            assert not finding.readiness.alone
+        cluster.kill("b")  # as behind a firewall that only lets the peer connect
+        cluster.wait(2 * cluster.timing.down_after)
+        finding.peers_changed()
+        assert finding.readiness.alone
         searching.cancel()
         finding.close()
 
