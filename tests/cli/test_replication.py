@@ -19,13 +19,15 @@ from tests.agent.harness import (
     start_agent,
     wait_until,
 )
+from tests.agent.restarting import NO_CLIENT_AWAITED
 from tests.cli.ctl import ANSWER_SECONDS, Ask, line, started
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Run three agents; `a` can be made to lose the messages that it sends."""
-    with Cluster("b", "c") as running:
+    # Otherwise each settles 3 s after its start, which is a change that a test may count.
+    with Cluster("b", "c", settings=NO_CLIENT_AWAITED) as running:
         running.start("a", program="tests.agent.programs.lossy")
         running.wait_acquainted()
         yield running
