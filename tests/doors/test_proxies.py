@@ -1,12 +1,12 @@
 """The examples for nginx and haproxy, by DNS, template and watch, with these programs."""
 
 import os
+import random
 import re
 import socket
 import sys
 import threading
 import time
-from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -47,7 +47,7 @@ frontend web
     default_backend web
 """
 RENDER = (sys.executable, "-m", "discoagent.cli", "render")
-LOAD_SECONDS = 4
+RELOADS = 4
 BACKENDS = ("127.0.0.2", "127.0.0.3")
 
 
@@ -205,27 +205,32 @@ def test_nginx_by_template_under_load(host: ProgramHost) -> None:
     out, log = host.directory / "web.conf", host.directory / "reloads"
     log.touch()
     render = [*RENDER, str(EXAMPLES / "nginx" / "web.conf.j2"), str(out)]
-    ended = threading.Event()
+    ended, found = threading.Event(), set()
 
-    def load() -> list[str]:
-        answers = []
+    def load():
         while not ended.is_set():
-            answers.append(get(8000))
-        return answers
+            found.add(get(8000))
+
+    def reloads():
+        return log.read_text().count("\n")
 
     with host.disco.register("web", port=8080, address=BACKENDS[0], id="always", ttl="1h"):
         host.lab.run(1, [*render, "--once"])
         with nginx(host, out) as reload:
             wait_until(lambda: host.get(8000) == f"{BACKENDS[0]}:8080")
             with host.running(*render, "--exec", f"{reload} && echo >> {log}"):
-                answers = host.begin(load)
-                change(host)
-                ended.set()
-                found = Counter(answers.result(DEADLINE))
-    reloads = log.read_text().count("\n")
+                loading = host.begin(load)
+                try:
+                    change_until(host, reloads)  # `render` may take seconds to start
+                    began, before = time.monotonic(), reloads()
+                    change_until(host, lambda: len(found) > 1 and reloads() >= before + RELOADS)
+                    further, seconds = reloads() - before, time.monotonic() - began
+                finally:
+                    ended.set()
+                loading.result(DEADLINE)
 
-    assert set(found) == {f"{address}:8080" for address in BACKENDS}
-    assert LOAD_SECONDS / 2 <= reloads <= LOAD_SECONDS * 2 + 1
+    assert found == {f"{address}:8080" for address in BACKENDS}
+    assert further <= seconds * 2 + 2  # and one that was being written when the count began
 
 
 def follow(script: str, out: Path, reload: str, *flags: str) -> list[str]:
@@ -273,9 +278,14 @@ def test_haproxy_by_watch(host: ProgramHost) -> None:
             usable_ones_arrive(host, 8005)
 
 
-def change(host: ProgramHost) -> None:
-    """Register and deregister an instance, 10 changes a second."""
-    for _ in range(LOAD_SECONDS * 5):
+def change_until(host, done):
+    """Register and deregister an instance, 10 changes a second.
+
+    The pauses vary, or `render` might look at the same moment of each cycle, and see no change.
+    """
+    end, pause = time.monotonic() + DEADLINE, partial(random.Random(1).uniform, 0.05, 0.15)
+    while not done():
+        assert time.monotonic() < end
         with host.disco.register("web", port=8080, address=BACKENDS[1], id="two", ttl="1h"):
-            time.sleep(0.1)
-        time.sleep(0.1)
+            time.sleep(pause())
+        time.sleep(pause())
