@@ -18,6 +18,13 @@ def installed(program):
     return shutil.which(program) or pytest.skip(f"missing: {program}")
 
 
+def interpreter(name):
+    """Return the program itself: a version manager puts scripts on PATH, which may run nothing."""
+    argv = [installed(name), "-c", "import sys; print(sys.executable)"]
+    said = subprocess.run(argv, capture_output=True, text=True, check=False).stdout.strip()
+    return Path(said).resolve() if said else pytest.skip(f"missing: {name}")
+
+
 @pytest.fixture(scope="module")
 def package(tmp_path_factory):
     installed("dpkg-deb")
@@ -65,7 +72,7 @@ def test_lintian_finds_only_what_has_a_reason(package):
 @pytest.mark.parametrize("version", PYTHONS)
 def test_it_runs_with_each_python(package, tmp_path, version):
     """The files are only unpacked, with this Python in place of /usr/bin/python3."""
-    python = Path(installed(f"python{version}")).resolve()
+    python = interpreter(f"python{version}")
     root = unpack(package, tmp_path / "root")
     (root / "usr/bin/python3").symlink_to(python)
     settings = root / "usr/lib/discoagent/pyvenv.cfg"
