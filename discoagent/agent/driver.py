@@ -260,6 +260,10 @@ class Driver:
         """Return all known nodes as users see them, this one included, sorted."""
         return self.replica.members(self.now())
 
+    def present_peers(self) -> frozenset[str]:
+        """Return the names of the present nodes besides this one."""
+        return frozenset(self.replica.reached().values()) - {self.replica.id.node}
+
     def why(self, node: str) -> Explanation | None:
         """Return the evidence for a node's state; None if the node is unknown."""
         return self.replica.why(node, self.now())

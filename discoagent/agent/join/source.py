@@ -35,7 +35,7 @@ class Surroundings(NamedTuple):
 
     def peers(self) -> int:
         """Return the number of present nodes besides this one."""
-        return len(set(self.driver.replica.reached().values())) - 1
+        return len(self.driver.present_peers())
 
 
 class Source(Protocol):

@@ -107,7 +107,7 @@ class Discovery:
     def peers_changed(self) -> None:
         """Process a change of a node's state. A peer may be present by its own Hello."""
         if self._is_unanswered:
-            self.readiness.alone = set(self._replica.reached().values()) == {self._replica.id.node}
+            self.readiness.alone = not self._driver.present_peers()
 
     def refused(self, effect: HelloRefused) -> None:
         """Process a refused Hello."""

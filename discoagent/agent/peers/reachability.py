@@ -72,7 +72,7 @@ class Reachability:
     @property
     def is_undecided(self) -> bool:
         """True while no peer has had a part in the choice of the address."""
-        self._is_new = self._is_new and not self._present()
+        self._is_new = self._is_new and not self._driver.present_peers()
         return self._is_new
 
     async def choose_towards(self, found: Sequence[str]) -> bool:
@@ -107,7 +107,7 @@ class Reachability:
 
         Peers may never report it: they may have moved too, or reach the original of this clone.
         """
-        if self._awaits_peer and self._present():
+        if self._awaits_peer and self._driver.present_peers():
             # Its report may take long: behind NAT it may have the same address, and reach itself.
             self._awaits_peer = self._looking
             self._look_soon()
@@ -119,10 +119,6 @@ class Reachability:
         elif (now := self._driver.now()) >= self._verify_at:
             self._verify_at = now + VERIFY_INTERVAL
             self._driver.verify_endpoint()
-
-    def _present(self) -> frozenset[str]:
-        replica = self._driver.replica
-        return frozenset(replica.reached().values()) - {replica.id.node}
 
     def _look_soon(self) -> None:
         if self._chosen and not self._looking:
@@ -138,7 +134,7 @@ class Reachability:
             self._looking = False
         if host is not None:
             _log.warning("this host's address has changed from %s to %s", self._host, host)
-            self._changed(AddressChanged(host, reported_by or self._present()))
+            self._changed(AddressChanged(host, reported_by or self._driver.present_peers()))
 
     async def _choose(self, peers: list[Endpoint]) -> str | None:
         """Return the address for the seeds and these peers, if it is a better one."""
