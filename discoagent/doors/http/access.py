@@ -77,8 +77,7 @@ class Access:
         if has_read_token():
             if not _only_reads(request):
                 raise read_token_refusal()
-        # Once a connection is lost, aiohttp may no longer know that it had TLS.
-        elif self._tokens.full is not None or request.secure or request.transport is None:
+        elif self._tokens.full is not None or not _is_plain(request):
             raise Refused(
                 "this needs a token: send `Authorization: Bearer TOKEN` or `X-Consul-Token: TOKEN`",
                 kind="token",
@@ -108,6 +107,16 @@ def read_token_refusal() -> Refused:
         "token of `token_file`",
         kind="read-only",
     )
+
+
+def _is_plain(request: web.BaseRequest) -> bool:
+    """Return whether a request is known to come from the plain listener.
+
+    `request.secure` will not do: aiohttp before 3.14.4 takes it from the request line, which the
+    client writes. A connection that is lost has no transport, and may have had TLS.
+    """
+    transport = request.transport
+    return transport is not None and transport.get_extra_info("sslcontext") is None
 
 
 def _only_reads(request: web.BaseRequest) -> bool:
