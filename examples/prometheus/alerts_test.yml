@@ -7,21 +7,21 @@ tests:
     interval: 1m
     input_series:
       - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="web"}
-        values: 2 0 0 0 0 1
+        values: 2 0 0 0 0 0 0 1 1
       - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="b", service="web"}
-        values: 2 2 2 0 0 1
+        values: 2 2 2 0 0 0 0 1 1
       - series: discoagent_service_usable_instances{job="discoagent-cluster-west", instance="w", service="web"}
-        values: 1 1 1 1 1 1
+        values: 1+0x8
     alert_rule_test:
-      - { alertname: DiscoagentServiceDown, eval_time: 3m }
+      - { alertname: DiscoagentServiceDown, eval_time: 5m }
       - alertname: DiscoagentServiceDown
-        eval_time: 4m
+        eval_time: 6m
         exp_alerts:
           - exp_labels: { job: discoagent-cluster, service: web, severity: critical }
             exp_annotations:
               summary: The service web has no usable instance.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#a-service-has-no-usable-instance
-      - { alertname: DiscoagentServiceDown, eval_time: 5m }
+      - { alertname: DiscoagentServiceDown, eval_time: 7m }
 
   - name: a service is gone for an hour, unless it was never usable, or one host still has it
     interval: 1m
@@ -43,9 +43,9 @@ tests:
       - series: discoagent_service_usable_instances{job="discoagent-cluster", instance="a", service="expected"}
         values: 1 0+0x69
     alert_rule_test:
-      - { alertname: DiscoagentServiceGone, eval_time: 2m }
+      - { alertname: DiscoagentServiceGone, eval_time: 4m }
       - alertname: DiscoagentServiceGone
-        eval_time: 3m
+        eval_time: 6m
         exp_alerts: &web-is-gone
           - exp_labels: { job: discoagent-cluster, service: web, severity: critical }
             exp_annotations:
@@ -131,6 +131,27 @@ tests:
               summary: The job discoagent-cluster has no target that is up, so outages go unnoticed.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#prometheus-cannot-scrape-the-cluster
 
+  - name: an agent is down if its host is off, or its door has no agent, but not during a reboot
+    interval: 1m
+    input_series:
+      - series: up{job="discoagent-agents", instance="a"}
+        values: 0 0 0 1 1 1
+      - series: discoagent_door_following{job="discoagent-agents", instance="a", door="http"}
+        values: _ _ _ 0 0 0
+      - series: up{job="discoagent-agents", instance="b"}
+        values: 0 0 1 1 1 1
+      - series: up{job="node", instance="c"}
+        values: 0 0 0 0 0 0
+    alert_rule_test:
+      - { alertname: DiscoagentAgentDown, eval_time: 4m }
+      - alertname: DiscoagentAgentDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, instance: a, severity: warning }
+            exp_annotations:
+              summary: The agent at a does not answer, or keeps restarting.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-down
+
   - name: an agent is alone, or isolated
     interval: 1m
     input_series:
@@ -158,11 +179,11 @@ tests:
               summary: The agent at b does not reach its cluster.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-alone
 
-  - name: an agent is overloaded for longer than a moment
+  - name: an agent is overloaded for longer than a moment, and a scrape fails meanwhile
     interval: 1m
     input_series:
       - series: discoagent_overloaded{job="discoagent-agents", instance="a"}
-        values: 1 1 1 1 1 1
+        values: 1 1 stale 1 1 1
       - series: discoagent_overloaded{job="discoagent-agents", instance="b"}
         values: 1 1 0 1 1 1
     alert_rule_test:

@@ -8,6 +8,7 @@ rule_files:
 scrape_configs:
   - job_name: discoagent-cluster        # two or three hosts; the name must begin like this
     metrics_path: /metrics/cluster
+    honor_labels: true                  # the labels of a metric win over those of a target
     params:
       expect: [web, db]                 # the services that must exist
     scheme: https
@@ -16,7 +17,7 @@ scrape_configs:
     static_configs:
       - targets: ["10.0.0.1:8501", "10.0.0.2:8501"]
 
-  - job_name: discoagent-agents         # every host
+  - job_name: discoagent-agents         # every host; the name must begin like this
     scheme: https
     tls_config: { ca_file: /etc/prometheus/discoagent-ca.pem }
     authorization: { credentials_file: /etc/prometheus/discoagent.token }

@@ -1,7 +1,10 @@
 """The files of `examples/prometheus`. `tests/doors/test_alerts.py` runs them in a Prometheus."""
 
+import itertools
+import json
 import re
 import subprocess
+from functools import partial
 
 import pytest
 
@@ -17,14 +20,16 @@ ALERTS = re.findall(r"- alert: (\w+)", RULES)
 RUNBOOK = r"runbook_url: file:///usr/share/doc/discoagent/manual/([\w-]+[.]md)#(\S+)"
 
 
-@pytest.mark.doors
-def test_promtool_accepts_the_tests_of_the_rules():
-    argv = [program("promtool", "prometheus"), "test", "rules", "alerts_test.yml"]
-    ran = subprocess.run(
-        argv, cwd=FOLDER, capture_output=True, text=True, timeout=DEADLINE, check=False
-    )
+def promtool(file):
+    argv = [program("promtool", "prometheus"), "test", "rules", file]
+    ran = subprocess.run(argv, capture_output=True, text=True, timeout=DEADLINE, check=False)
 
     assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@pytest.mark.doors
+def test_promtool_accepts_the_tests_of_the_rules():
+    promtool(FOLDER / "alerts_test.yml")
 
 
 def test_each_rule_has_a_test_in_which_it_fires():
@@ -50,3 +55,185 @@ def test_the_guide_has_the_configuration_and_each_rule():
         (name, page, heading, minutes, severity)
         for name, minutes, severity, page, heading in re.findall(rule, RULES)
     ]
+
+
+class Timeline:
+    """Generated scrapes of 90 minutes, for promtool. A fault begins at `FAULT`, in seconds."""
+
+    STEP, FAULT, END = 15, 300, 5400
+
+    def __init__(self, labels, honored):
+        """`labels` are those of all targets, and `honored` is the setting `honor_labels`."""
+        self._labels, self._honored, self._series = labels, honored, []
+
+    def add(self, metric, job, instance, value, **own):
+        """Add a series. `value` returns the sample of a second, or None if the answer lacks it."""
+        if not self._honored:
+            own = {f"exported_{k}" if k in self._labels else k: v for k, v in own.items()}
+        labels = {"job": f"discoagent-{job}", "instance": instance, **self._labels, **own}
+        samples = [value(it) for it in range(0, self.END + 1, self.STEP)]
+        words = [
+            str(int(it)) if it is not None else "_" if before is None else "stale"
+            for before, it in itertools.pairwise([None, *samples])
+        ]
+        selector = ",".join(f'{name}="{word}"' for name, word in labels.items())
+        self._series.append({"series": f"{metric}{{{selector}}}", "values": " ".join(words)})
+
+    def check(self, directory, label, lasting, quiet):
+        """Require that these values of a label have one alert that lasts, or none at any time."""
+        if not self._honored and label in self._labels:
+            label = f"exported_{label}"
+        firing = 'count_over_time(ALERTS{{alertstate="firing", {}=~"{}"}}[{}s])'.format
+        seconds = self.END - self.FAULT - 600  # it may take ten minutes to fire
+        always = f"{firing(label, '.+', seconds)} == {seconds // self.STEP}"
+        queries = [
+            (f"group by ({label}) ({always})", lasting),
+            (firing(label, "|".join(quiet), self.END), []),
+        ]
+        expressions = [
+            {
+                "expr": query,
+                "eval_time": f"{self.END + 1}s",
+                "exp_samples": [{"labels": f'{{{label}="{it}"}}', "value": 1} for it in names],
+            }
+            for query, names in queries
+        ]
+        step = f"{self.STEP}s"
+        test = {"interval": step, "input_series": self._series, "promql_expr_test": expressions}
+        file = {"rule_files": [f"{FOLDER}/alerts.yml"], "evaluation_interval": step}
+        (directory / "test.yml").write_text(json.dumps({**file, "tests": [test]}))
+        promtool(directory / "test.yml")
+
+
+def story(healthy, *phases, shift=0, then=None):
+    """Return a series that has `phases` of (seconds, value) from the fault on.
+
+    They repeat, unless `then` has a last value in a list. `shift` is how late the scrapes are.
+    """
+
+    def value(second):
+        second += shift - Timeline.FAULT
+        if second < 0:
+            return healthy
+        if then is None:
+            second %= sum(seconds for seconds, _ in phases)
+        for seconds, it in phases:
+            if (second := second - seconds) < 0:
+                return it
+        return then[0]
+
+    return value
+
+
+LABELS = {"service": "discovery", "node": "n", "datacenter": "here", "zone": "z"}
+TARGETS = pytest.mark.parametrize(
+    ("labels", "honored"),
+    [(LABELS, True), *(pytest.param(it, False, marks=pytest.mark.soak) for it in (LABELS, {}))],
+    ids=["labels", "labels-not-honored", "bare"],
+)
+
+
+@pytest.mark.doors
+@TARGETS
+@pytest.mark.parametrize(
+    "shift", [0, *(pytest.param(it, marks=pytest.mark.soak) for it in (3, 5, 11))]
+)
+def test_a_crash_loop_raises_a_lasting_alert_and_a_restart_none(tmp_path, labels, honored, shift):
+    loops = {"critical": [(60, 0)]}
+    for runs, waits in ((8, 5), (20, 20), (8, 100), (20, 290), (200, 100)):
+        loops[f"fails-{runs}-{waits}"] = [(runs, 0), (waits, None)]
+    for runs, waits in ((1, 5), (1, 30), (1, 121), (20, 20), (40, 200)):
+        loops[f"unchecked-{runs}-{waits}"] = [(runs, 1), (waits, None)]
+        loops[f"expected-{runs}-{waits}"] = [(runs, 1), (waits, 0)]
+        loops[f"passes-{runs}-{waits}"] = [(10, 0), (runs, 1), (waits, None)]
+    stories = {name: partial(story, 1, *it) for name, it in loops.items()}
+    stories["never-usable"] = partial(story, None, (20, 0), (20, None))
+    planned = {
+        "restart": partial(story, 1, (10, None), (20, 0), then=[1]),
+        "reboot": partial(story, 1, (10, 0), (60, None), (20, 0), then=[1]),
+        "new": partial(story, None, (30, 0), then=[1]),
+        "restarts-often": partial(story, 1, (30, None), (270, 1)),
+    }
+    timeline, metric = Timeline(labels, honored), "discoagent_service_usable_instances"
+    for host, late in (("a", 0), ("b", 7)):
+        up = story(1, (600 + 10 * late, 1), (70, 0), then=[1])  # one reboots after the other
+        timeline.add("up", "cluster", host, up)
+        for name, made in (stories | planned).items():
+            usable = seen(made(shift=shift + late), up)
+            timeline.add(metric, "cluster", host, usable, service=name)
+    timeline.add("up", "cluster-west", "a", lambda _: 1)
+    timeline.add(metric, "cluster-west", "a", lambda _: 1, service="critical")
+
+    timeline.check(tmp_path, "service", stories, planned)
+
+
+def seen(value, up):
+    """Return a series without the samples of failed scrapes."""
+    return lambda second: value(second) if up(second) else None
+
+
+@pytest.mark.doors
+@TARGETS
+def test_a_lost_agent_raises_a_lasting_alert_and_a_reboot_none(tmp_path, labels, honored):
+    """A story has the uptime of the agent, `off` without a door, or `away` with only the door."""
+
+    def runs(seconds):
+        return [(1, it) for it in range(seconds)]
+
+    lost = {
+        "off": story(9999, (1, "off")),
+        "cannot-start": story(9999, (60, "off"), then=["away"]),
+        "both-in-turn": story(9999, (100, "off"), (100, "away")),
+        "crashes": story(9999, (1, "away"), *runs(22)),
+        "backs-off": story(9999, (200, "away"), *runs(40)),
+        "reboots-for-ever": story(9999, (60, "off"), *runs(40)),
+    }
+    reboot = story(9999, (75, "off"), (15, "away"), *runs(60), then=[9999])
+    timeline = Timeline(labels, honored)
+    for host, state in {**lost, "reboot": reboot}.items():
+        add = partial(timeline.add, job="agents-east", instance=host)
+        up, following = (
+            lambda second, state=state, bad=bad: state(second) not in bad
+            for bad in ({"off"}, {"off", "away"})
+        )
+        add("up", value=up)
+        add("discoagent_door_following", value=seen(following, up), door="http")
+        add("discoagent_uptime_seconds", value=seen(state, following))
+
+    timeline.check(tmp_path, "instance", lost, ["reboot"])
+
+
+@pytest.mark.doors
+@TARGETS
+def test_a_datacenter_stays_unreachable_without_a_gateway_unless_retired(tmp_path, labels, honored):
+    """Each cluster has one scraped host. A story has what that host says of the other site."""
+    lost = {
+        "cut": story("reachable", (60, "stale"), then=["cut"]),
+        "left": story("reachable", (1, "nothing")),
+        "restarted": story("reachable", (900, "no-gateway"), (60, "off"), then=["nothing"]),
+        "forgotten": story("reachable", (900, "no-gateway"), then=["only-own"]),
+    }
+    planned = {
+        "reboot": story("reachable", (60, "off"), (30, "nothing"), then=["reachable"]),
+        "unobserved": story("reachable", (1, "off")),
+        "disconnected": story("reachable", (1, "not-read")),
+        "retired": story("reachable", (30, "not-read"), then=["nothing"]),
+    }
+    own = {"reachable": 1, "stale": 1, "cut": 1, "not-read": 1, "no-gateway": 0, "only-own": 0}
+    unreachable = {"reachable": 0, "stale": 0, "cut": 1, "no-gateway": 1}
+    timeline = Timeline(labels, honored)
+    for name, says in (lost | planned).items():
+        timeline.add("up", f"cluster-{name}", "a", lambda second, says=says: says(second) != "off")
+        for metric, values, more in (
+            ("gateways", own, {"datacenter": "own"}),
+            ("state", dict.fromkeys(own, 1), {"datacenter": "own", "state": "local"}),
+            ("state", dict.fromkeys(own, 0), {"datacenter": "own", "state": "unreachable"}),
+            ("state", dict.fromkeys(unreachable, 0), {"datacenter": name, "state": "local"}),
+            ("state", unreachable, {"datacenter": name, "state": "unreachable"}),
+        ):
+            value = partial(lambda values, says, second: values.get(says(second)), values, says)
+            timeline.add(f"discoagent_datacenter_{metric}", f"cluster-{name}", "a", value, **more)
+    if honored:
+        lost["here"] = None  # the label of the targets, in the alert for the unobserved cluster
+
+    timeline.check(tmp_path, "datacenter", lost, [*planned, "own"])
