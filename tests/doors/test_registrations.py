@@ -1,20 +1,26 @@
 """Registrations over HTTP: the resulting instances, and the users that may change them."""
 
+import http.client
+import json
 import os
 import re
 import signal
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
 from discoagent.client import Disco
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.model.check import Check
+from discoagent.system import network
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.doors.door import Answer, Host, HttpDoor, ask
+from tests.doors.tls_door import TOKEN, TlsDoor
+from tests.processes import DEADLINE
 
 LEASE = {"ttl": "30s", "port": 80, "tags": ["v2"], "meta": {"zone": "a"}}
 
@@ -170,6 +176,23 @@ def test_a_door_that_may_do_everything(shared: AgentProcess) -> None:
         assert door.ask("/v1/instances/x/y", "PUT", LEASE).status == 200
         door.signal(signal.SIGTERM)
         door.code()
+
+
+def test_the_source_address_does_not_replace_the_token(host, tmp_path):
+    """Any user may connect to loopback from another address of this host."""
+    if (source := network.usual_source(only_ipv4=True)) is None:
+        pytest.skip("this host has no address but loopback")
+
+    def via(door, name):
+        client = http.client.HTTPConnection("127.0.0.1", door.port, DEADLINE, (source, 0))
+        with closing(client):
+            path, headers = f"/v1/instances/sourced/{name}", {"X-Consul-Token": TOKEN}
+            client.request("PUT", path, json.dumps(LEASE), headers)
+            return json.load(client.getresponse())["meta"]["via"]
+
+    assert via(host.door, "one") == f"http/{os.geteuid()}"
+    with TlsDoor(host.agent.socket, tmp_path, {"token_file": "token"}) as door:
+        assert via(door, "two") == "http/token"
 
 
 @pytest.mark.root

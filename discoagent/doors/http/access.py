@@ -40,6 +40,7 @@ OF_CONSUL = tuple(
 )
 
 _has_read_token = ContextVar("has_read_token", default=False)
+_has_full_token = ContextVar("has_full_token", default=False)
 _FIXED = re.compile(
     r"(([0-9a-f]{8}|[0-9a-f]{32})[.]addr|(?P<node>.+)[.]node)[.]"
     rf"({'|'.join(map(re.escape, DnsSettings().domains))})"
@@ -72,7 +73,8 @@ class Access:
     def _check_token(self, request: web.BaseRequest) -> None:
         given = _token_of(request)
         _has_read_token.set(_is_token(given, self._tokens.read))
-        if request.path in OPEN or _is_token(given, self._tokens.full):
+        _has_full_token.set(_is_token(given, self._tokens.full))
+        if request.path in OPEN or has_full_token():
             return
         if has_read_token():
             if not _only_reads(request):
@@ -98,6 +100,11 @@ class Access:
 def has_read_token() -> bool:
     """Return whether the request that this task answers has the read token."""
     return _has_read_token.get()
+
+
+def has_full_token() -> bool:
+    """Return whether the request that this task answers has the token of `token_file`."""
+    return _has_full_token.get()
 
 
 def read_token_refusal() -> Refused:

@@ -21,12 +21,13 @@ from aiohttp import web
 from discoagent.client import calls
 from discoagent.consul.names import VIA
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.access import has_read_token, read_token_refusal
+from discoagent.doors.http.access import has_full_token, has_read_token, read_token_refusal
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.endpoints import parse_ip
 from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
 from discoagent.model.instance import Event, Instance, Json
+from discoagent.system import network
 
 SHOWN_SECONDS = 0.25  # for a change to arrive from the agent
 NEW_ID_SECONDS = 5.0  # for one with a new id, by which the next request may look the instance up
@@ -335,7 +336,9 @@ def _user_of(request: web.BaseRequest) -> str | None:
     peer = None if transport is None else transport.get_extra_info("peername")
     if transport is None or peer is None:
         return None
-    if not parse_ip(peer[0]).is_loopback:
+    source = parse_ip(peer[0])
+    # A local user may choose any address of this host as the source, so that alone proves nothing.
+    if not source.is_loopback and (has_full_token() or network.lacks(str(source))):
         return TOKEN
     if transport not in _users:
         uid = uid_of_peer(transport.get_extra_info("sockname"), peer)
