@@ -7,6 +7,7 @@ again if its store is incomplete, or if a peer knows changes that the store lack
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from math import inf
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.stored.persistence import Persistence
@@ -41,9 +42,11 @@ class Settling:
         self._ended: Mapping[Key, Cause] = {}
         self._timer: asyncio.TimerHandle | None = None  # until it has settled
         self._awaits_welcome = False
-        self._store_ends: tuple[int, int] | None = None  # if the store may be an older copy
+        self._store_ends: tuple[int, float] | None = None  # if the store may be an older copy
         if former.good and former is store.recalled:
-            self._store_ends = former.incarnation, clock_of(former.entries) or 0
+            # Up to 0.5.0 a leave stores no clock. No change of that incarnation can follow a leave.
+            clock = clock_of(former.entries)
+            self._store_ends = former.incarnation, inf if clock is None else clock
         self.incomplete_until = incomplete_until(former.entries) if former.good else self._latest()
 
     def _latest(self) -> int:

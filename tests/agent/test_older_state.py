@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from discoagent.client import Disco
+from discoagent.core.chain import MEMBER_KEY
+from discoagent.store.rows import Identity
+from discoagent.store.store import Store
 from tests.agent.harness import DEADLINE, Cluster
 from tests.agent.restarting import SIGNALS, Witness, established, mark, restarted, told
 
@@ -120,3 +123,50 @@ def test_with_its_own_state_an_agent_waits_for_no_client(cluster: Cluster, numbe
                 ("removed", "x"),
             ]
         assert not [line for line in cluster["a"].lines if WARNING in line]
+
+
+def leave(cluster: Cluster) -> None:
+    """Let a leave after a change that b has seen."""
+    with Witness(cluster["b"].socket) as b, cluster["a"].raw() as asker:
+        asker.register("s", id="static", lifetime=["static"])
+        asker.register("s", id="lease", lifetime=["lease", 60_000])
+        b.until("added", "lease")
+        asker.ask("leave")
+        b.until("removed", "lease")
+    cluster["a"].wait()
+
+
+def drop_mark(state: Path) -> None:
+    """Make the state what releases up to 0.5.0 store at a leave."""
+    store = Store(state, Identity("a", "test"), wall_ms=lambda: 0)
+    former = store.recalled
+    rows = [row for row in former.entries if row.key != MEMBER_KEY]
+    store.begin(former.incarnations[-1], rows, DEADLINE)
+    store.close()
+    (state / "agent.ledger").unlink()  # its changes would count as later ones
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_a_clean_leave_is_no_loss(cluster: Cluster, has_mark: bool) -> None:
+    """But a copy from that time is reported once the node has run again."""
+    leave(cluster)
+    if not has_mark:
+        drop_mark(cluster["a"].state)
+    copy = shutil.copytree(cluster["a"].state, cluster.directory / "copy")
+    cluster.start("a")
+    with Witness(cluster["b"].socket) as b:
+        mark(cluster, "a", "back")
+        b.until("added", "back")
+    assert not [line for line in cluster["a"].lines if WARNING in line]
+
+    start_from(cluster, copy)
+
+    cluster["a"].logged(WARNING)
+
+
+def test_an_instance_moves_with_its_node_after_a_leave(cluster: Cluster) -> None:
+    """Without the mark, each stored address would count as one that was given."""
+    leave(cluster)
+
+    with cluster.start("a", bind="127.0.0.1:0").raw() as asker:
+        assert [it.address for it in asker.list("s")] == ["127.0.0.1"]

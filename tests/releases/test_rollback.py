@@ -60,3 +60,19 @@ def test_a_release_takes_back_the_state_of_a_former_name(code_of, release):
         assert host.names() == names
         assert not [line for line in host.agent.lines if "cannot be written" in line]
         assert (host.state / "node.key").read_bytes() == key
+
+
+@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+def test_the_state_after_a_leave_opens_in_both_directions(code_of, release):
+    with Site(keyed=True) as site:
+        _, b = site.cluster(TODAY, TODAY)
+        b.ask("register", service="web", lifetime=["static"])
+        names = b.names()
+        for code in (code_of(release), TODAY):
+            b.ask("leave")
+            b.agent.code()
+
+            b.start(code).wait_caught_up()
+
+            assert b.names() == names
+            assert not [line for line in b.agent.lines if "is older than" in line]

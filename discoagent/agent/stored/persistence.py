@@ -153,7 +153,9 @@ class Persistence:
         """Store only what outlasts all processes and leases; ignore later changes."""
         self._over = True
         self._changed.clear()
-        self._store.replace_entries(filter(outlasts_leaving, self.rows(entries)))
+        # The leave is one more step, so an event log that ends before it does not continue.
+        last = mark(self._own.clock + 1)
+        self._store.replace_entries([last, *filter(outlasts_leaving, self.rows(entries))])
 
     def write_ahead(self) -> int:
         """Make the recorded changes survive a kill; return 0, or the number that must be written.
