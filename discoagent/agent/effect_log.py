@@ -35,6 +35,7 @@ from discoagent.core.effects import (
 )
 from discoagent.core.messages import RefusalKind
 from discoagent.endpoints import host_of
+from discoagent.mesh.curve import KeyRefusal
 from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
 
@@ -45,9 +46,10 @@ REMEDIES = {
     "cluster": "set the same `cluster` for both, or remove the address from `join`",
     "version": "upgrade the older agent",
     "key": "put the same key into the `key_file` of both hosts, and after a rotation the one in "
-    "use (`discoctl keys status` on a member); if that host is unknown, block it in the firewall",
+    "use (`discoctl keys status` on a member)",
     "name": "set another `node` for one of the agents, or stop it",
 }
+_IF_UNKNOWN = "; if that host is unknown, block it in the firewall"
 _SUBJECTS = {RefusalKind.CLUSTER: "cluster", RefusalKind.WIRE: "version"}  # the others: "name"
 _NODE_KEY_REMEDY = (
     "see which agent uses the name; if the node was reinstalled, run `discoctl forget NODE`"
@@ -72,6 +74,7 @@ class EffectLog:
             for subject in REMEDIES
             for outbound in (False, True)
         }
+        self._unwanted: set[str] = set()  # former seeds, whose connections may still be open
         self._dropped = Troubles("mesh", now=now)
         self._reports = Troubles(None, now=now)  # `doctor` has the finding `advertise`
         self._new_keys = Troubles(None, now=now)
@@ -90,10 +93,24 @@ class EffectLog:
         else:
             self._dropped.report((peer, error.reason), text, _NONSENSE_REMEDY, peer=peer)
 
-    def key_refused(self, peer: str, text: str, *, outbound: bool) -> None:
-        """Report a connection that failed for its keys. `outbound`: this agent has made it."""
-        key = peer if outbound else text  # several agents may connect from one address
-        self._refusals["key", outbound].report(key, text, REMEDIES["key"], peer=peer)
+    def key_refused(self, refusal: KeyRefusal, times: int) -> None:
+        """Report that so many connections have failed for their keys."""
+        peer, text, outbound = refusal
+        key = peer if outbound else refusal  # several agents may connect from one address
+        remedy = REMEDIES["key"] if outbound else REMEDIES["key"] + _IF_UNKNOWN
+        self._refusals["key", outbound].report(key, text, remedy, times=times, peer=peer)
+
+    def key_accepted(self, peer: str, *, outbound: bool) -> None:
+        """End the refusals of a host that has connected, or of an endpoint that has let us."""
+        self._refusals["key", outbound].end_all(
+            lambda key: (key.peer if isinstance(key, KeyRefusal) else key) == peer
+        )
+
+    def use_seeds(self, before: set[str], after: set[str]) -> None:
+        """End the refusals by the addresses that `join` no longer leads to."""
+        self._unwanted = (self._unwanted | before) - after
+        for endpoint in before - after:
+            self._end_refusals(endpoint)
 
     def log(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
         """Log one effect. Changes of instances are not logged; watches show them."""
@@ -110,7 +127,9 @@ class EffectLog:
                 self._key_replaced(effect)
             case Greeted():
                 self._greeted(effect)
-            case Connect() | Dial() | Redial() | Disconnect():
+            case Disconnect():
+                self._disconnected(effect.endpoint)
+            case Connect() | Dial() | Redial():
                 _log.debug("= %s %s", type(effect).__name__.lower(), effect.endpoint)
             case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived():
                 pass
@@ -131,10 +150,20 @@ class EffectLog:
 
     def _greeted(self, effect: Greeted) -> None:
         _log.debug("< welcome of %s at %s", effect.peer, effect.endpoint)
+        self._end_refusals(effect.endpoint)
+
+    def _disconnected(self, endpoint: str) -> None:
+        _log.debug("= disconnect %s", endpoint)
+        if endpoint in self._unwanted:
+            self._unwanted.remove(endpoint)
+            self._end_refusals(endpoint)
+
+    def _end_refusals(self, endpoint: str) -> None:
         for troubles in self._refusals.values():
-            troubles.end(effect.endpoint)
-        # The sender of a heartbeat is known only by its host.
-        self._refusals["version", True].end(host_of(effect.endpoint))
+            troubles.end(endpoint)
+        # The sender of a heartbeat, or of an unreadable question, is known only by its host.
+        for outbound in (False, True):
+            self._refusals["version", outbound].end(host_of(endpoint))
 
     def _key_replaced(self, effect: KeyReplaced) -> None:
         before, after = (fingerprint(it.encode()) for it in (effect.before, effect.after))

@@ -33,6 +33,7 @@ from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
 from discoagent.agent.peers.discovery import Discovery
 from discoagent.agent.peers.drop_log import DropLog
+from discoagent.agent.peers.key_refusals import KeyRefusals
 from discoagent.agent.peers.known_peers import KnownPeers, last_present
 from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
@@ -219,6 +220,8 @@ class Incarnation:
         driver, transport = self._driver, self._transport
         counters = (self._replica.counters, transport.counters)
         self._drop_log = DropLog(counters, self._config.limits, self.now)
+        former = {peer.endpoint for peer in self._former.peers}
+        self._key_refusals = KeyRefusals(driver, lambda: self._keyring.keys, former)
         driver.publish_to(self._events.publish)
         driver.on(Send, lambda effect: transport.send(effect.endpoints, effect.message))
         driver.on(Answer, lambda effect: transport.answer(effect.to, effect.message))
@@ -256,6 +259,7 @@ class Incarnation:
             on_nonsense=self._on_nonsense,
             on_refused=self._on_key_refused,
             on_key=self._keyring.accepted,
+            on_admitted=self._on_admitted,
             keys=self._keyring.keys,
             wall_ms=self._clock.wall_ms,
             check=payload_validation.check,
@@ -519,6 +523,7 @@ class Incarnation:
         """Notice a lost address, send missed keys, report what was dropped, tidy up after syncs."""
         self._reachability.check_address()
         self._cluster_keys.send()
+        self._key_refusals.look()
         self._drop_log.report()
         if (chunks := self._driver.received["SyncChunk"]) >= self._chunks_at_trim + TRIM_CHUNKS:
             self._chunks_at_trim = chunks
@@ -592,14 +597,19 @@ class Incarnation:
         self._stalls.rejected(peer)
 
     def _on_key_refused(self, refusal: KeyRefusal) -> None:
-        self._driver.log.key_refused(refusal.peer, refusal.text, outbound=refusal.outbound)
+        if not self.ended.done():
+            self._key_refusals.refused(refusal)
         self._discovery.key_refused(refusal.peer, refusal.text)
+
+    def _on_admitted(self, host: str) -> None:
+        self._key_refusals.admitted(host)
 
     def _on_link(self, endpoint: str, up: bool) -> None:  # noqa: FBT001 - the transport's signature
         _log.debug("= %s is %s", endpoint, "connected" if up else "disconnected")
         if self.ended.done():
             return
         if up:
+            self._key_refusals.connected(endpoint)
             self._driver.link_up(endpoint)
             if (broadcasts := self._messaging.running) is not None:
                 broadcasts.connected(endpoint)

@@ -9,6 +9,8 @@ Nothing here blocks or retries. If a queue is full, the message is dropped and c
 protocol repairs the loss.
 """
 
+import asyncio
+import contextlib
 import os
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -109,6 +111,7 @@ class Transport:
         on_nonsense: Callable[[str, str, WireError], None] = _ignore,
         on_refused: Callable[[KeyRefusal], None] = _ignore,
         on_key: Callable[[ClusterKey | None], None] = _ignore,
+        on_admitted: Callable[[str], None] = _ignore,
         keys: Keys | None = None,
         check: Callable[[Envelope], None] = _ignore,
         messages_per_second: int = DEFAULT_BUDGETS.node_messages,
@@ -119,9 +122,10 @@ class Transport:
         `on_envelope` is called with every message but heartbeats; `on_link` with an endpoint and
         whether it is connected; `on_nonsense` with the socket, the peer and the reason of each
         rejected frame; `on_refused` with each connection that failed because of its keys; `on_key`
-        with the key that a peer has accepted. Without `keys` every peer has access. `check` may
-        reject a message by raising WireError. `wall_ms` is included in answers to probes, so that
-        peers can detect wrong clocks.
+        with the key that a peer has accepted; `on_admitted` with the address of each peer that this
+        agent has accepted. Without `keys` every peer has access. `check` may reject a message by
+        raising WireError. `wall_ms` is included in answers to probes, so that peers can detect
+        wrong clocks.
         """
         self.on_envelope = on_envelope
         self.counters: Counter[tuple[str, str]] = Counter()
@@ -132,7 +136,7 @@ class Transport:
         self._on_link = on_link
         self._on_nonsense = on_nonsense
         self._on_refused = on_refused
-        self._on_key = on_key
+        self._on_key, self._on_admitted = on_key, on_admitted
         self._keys = keys or Keys((None,), NodeKey.new())
         self._check = check
         self._rates = Rates(messages_per_second)
@@ -161,7 +165,7 @@ class Transport:
         )
         self._gauge = TrafficGauge(self.bound.port)
         self._context = new_context()
-        self._authenticator = Authenticator(self._context)
+        self._authenticator = Authenticator(self._context, self._admit)
         self._router = new_router(self._context)
         self._publisher = Publisher(
             self._context, self._listeners.publisher, self._connections, partial(self._count, "pub")
@@ -172,6 +176,7 @@ class Transport:
     def start(self) -> None:
         """Start reading. Needs a running event loop; messages that arrived before are not lost."""
         assert not self._readers, "started once"
+        self._loop = asyncio.get_running_loop()
         self._authenticator.start()
         self._router_drain = Drain(self._router, self._take_question)
         events = CONNECTED | LINK_UP | LINK_DOWN
@@ -181,6 +186,12 @@ class Transport:
         self._readers = [self._subscriptions, self._router_drain, self._monitor_router()]
         self._publisher.start()
         self._listen()
+
+    def _admit(self, address: str) -> bool:
+        """Admit a peer that has the key. The authenticator's thread calls it."""
+        with contextlib.suppress(RuntimeError):  # the event loop is closed
+            self._loop.call_soon_threadsafe(self._on_admitted, address.partition("%")[0])
+        return True
 
     def _listen(self) -> None:
         """Let peers connect that have the first key."""

@@ -136,6 +136,11 @@ class Troubles:
         # The record stays, so a trouble that comes and goes is also logged only once a minute.
         record.has_ended, record.is_announced = True, False
 
+    def end_all(self, fits: Callable[[Hashable], bool]) -> None:
+        """Report that the troubles with such keys are over."""
+        for key in filter(fits, list(self._records)):
+            self.end(key)
+
     def clear(self) -> None:
         """Forget all troubles, when the part that reports them closes."""
         self._records.clear()

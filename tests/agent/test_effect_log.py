@@ -6,9 +6,17 @@ from collections.abc import Iterator
 import pytest
 
 from discoagent.agent.effect_log import PROBLEM_SECONDS, REMEDIES, EffectLog
-from discoagent.core.effects import Greeted, HelloRefused, KeyReplaced, NodeState, StateChanged
+from discoagent.core.effects import (
+    Disconnect,
+    Greeted,
+    HelloRefused,
+    KeyReplaced,
+    NodeState,
+    StateChanged,
+)
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import RefusalKind
+from discoagent.mesh.curve import KeyRefusal
 from discoagent.system import troubles
 from discoagent.system.troubles import LINES_AT_ONCE, REPEAT_SECONDS
 from discoagent.wire.fields import WireError
@@ -90,6 +98,30 @@ def test_a_refusal_is_a_finding_until_the_peer_welcomes_us(log, kind, by_us, fin
     assert shown() == [finding]
 
     log.log(Greeted("b:1", ReplicaId("b", 1)))
+
+    assert shown() == []
+
+
+@pytest.mark.parametrize("socket", ["router", "sub"])
+def test_a_refused_version_ends_when_the_host_welcomes_us(log, socket):
+    log.nonsense(socket, "b", WireError("version", "it is refused here"))
+    assert shown() == [("version", True)]
+
+    log.log(Greeted("b:1", ReplicaId("b", 1)))
+
+    assert shown() == []
+
+
+def test_a_refusal_ends_when_its_seed_is_removed(log):
+    """Until the connection is closed, the seed may refuse it again."""
+    log.log(refusal("b", RefusalKind.CLUSTER, by_us=False))
+    log.log(Disconnect("b:1"))
+    assert len(shown()) == 1
+
+    log.use_seeds({"b:1", "c:1"}, {"c:1"})
+    assert shown() == []
+    log.key_refused(KeyRefusal("b:1", "it is refused here", outbound=True), 1)
+    log.log(Disconnect("b:1"))
 
     assert shown() == []
 

@@ -1,6 +1,7 @@
 """The cluster key is replaced while applications register and watch: none of them notices."""
 
 import asyncio
+import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -11,12 +12,14 @@ from typing import Any
 
 import pytest
 
+from discoagent.agent.key_rotation import SEND_AGAIN
 from discoagent.agent.keyring import Keyring
+from discoagent.agent.peers.key_refusals import LOOKS_IN_ROTATION
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import Config
 from discoagent.core.messages import AHEAD_MS_MAX, KeyRing
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, wait_until
+from tests.agent.harness import AgentProcess, Raw, start_agent, wait_until
 from tests.agent.insider import Insider
 from tests.agent.keyed import KEY, KeyedCluster
 
@@ -178,6 +181,56 @@ def test_a_node_that_was_down(cluster: KeyedCluster) -> None:
         used = asker.refusal("change-keys", action="remove", key=NEW.fingerprint)
         assert (used.code, used.field) == (4, "key")
         assert asker.refusal("change-keys", action="use", key="0000").code == 1
+
+
+def refusals(cluster: KeyedCluster) -> list[str]:
+    """Return the refusals that the agents have reported, once none is held back any more."""
+    agents = cluster.agents.values()
+    until = cluster["a"].status()["uptime_ms"] + 1_000 * SEND_AGAIN * (LOOKS_IN_ROTATION + 1)
+    wait_until(lambda: cluster["a"].status()["uptime_ms"] > until)
+    lines = [line for agent in agents for line in agent.lines if " warning: " in line]
+    problems = [it[2] for agent in agents for it in agent.findings() if it[1] == "problem"]
+    return [it for it in (*lines, *problems) if "refused" in it or "accepts none" in it]
+
+
+@pytest.mark.parametrize("cluster", ["abc"], indirect=True)
+def test_a_node_that_had_left(cluster: KeyedCluster) -> None:
+    """No peer has it as a seed. Neither its return nor a restart of a peer raises an alarm."""
+    with cluster["a"].raw() as asker, cluster["c"].raw() as at_c:
+        at_c.ask("leave")
+        cluster["c"].wait()
+        wait_until(lambda: asker.states()["c"] == "left")
+        change(asker, "install", NEW.word)
+        change(asker, "use", NEW.fingerprint)
+
+    cluster.start("c")
+    wait_until(lambda: cluster["c"].status()["key"] == NEW.fingerprint)
+    cluster.wait_acquainted()
+    cluster["b"].stop()
+    cluster.start("b")
+    cluster.wait_acquainted()
+
+    assert refusals(cluster) == []
+
+
+def test_a_refusal_ends_when_the_host_has_the_key(tmp_path: Path) -> None:
+    """At both ends, and without a restart."""
+    file = tmp_path / "key"
+    write_new(file, NEW)
+    with (
+        KeyedCluster("a") as cluster,
+        start_agent(
+            cluster.directory, "x", join=[cluster["a"].bind], arguments=["--key-file", str(file)]
+        ) as x,
+    ):
+        assert "block it" in cluster["a"].logged("was refused: its cluster key is not ours")
+        assert "block it" not in x.logged("accepts none of our keys")
+
+        file.write_text(OLD.to_text())
+        x.signal(signal.SIGHUP)
+
+        for agent in (cluster["a"], x):
+            wait_until(lambda: not [it for it in agent.findings() if it[0] == "key"])  # noqa: B023
 
 
 @pytest.mark.parametrize("cluster", ["ab"], indirect=True)

@@ -71,7 +71,9 @@ class Discovery:
         self._configured = tuple(seeds)
         former = [it.endpoint for it in self._former]
         self._tried = tuple(dict.fromkeys((*sources, *self._configured, *former)))
+        before = self._seeds.addresses
         self._seeds.use(self._configured, (*self._found, *former))
+        self._driver.log.use_seeds(before, self._seeds.addresses)
 
     def found(self, seeds: Iterable[str]) -> None:
         """Contact these seeds, which the sources have found, instead of those found before."""

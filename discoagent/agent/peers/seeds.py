@@ -76,6 +76,11 @@ class Seeds:
         self._found = known | {address: (address,) for address in self._addresses}
         self._changed.set()
 
+    @property
+    def addresses(self) -> set[str]:
+        """The endpoints of all seeds, as far as their names are resolved."""
+        return {each for seed in self.seeds for each in self._found.get(seed, ())}
+
     def greeted(self, effect: Greeted) -> None:
         """Record the node at an address, so that it gets no further Hello while it is present."""
         self._answered[effect.endpoint] = effect.peer.node
@@ -132,7 +137,7 @@ class Seeds:
     def _dial_lost(self) -> bool:
         """Dial some addresses at which no node is reached, in turn; False if there are none."""
         self._round += 1
-        found = {each for seed in self.seeds for each in self._found.get(seed, ())}
+        found = self.addresses
         self._dialled = {each: self._dialled.get(each, 0) for each in sorted(found)}
         self._answered = {each: node for each, node in self._answered.items() if each in found}
         self._living &= found
