@@ -1,8 +1,11 @@
 """No form of a request changes its rights. `.ci/versions` runs this with earlier aiohttp, too."""
 
+import gzip
 import re
 import socket
+import zlib
 from http.client import HTTPResponse
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -46,6 +49,7 @@ def door(host, tmp_path_factory):
 
 
 def status(client, raw):
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # or each request waits 40 ms
     client.sendall(raw)
     with client, HTTPResponse(client) as response:
         response.begin()
@@ -112,6 +116,33 @@ def test_the_plain_listener_ignores_the_scheme_and_the_host_of_a_target(door):
         assert ask(origin, host="localhost") == 200
         assert ask(origin, host="other.example", **FORWARDED) == 403
         assert ask(origin, host="localhost", Origin="http://other.example") == 403
+
+
+@pytest.mark.parametrize(("token", "expected"), [("", 403), (READ_TOKEN, 413)])
+def test_a_compressed_body_costs_little_memory(door, token, expected):
+    """Earlier versions of aiohttp unpack all that arrives, before the door has seen the token."""
+
+    def peak_kib():
+        return int(
+            re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{door.process.pid}/status").read_text())[1]
+        )
+
+    body, before = gzip.compress(bytes(40 * 2**20)), peak_kib()
+    answer = door.ask_tls("/v3/discovery:endpoints", "POST", body, token, Content_Encoding="gzip")
+
+    assert answer.status == expected
+    assert peak_kib() - before < 10 * 1024
+
+
+@pytest.mark.parametrize(
+    ("coding", "wbits"), [("gzip", 31), ("GZIP", 31), ("deflate", 15), ("deflate", -15)]
+)
+def test_a_compressed_body_is_read(door, coding, wbits):
+    body = zlib.compress(b'{"resource_names": ["web"]}', wbits=wbits)
+    path = "/v3/discovery:endpoints"
+
+    assert b'"web"' in door.ask(path, "POST", body, Content_Encoding=coding).body
+    assert door.ask(path, "POST", body[:9], Content_Encoding=coding).status == 400
 
 
 def test_a_request_whose_connection_is_lost_needs_a_token():

@@ -85,7 +85,8 @@ class TlsDoor(HttpDoor):
             "127.0.0.1", self.tls_port, timeout=DEADLINE, context=trusting()
         )
         try:
-            connection.request(method, path, None if body is None else json.dumps(body), named)
+            sent = body if body is None or isinstance(body, bytes) else json.dumps(body)
+            connection.request(method, path, sent, named)
             response = connection.getresponse()
             return Answer(response.status, dict(response.getheaders()), response.read())
         finally:

@@ -2,6 +2,7 @@
 
 import json
 import re
+import zlib
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from itertools import islice
@@ -26,10 +27,26 @@ _NESTING = {"{": 1, "[": 1, "}": -1, "]": -1}
 
 async def body_of(request: web.Request) -> "RequestBody":
     """Return a request's body. Raises InvalidRequest, or aiohttp's 413 if it is too large."""
+    coding = request.headers.get("Content-Encoding", "").lower()
     try:
-        return RequestBody(await request.read())
-    except web.RequestPayloadError:
+        raw = await request.read()
+        return RequestBody(_unpacked(raw) if raw and coding in {"gzip", "deflate"} else raw)
+    except (web.RequestPayloadError, zlib.error):
         raise _invalid("does not fit its Content-Encoding or Transfer-Encoding") from None
+
+
+def _unpacked(raw: bytes) -> bytes:
+    """Return a body without its compression. Raises zlib.error, or aiohttp's 413.
+
+    Earlier versions of aiohttp would unpack it without a limit, and before any check of a token.
+    """
+    # Some clients send `deflate` without zlib's header, which begins with the method.
+    has_header = raw.startswith(b"\x1f\x8b") or raw[0] & 0xF == zlib.DEFLATED
+    unpacker = zlib.decompressobj(32 + zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS)
+    body = unpacker.decompress(raw, BODY_BYTES_MAX + 1)
+    if len(body) > BODY_BYTES_MAX:
+        raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, len(body))
+    return body
 
 
 class RequestBody:

@@ -118,7 +118,11 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
 
     app.on_shutdown.append(end_waiting)
     runner = web.AppRunner(
-        app, access_log=None, handler_cancellation=True, shutdown_timeout=SHUTDOWN_SECONDS
+        app,
+        access_log=None,
+        auto_decompress=False,  # `body_of` does that, within the limit of a body
+        handler_cancellation=True,
+        shutdown_timeout=SHUTDOWN_SECONDS,
     )
     await runner.setup()
     try:
