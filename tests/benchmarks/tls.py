@@ -1,19 +1,20 @@
 """The TLS listener of the HTTP door: the memory of silent connections, and the time to a renewal.
 
-Each figure has a door of its own. Its clients fall silent before their handshake, or after it.
+Each figure has a door of its own. Its clients fall silent before, in or after their handshake.
 """
 
 import resource
 import socket
+import ssl
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 from tests.agent.harness import Cluster, scratch_directory
 from tests.agent.health.servers import SHOP
 from tests.benchmarks.kit.processes import resident
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.doors.door import HttpDoor
-from tests.doors.tls_door import LOCALHOST, TlsDoor, write_secret
+from tests.doors.tls_door import LOCALHOST, TlsDoor, trusting, write_secret
 
 SILENT_MIB, RENEWAL_SECONDS = 30, 5
 
@@ -36,7 +37,8 @@ def main(*, connections=900):
             door.line("serving the new certificate")
             took = time.monotonic() - began
             row("a renewal", f"{took:.1f} s", "-", at_most("time", took, RENEWAL_SECONDS, " s"))
-        for when, connect in (("before", _without_handshake), ("after", TlsDoor.connect)):
+        stages = {"before": _without_handshake, "in": _in_handshake, "after": TlsDoor.connect}
+        for when, connect in stages.items():
             with TlsDoor(agent, directory) as door, ExitStack() as stack:
                 before = _mib(door)
                 for _ in range(connections):
@@ -49,6 +51,17 @@ def main(*, connections=900):
 
 def _without_handshake(door):
     return socket.create_connection(("127.0.0.1", door.tls_port))
+
+
+def _in_handshake(door):
+    """Return a connection whose client has sent its hello, and has had the door's reply."""
+    hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        trusting().wrap_bio(ssl.MemoryBIO(), hello, server_hostname="localhost").do_handshake()
+    client = _without_handshake(door)
+    client.sendall(hello.read())
+    client.recv(1)
+    return client
 
 
 def _mib(door):

@@ -172,6 +172,30 @@ def test_renewal(host, door, tmp_path):
         wait_until(lambda: not warnings_of(host.agent, "http"))
 
 
+def test_clients_that_connect_together_are_all_served(door):
+    """All have connected before the first one begins its handshake."""
+    with ExitStack() as stack:
+        clients = [
+            stack.enter_context(socket.create_connection(("127.0.0.1", door.tls_port), DEADLINE))
+            for _ in range(200)
+        ]
+        assert door.ask_tls("/v1/services").status == 200  # so all have been accepted
+        for plain in clients:
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            client = stack.enter_context(trusting().wrap_socket(plain, server_hostname="localhost"))
+            assert status(client) == 200
+
+
+def test_silent_clients_leave_files_for_the_agent(host, tmp_path):
+    """With 200 files the door has 100 places, and needs the rest for itself."""
+    with TlsDoor(host.agent.socket, tmp_path, files=200) as door, ExitStack() as stack:
+        for _ in range(TLS_HANDSHAKES_MAX):
+            stack.enter_context(socket.create_connection(("127.0.0.1", door.tls_port), DEADLINE))
+
+        door.line("100 TLS handshakes are open, the maximum")
+        assert door.ask_tls("/v1/status").status == 200
+
+
 def test_silent_clients_displace_only_each_other(door):
     with ExitStack() as stack:
         established = stack.enter_context(door.connect())
@@ -180,7 +204,7 @@ def test_silent_clients_displace_only_each_other(door):
             stack.enter_context(socket.create_connection(("127.0.0.1", door.tls_port), DEADLINE))
             for _ in range(TLS_HANDSHAKES_MAX + 20)
         ]
-        door.line("64 TLS handshakes are open, the maximum, so the door closes the oldest")
+        door.line("256 TLS handshakes are open, the maximum, so the door closes the oldest")
         assert all(map(is_closed, silent[:20]))
         assert status(established) == 200
         with trusting().wrap_socket(silent[20], server_hostname="localhost") as oldest_left:

@@ -27,9 +27,11 @@ class Connections:
         self._most = most
         self._at_limit = Troubles("connections")
         self._busy: set[asyncio.Transport] = set()
+        self._server: web.Server | None = None
 
     def accepting(self, server: web.Server) -> Callable[[], asyncio.Protocol]:
         """Return the function that makes the protocol of each new connection of a server."""
+        self._server = server
 
         def accept() -> asyncio.Protocol:
             present = server.connections
@@ -45,6 +47,10 @@ class Connections:
             return server()
 
         return accept
+
+    def places_free(self) -> int:
+        """Return how many further connections may open before the limit is reached."""
+        return self._most - (len(self._server.connections) if self._server else 0)
 
     def is_idle(self, transport: asyncio.Transport) -> bool:
         """Return whether a connection may be closed to make room for another."""

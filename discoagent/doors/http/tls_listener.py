@@ -13,7 +13,8 @@ from discoagent.doors.http.connections import Connections, RefusedConnection
 from discoagent.doors.http.tls_connection import TlsConnection
 from discoagent.system.troubles import Troubles
 
-TLS_HANDSHAKES_MAX = 64
+TLS_HANDSHAKES_MAX = 256  # as many as may be established, so that a burst is served whole
+TLS_HANDSHAKES_MIN = 64  # they have room even if the door has no place free
 TLS_HANDSHAKE_SECONDS = 10.0
 TLS_CONNECTIONS_MAX = 256
 _LIMIT_REMEDY = "`ss -tn` shows their clients"
@@ -47,9 +48,11 @@ class TlsListener:
 
     def opened(self, connection: TlsConnection) -> None:
         """Count a handshake. At the limit it takes the place of the oldest."""
-        if len(self._handshakes) >= TLS_HANDSHAKES_MAX:
+        # Each handshake is an open file, and the door must keep some to reach the agent.
+        most = min(max(self._connections.places_free(), TLS_HANDSHAKES_MIN), TLS_HANDSHAKES_MAX)
+        while len(self._handshakes) >= most:
             self._drop(next(iter(self._handshakes)))
-            self._report_limit(f"{TLS_HANDSHAKES_MAX} TLS handshakes", "closes the oldest")
+            self._report_limit(f"{most} TLS handshakes", "closes the oldest")
         loop = asyncio.get_running_loop()
         self._handshakes[connection] = loop.call_later(TLS_HANDSHAKE_SECONDS, connection.abort)
 
