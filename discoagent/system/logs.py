@@ -25,9 +25,6 @@ from discoagent.system.streams import Stderr
 
 READY = "ready "
 _LOGGER = logging.getLogger("discoagent")
-# Text from a peer or a client must not look like another line of the log.
-_ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), 127)}
-
 
 JOURNAL_SOCKET = "/run/systemd/journal/socket"
 RECORD_BYTES_MAX = 64 * 1024  # the size of a datagram; a longer traceback is truncated
@@ -63,6 +60,37 @@ def journal_datagram(fields: Mapping[str, str]) -> bytes:
     return b"".join(parts)
 
 
+def _escape(character: str) -> str:
+    code = ord(character)
+    return f"\\x{code:02x}" if code < 128 else ascii(character)[1:-1]
+
+
+def _json_escape(character: str) -> str:
+    return json.dumps(character)[1:-1]
+
+
+def _escaped(text: str, escape: Callable[[str], str] = _escape) -> str:
+    """Return a text with escapes for all that is not printable.
+
+    Text from a peer or a client must not look like another line of the log, or control a terminal.
+    """
+    if text.isprintable():
+        return text
+    return "".join(it if it.isprintable() else escape(it) for it in text)
+
+
+def _escaped_lines(text: str) -> str:
+    return "\n".join(map(_escaped, text.split("\n")))
+
+
+class JournalFormatter(logging.Formatter):
+    """Formats a record for the journal, where one record may have several lines."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the message, with its traceback."""
+        return _escaped_lines(super().format(record))
+
+
 class JournalHandler(logging.Handler):
     """Sends records to the journal. A record that cannot be sent is written to stderr.
 
@@ -72,6 +100,7 @@ class JournalHandler(logging.Handler):
     def __init__(self, path: str = JOURNAL_SOCKET) -> None:
         """Connect to the journal. Raises OSError if there is none."""
         super().__init__()
+        self.setFormatter(JournalFormatter())
         self._stderr = Stderr()
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.settimeout(0)  # a journal that hangs must not block the agent
@@ -116,13 +145,13 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the message; a warning or an error begins with its level."""
-        message = record.getMessage().translate(_ESCAPES)
+        message = _escaped(record.getMessage())
         if record.levelno >= logging.WARNING:
             message = f"{record.levelname.lower()}: {message}"
         if self._times and not message.startswith(READY):
             message = f"{rfc3339(int(record.created * 1000))} {message}"
         if record.exc_info:
-            message = f"{message}\n{self.formatException(record.exc_info)}"
+            message = f"{message}\n{_escaped_lines(self.formatException(record.exc_info))}"
         return message
 
 
@@ -139,7 +168,7 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["error"] = self.formatException(record.exc_info)
-        return json.dumps(line, ensure_ascii=False)
+        return _escaped(json.dumps(line, ensure_ascii=False), _json_escape)
 
 
 class StderrHandler(logging.Handler):

@@ -64,6 +64,11 @@ def test_a_record_with_its_priority_and_fields(
     assert fields["DISCOAGENT_PEER"] == "b"
 
 
+def test_controls_are_escaped(inbox: socket.socket, log: logging.Logger) -> None:
+    log.warning("refused /\u202e\x1b")
+    assert read(inbox.recv(65536))["MESSAGE"] == r"refused /\u202e\x1b"
+
+
 def test_several_lines(inbox: socket.socket, log: logging.Logger) -> None:
     """A traceback is one record; so is what a peer wrote with line breaks."""
     try:

@@ -70,6 +70,13 @@ def test_a_refusal_is_logged_with_method_path_and_message(host):
         door.line("refused a request with 400: its URL or a header is too long")
 
 
+def test_the_controls_in_a_path_are_escaped(host):
+    with logging_door(host) as door:
+        door.ask("/v1/%E2%80%AE%E2%80%A8%C5%81", "PUT")
+
+    assert door.warnings[0].startswith(r"refused PUT /v1/\u202e\u2028Ł with 404")
+
+
 def test_hundreds_of_refusals_give_a_few_lines_and_hide_no_other_kind(host):
     with logging_door(host) as door:
         for number in range(100):

@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from discoagent.system.logs import JsonFormatter, TextFormatter
+from discoagent.system.logs import JournalFormatter, JsonFormatter, TextFormatter
 
 
 def record(level: int, message: str, *values: object) -> logging.LogRecord:
@@ -43,6 +43,21 @@ def test_a_peer_cannot_forge_a_line() -> None:
 
     assert TextFormatter().format(said) == r"refused: no\x0aready node=evil\x1b[2J\x7f"
     assert "\n" not in JsonFormatter().format(said)
+
+
+def test_no_format_writes_what_a_terminal_obeys() -> None:
+    """That includes a traceback, whose error may quote a client. Letters stay readable."""
+    foreign = "Ł\x9b\u202e\u2028\U000e0001"
+    said = record(logging.INFO, "refused %s", foreign)
+    said.exc_info = (ValueError, ValueError(foreign), None)
+
+    escaped = r"Ł\x9b\u202e\u2028\U000e0001"
+    for formatter in (TextFormatter(), JournalFormatter()):
+        assert formatter.format(said) == f"refused {escaped}\nValueError: {escaped}"
+    line = JsonFormatter().format(said)
+    assert line.isprintable()
+    assert "Ł" in line
+    assert json.loads(line)["message"] == f"refused {foreign}"
 
 
 def test_json_has_time_level_and_message() -> None:
