@@ -1,15 +1,19 @@
 """The files of the certificate: which are refused and why, and how their changes apply."""
 
 import logging
+import re
 import ssl
+import time
+from textwrap import indent
 
 import pytest
 
 from discoagent.doors.http.certificate import Certificate
 from discoagent.errors import InvalidRequest
+from discoagent.system import troubles
 from tests.agent.harness import scratch_directory
 from tests.agent.health.servers import SHOP
-from tests.doors.tls_door import LOCALHOST, block, write_secret
+from tests.doors.tls_door import LOCALHOST, block, dated, write_secret
 
 CERT, KEY = block(LOCALHOST, "CERTIFICATE"), block(LOCALHOST, "PRIVATE KEY")
 ENCRYPTION = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC," + "0" * 32
@@ -32,8 +36,21 @@ def loaded(directory, cert=CERT, key=KEY):
         (CERT[:200], KEY, "incomplete or damaged"),
         (CERT + CERT[:200], KEY, "incomplete or damaged"),
         (CERT, KEY[:100], "incomplete or damaged"),
+        (indent(CERT, "  "), KEY, "line 1 of the first has text before its BEGIN"),
+        (CERT, f"\n {KEY}", "line 2 of the second has text before its BEGIN"),
     ],
-    ids=["empty", "swapped", "no key", "encrypted", "other key", "cut", "chain cut", "key cut"],
+    ids=[
+        "empty",
+        "swapped",
+        "no key",
+        "encrypted",
+        "other key",
+        "cut",
+        "chain cut",
+        "key cut",
+        "indented",
+        "key indented",
+    ],
 )
 def test_an_unusable_pair(tmp_path, cert, key, cause):
     with pytest.raises(InvalidRequest, match=f"{tmp_path}/cert and .*{tmp_path}/key .*{cause}"):
@@ -81,3 +98,61 @@ def test_the_certificate_is_a_secret_only_with_a_key_in_it():
             certificate = loaded(directory, cert)
             (directory / "cert").chmod(0o644)
             assert len(certificate.warnings()) == count
+
+
+@pytest.mark.parametrize(
+    ("begin", "end", "flaw"),
+    [
+        (-90, -1, "expired at"),
+        (1, 90, "is not valid before"),
+        (-76, 14, "expires at"),
+        (-61, 29, None),  # certbot has only just begun to renew it
+        (-5.5, 0.5, "expires at"),
+        (-4, 2, None),
+        (-0.1, 6, None),
+        (-3_000, 29, "expires at"),
+        (-3_000, 31, None),
+    ],
+)
+def test_the_dates(tmp_path, begin, end, flaw):
+    """What is soon depends on the lifetime. An intermediate certificate counts, too."""
+    day = time.strftime("%Y-", time.gmtime(time.time() + (begin if begin > 0 else end) * 86_400))
+    for number, chain in enumerate((dated(begin, end), CERT + dated(begin, end)), 1):
+        found = loaded(tmp_path, chain).flaws()
+        which = "the certificate" if number == 1 else "certificate 2"
+        assert len(found) == bool(flaw)
+        assert all(f"{which} in {tmp_path}/cert {flaw} {day}" in it for it in found)
+
+
+@pytest.mark.parametrize(
+    ("rest", "is_ignored"),
+    [
+        (indent(CERT, "  "), True),
+        (f"[{CERT}]", True),
+        (CERT, False),
+        (indent(dated(-2, -1), "# "), False),
+        (CERT.replace("\n", "\r\n"), False),
+    ],
+    ids=["indented", "in a list", "plain", "commented out", "CRLF"],
+)
+def test_an_intermediate_that_openssl_ignores(tmp_path, rest, is_ignored):
+    line = CERT.count("\n") + 1
+    said = f"line {line} of {tmp_path}/cert has text before its BEGIN"
+
+    assert [said in it for it in loaded(tmp_path, CERT + rest).flaws()] == [True] * is_ignored
+
+
+def test_a_warning_comes_with_its_date_and_ends_with_a_renewal(tmp_path, caplog):
+    def current():
+        return [it.text for it in troubles.current() if str(tmp_path) in it.text]
+
+    certificate = loaded(tmp_path, dated(-1, 89))
+    for days, state in [(0, None), (80, "expires"), (81, "expires"), (90, "expired")]:
+        certificate.report_flaws(time.time() + days * 86_400)
+        assert [re.search("expire.", it)[0] for it in current()] == ([state] if state else [])
+    assert [it.levelno for it in caplog.records] == [logging.WARNING] * 2
+
+    write_secret(tmp_path / "cert", dated(89, 179))
+    certificate.renew()
+    certificate.report_flaws(time.time() + 90 * 86_400)
+    assert current() == []

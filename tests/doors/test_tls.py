@@ -27,6 +27,7 @@ from tests.doors.tls_door import (
     TOKEN,
     TlsDoor,
     block,
+    dated,
     trusting,
     write_files,
     write_secret,
@@ -170,6 +171,21 @@ def test_renewal(host, door, tmp_path):
         assert served(door) == SHOP
         assert status(earlier) == 200
         wait_until(lambda: not warnings_of(host.agent, "http"))
+
+
+def test_an_expired_certificate_is_a_warning_until_its_renewal(host, tmp_path):
+    write_secret(tmp_path / "old.pem", dated(-90, -1))
+    warning = f"the certificate in {tmp_path}/old.pem expired at"
+
+    code, text = ran(host, tmp_path, "--check-config", tls_cert_file="old.pem")
+    assert (code, f"warning: http.tls_cert_file: {warning}" in text) == (0, True), text
+
+    with TlsDoor(host.agent.socket, tmp_path, {"tls_cert_file": "old.pem"}) as door:
+        wait_until(lambda: warning in "".join(warnings_of(host.agent, "http")))
+        write_secret(tmp_path / "old.pem", dated(-1, 89))
+        door.line("serving the new certificate")
+        wait_until(lambda: not warnings_of(host.agent, "http"))
+        assert "".join(door.lines).count(warning) == 1
 
 
 def test_clients_that_connect_together_are_all_served(door):

@@ -11,6 +11,7 @@ import json
 import re
 import socket
 import ssl
+import time
 from functools import cache
 
 from tests.agent.health.servers import TRUSTED_BY_NOBODY as LOCALHOST
@@ -23,6 +24,17 @@ READ_TOKEN, TOKEN = "only-to-read", "also-to-write"
 def block(pem, label):
     """Return the "CERTIFICATE" or the "PRIVATE KEY" of a file that has both."""
     return re.search(rf"(?s)-----BEGIN {label}-----.*-----END {label}-----\n", pem.read_text())[0]
+
+
+def dated(begin, end):
+    """Return the certificate of `LOCALHOST`, valid between so many days from now.
+
+    Its signature is then wrong, which only a client would notice.
+    """
+    der = ssl.PEM_cert_to_DER_cert(block(LOCALHOST, "CERTIFICATE"))
+    first, last = (time.gmtime(time.time() + days * 86_400) for days in (begin, end))
+    dates = time.strftime("%y%m%d%H%M%SZ\x18\x0f", first) + time.strftime("%Y%m%d%H%M%SZ", last)
+    return ssl.DER_cert_to_PEM_cert(re.sub(rb"\d{12}Z\x18\x0f\d{14}Z", dates.encode(), der))
 
 
 def write_secret(path, text):

@@ -5,9 +5,10 @@ connections    the bound on their number
 long_answers   the bound on the memory of answers that are not read yet
 access         which requests are answered: token, `Host`, `Origin`
 secret_files   reads the tokens and the key, and warns of their rights
-tls_listener   the bounds on TLS connections; like the next two, it is loaded only with TLS
+tls_listener   the bounds on TLS connections; like the next three, it is loaded only with TLS
 tls_connection TLS on one connection
 certificate    the certificate, and its renewal
+pem            the dates in its file, and the blocks that OpenSSL ignores
 api            discoagent's own API
 streams        its events, as Server-Sent Events
 broadcasts     sends messages on topics, and streams them

@@ -4,7 +4,9 @@ import asyncio
 import logging
 import re
 import ssl
+import time
 
+from discoagent.doors.http.pem import MISPLACED_REMEDY, Chain, misplaced_begin
 from discoagent.doors.http.secret_files import exposed, read_secret
 from discoagent.errors import InvalidRequest
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
@@ -28,8 +30,11 @@ class Certificate:
         self._cert_file, self._key_file = cert_file, key_file
         self._texts = self._read()
         self.context = self._load(*self._texts)
+        self._chain = Chain(self._texts[0], cert_file)
         self._failure = ""
         self._unusable = Troubles("tls", lasts=UNTIL_ENDED, repeats=0)
+        self._reported: list[str] = []
+        self._flawed = Troubles("tls", lasts=UNTIL_ENDED, repeats=0)
 
     def warnings(self) -> list[str]:
         """Return a warning if other users of this host may read the key."""
@@ -38,9 +43,26 @@ class Certificate:
             found += exposed(self._cert_file, CERT_FIELD)
         return found
 
+    def flaws(self, now: float | None = None) -> list[str]:
+        """Return why clients may refuse the certificate in use, now or soon."""
+        found = self._chain.flaws(time.time() if now is None else now)
+        return [f"{CERT_FIELD}: {it}" for it in found]
+
+    def report_flaws(self, now: float) -> None:
+        """Report each new flaw, and the end of each former one."""
+        former, self._reported = self._reported, self.flaws(now)
+        for flaw in former:
+            if flaw not in self._reported:
+                self._flawed.end(flaw)
+        for flaw in self._reported:
+            if flaw not in former:
+                cause, _, remedy = flaw.rpartition("; ")
+                self._flawed.report(flaw, cause, remedy)
+
     async def follow(self) -> None:
-        """Apply each change of the files, until this is cancelled."""
+        """Apply each change of the files, and watch the dates, until this is cancelled."""
         while True:
+            self.report_flaws(time.time())
             await asyncio.sleep(RENEWAL_SECONDS)
             self.renew()
 
@@ -51,6 +73,7 @@ class Certificate:
             if texts != self._texts:
                 # A new context, because a failed load would leave the old one without its key.
                 self.context, self._texts = self._load(*texts), texts
+                self._chain = Chain(texts[0], self._cert_file)
                 _log.info("serving the new certificate in %s", self._cert_file)
                 for warning in self.warnings():
                     _log.warning("%s", warning)
@@ -80,10 +103,17 @@ class Certificate:
             context.load_cert_chain(self._cert_file, self._key_file, password="")
         except OSError as error:
             files = f"{CERT_FIELD} {self._cert_file} and {KEY_FIELD} {self._key_file}"
-            raise InvalidRequest(
-                f"{files} cannot be used: {_cause(cert, key, error)}", field=CERT_FIELD
-            ) from None
+            cause = _misplacement(cert, key) or _cause(cert, key, error)
+            raise InvalidRequest(f"{files} cannot be used: {cause}", field=CERT_FIELD) from None
         return context
+
+
+def _misplacement(cert: str, key: str) -> str | None:
+    """Return the cause and the remedy if OpenSSL ignores a part of either file."""
+    for which, text in (("first", cert), ("second", key)):
+        if line := misplaced_begin(text):
+            return f"line {line} of the {which} has text before its BEGIN; {MISPLACED_REMEDY}"
+    return None
 
 
 def _cause(cert: str, key: str, error: OSError) -> str:

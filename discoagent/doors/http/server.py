@@ -57,8 +57,9 @@ _log = logging.getLogger("discoagent")
 
 def check_start(settings: HttpSettings) -> list[str]:
     """Raise DiscoError if `serve` would refuse its files; else return warnings."""
-    _, _, warnings = _load_files(settings)
-    return warnings
+    _, certificate, warnings = _load_files(settings)
+    # A running door reports the flaws as troubles, because they come and go.
+    return warnings + (certificate.flaws() if certificate else [])
 
 
 def _load_files(settings: HttpSettings) -> "tuple[Tokens, Certificate | None, list[str]]":
