@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -34,6 +34,9 @@ from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
 from discoagent.system import logs, streams
 from discoagent.system.systemd import Manager
+
+if TYPE_CHECKING:
+    from discoagent.agent.supervisor import Supervisor
 
 OK, CONFIGURATION, PERMISSION, TAKEN, INTERNAL = 0, 2, 4, 6, 7
 
@@ -220,10 +223,15 @@ def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
 
 def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:
     """Run an agent until it ends; return the exit code. `load` reads the configuration again."""
+    # Imported here, because `--help` does not need it. If the installation is broken, the error
+    # gives Python's exit code 1, after which systemd does not try again.
+    from discoagent.agent.supervisor import Supervisor
+
     faulthandler.enable()  # prints the stacks if systemd's watchdog ends a hanging agent by SIGABRT
     try:
         with asyncio.Runner(loop_factory=AgentLoop) as runner:
-            return runner.run(_serve(loaded, load, doors))
+            agent = Supervisor(loaded, manager=Manager(os.environ), load=load)
+            return runner.run(_serve(agent, doors))
     except DiscoError as error:
         _log.error("%s", error)
         return error.code if error.code in (CONFIGURATION, PERMISSION, TAKEN) else INTERNAL
@@ -231,7 +239,7 @@ def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:
         code = _BY_ERRNO.get(error.errno or 0, INTERNAL)
         _log.log(logging.ERROR, "%s", error, exc_info=code == INTERNAL)
         return code
-    except Exception:  # noqa: BLE001 - the outermost frame: only the exit code remains
+    except (Exception, asyncio.CancelledError):  # noqa: BLE001 - only the exit code remains
         _log.exception(
             "internal error: the agent exits; its peers list this node's instances until "
             "timing.restart_grace is over"
@@ -242,10 +250,7 @@ def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:
             signal.signal(number, signal.SIG_IGN)  # while it ends, the interpreter has no handlers
 
 
-async def _serve(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:
-    from discoagent.agent.supervisor import Supervisor  # here: `--help` does not need it
-
-    agent = Supervisor(loaded, manager=Manager(os.environ), load=load)
+async def _serve(agent: "Supervisor", doors: DoorStart) -> int:
     handlers: dict[signal.Signals, Callable[[], None]] = {
         signal.SIGTERM: agent.terminate,
         signal.SIGINT: lambda: agent.request_stop(leave=os.isatty(0)),
@@ -253,7 +258,7 @@ async def _serve(loaded: Config, load: Callable[[], Config], doors: DoorStart) -
     }
     code = INTERNAL
     with _handled(handlers, lambda *_: os._exit(code)):
-        async with doors.running(loaded.socket):
+        async with doors.running(agent.config.socket):
             code = await agent.run()
     return code
 

@@ -66,6 +66,9 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
 )
 @click.option("--once", is_flag=True, help="Render once, and exit.")
 @click.option(
+    "--wait-for-agent", is_flag=True, help="If no agent answers at the start, wait without a limit."
+)
+@click.option(
     "--quiet",
     "pause",
     type=DURATION_OR_0,
@@ -97,6 +100,7 @@ def render(
     template: Path,
     out: str,
     once: bool,
+    wait_for_agent: bool,
     mode: int | None,
     pause: float,
     max_wait: float,
@@ -119,6 +123,7 @@ def render(
     """
     if problem := missing("jinja2"):
         usage(problem)
+    from discoagent.cli import absent_agent
     from discoagent.cli.remote_services import RemoteServices
     from discoagent.cli.rendering import DONE, Rendering, RenderSchedule, attempts
     from discoagent.cli.template import Template
@@ -130,6 +135,8 @@ def render(
     instances = WatchedInstances()
     patience = usual_timeout() if options.timeout is None else options.timeout
     with options.disco(waits=True) as disco:
+        if wait_for_agent:
+            absent_agent.wait_for(disco.ping, report)
         remote, node = RemoteServices(disco, report, leaves_out=not once), disco.ping()["node"]
         rendering = Rendering(
             disco,

@@ -12,6 +12,7 @@ import logging
 import os
 import resource
 import signal
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
@@ -35,6 +36,7 @@ CONNECTIONS_REMEDY = (
     f"`ss -tnp` shows their clients; LimitNOFILE raises the maximum up to {CLIENTS_MAX}"
 )
 SIGN_SECONDS = 0.25  # between two reports to the service manager
+AGENT_SECONDS = 10.0  # for which the start of the unit waits for an agent that does not answer
 
 Serve = Callable[[Follower, Any], AbstractAsyncContextManager[str]]
 """Listen and answer from a follower, with the settings of the door, until the block ends. The value
@@ -95,7 +97,7 @@ def run_work(loaded: DoorConfig, work: Work) -> int:
         text, code = listen_failure(listen, error)
         _log.log(logging.ERROR, "%s", text, exc_info=code == INTERNAL)
         return code
-    except Exception:  # noqa: BLE001 - the outermost frame
+    except (Exception, asyncio.CancelledError):  # noqa: BLE001 - systemd restarts no exit code 1
         _log.exception("internal error")
         return INTERNAL
     return 0
@@ -132,12 +134,9 @@ async def until_first(manager: Manager, *jobs: Coroutine[Any, Any, object]) -> N
 
 async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyncio.Event) -> None:
     assert not isinstance(loaded.door, ContainersSettings)
-    for field, address in addresses(loaded.door).items():
-        listen = endpoints.parse(address, any_port=True, port_max=65_535)
-        look = partial(network.listenable, listen, field)
-        if await network.wait_for(look, manager, stopped.is_set) is None:
-            return
     door = loaded.door
+    if await network.wait_for(partial(_listenable, door), manager, stopped.is_set) is None:
+        return
     name = door.explicit_datacenter if isinstance(door, HttpSettings) else door.datacenter
     async with AsyncDisco(loaded.socket) as disco:
         follower = Follower(disco, max_stale=door.max_stale, socket=loaded.socket, datacenter=name)
@@ -147,9 +146,18 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyn
             await until_first(manager, follower.run(), attending, reporting, stopped.wait())
 
 
+async def _listenable(door: DoorSettings) -> list[endpoints.Endpoint]:
+    """Return the addresses of a door. Raises NoAddressError while the host lacks one."""
+    return [
+        await network.listenable(endpoints.parse(address, any_port=True, port_max=65_535), field)
+        for field, address in addresses(door).items()
+    ]
+
+
 async def _attend(follower: Follower, manager: Manager, address: str) -> None:
     """Log the state of the follower, and report it to the service manager."""
     ready = False
+    waits_until: float | None = time.monotonic() + AGENT_SECONDS
     absence = Troubles(None, lasts=UNTIL_ENDED)  # the doctor notices that by itself
 
     def status() -> str:
@@ -166,6 +174,9 @@ async def _attend(follower: Follower, manager: Manager, address: str) -> None:
         if not ready and follower.hindrance:
             text = f"listening on {address}, waiting for the agent: {follower.hindrance}"
             absence.report("start", text)
+            if waits_until is not None and time.monotonic() >= waits_until:
+                waits_until = None
+                manager.ready(status())  # a host without an agent must finish booting
         elif ready:
             _report_absence(follower, absence)
         manager.tick(status)

@@ -18,12 +18,13 @@ from discoagent.endpoints import (
     preferred,
     resolve,
 )
-from discoagent.system.systemd import Manager
+from discoagent.system.systemd import Manager, host_boots
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 T = TypeVar("T")
 
 RETRY = 0.5  # seconds between two looks for a missing address
+BOOT_SECONDS = 30.0  # for which a missing address may hold up the boot
 
 # Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
 _ELSEWHERE = (
@@ -45,16 +46,34 @@ async def wait_for(
     service manager shows it.
     """
     missing = Troubles(None, lasts=UNTIL_ENDED)  # nothing answers `doctor` yet
-    while True:
-        try:
-            return await look()
-        except NoAddressError as error:
-            status = f"waiting for the network: {error}"
-        missing.report(status, status)
-        manager.waiting(status)
-        await asyncio.sleep(RETRY)
-        if stopped():
-            return None
+    status = "waiting for the network"
+    booting = asyncio.create_task(_let_the_boot_go_on(manager, lambda: status))
+    try:
+        while True:
+            try:
+                return await look()
+            except NoAddressError as error:
+                status = f"waiting for the network: {error}"
+            missing.report(status, status)
+            manager.waiting(status)
+            await asyncio.sleep(RETRY)
+            if stopped():
+                return None
+    finally:
+        booting.cancel()
+
+
+async def _let_the_boot_go_on(manager: Manager, status: Callable[[], str]) -> None:
+    """End the unit's start after a while if the boot waits for it, and feed the watchdog from then.
+
+    A start at any other time is left to fail, because whoever asked for it must learn that.
+    """
+    await asyncio.sleep(BOOT_SECONDS)
+    if manager.listens and await asyncio.to_thread(host_boots):
+        manager.ready(status())
+        while True:
+            manager.tick(status)
+            await asyncio.sleep(manager.interval)
 
 
 async def listenable(wanted: Endpoint, field: str) -> Endpoint:

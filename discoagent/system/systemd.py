@@ -1,6 +1,6 @@
 """Notifications for the service manager (sd_notify(3)). Without one, nothing is sent.
 
-    READY=1        the agent serves applications
+    READY=1        the agent serves applications, or other units should no longer wait for it
     STATUS=...     a line for `systemctl status`
     WATCHDOG=1     the event loop is running; without it the manager ends the process
     RELOADING=1    the configuration is being reloaded, until the next READY=1
@@ -44,6 +44,15 @@ def watchdog_limit(environ: Mapping[str, str], pid: int) -> float | None:
 
 def host_stops() -> bool:
     """Ask the service manager whether the host is shutting down; False if it does not answer."""
+    return _host_state() == "stopping"
+
+
+def host_boots() -> bool:
+    """Ask the service manager whether the host is still booting; False if it does not answer."""
+    return _host_state() in ("initializing", "starting")
+
+
+def _host_state() -> str:
     try:
         told = subprocess.run(
             HOST_STATE,
@@ -54,8 +63,8 @@ def host_stops() -> bool:
             check=False,  # the exit code is 1 for all states except one
         )
     except (OSError, subprocess.SubprocessError):
-        return False
-    return told.stdout.strip() == "stopping"
+        return ""
+    return told.stdout.strip()
 
 
 def message(lines: Mapping[str, str]) -> bytes:
@@ -92,7 +101,7 @@ class Manager:
         return self._address is not None
 
     def ready(self, status: str) -> None:
-        """Report that the agent serves applications, or that a reload has ended.
+        """Report that the start is over, or that a reload has ended.
 
         The service manager waits for it, so the next `tick` sends it again if it was lost.
         """

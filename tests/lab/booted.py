@@ -3,11 +3,11 @@
     with Booted(tree) as host:
         host.check("systemctl", "start", "discoagent")
 
-The root is an overlay: the machine's / below, a tmpfs above, so that all is readable and nothing
-written lasts. /etc/systemd/system holds the given tree's units alone: no service of the machine
-starts in there. /proc/sys and /sys are read-only, and the clock and modules are out of reach.
-Outside, only a directory among the control groups is made, and removed. The host ends with
-the thread that started it.
+The root is an overlay: the machine's / below, a tmpfs above, so that all is readable. What is
+written outlasts a reboot, but not the test. /etc/systemd/system holds the given tree's units alone:
+no service of the machine starts in there. /proc/sys and /sys are read-only, and the clock and
+modules are out of reach. Outside, only directories among the control groups are made, and removed.
+The host ends with the thread that started it.
 """
 
 import contextlib
@@ -28,10 +28,17 @@ from tests.processes import INTERNAL_ERROR, first_traceback
 INIT = "/lib/systemd/systemd"
 CONTROL_GROUP = "discoagent-lab"
 TARGET = "[Unit]\nRequires=basic.target dbus.service\nAfter=basic.target dbus.service\n"
-# $1 an empty directory, $2 a tree to lay over the root, the rest SOURCE:TARGET to bind.
-SET_UP = rf"""
+# A later boot goes on to multi-user.target, which would start the machine's scripts of System V.
+NO_SCRIPTS = "/etc/systemd/system-generators/systemd-sysv-generator"
+# The disk is a tmpfs on $1 in a mount namespace, which lasts until stdin is closed.
+DISK = """
 set -e
 mount --make-rprivate /; mount -t tmpfs -o mode=755 tmpfs "$1"; cd "$1"; mkdir upper work root
+echo up; exec cat"""
+# $1 the disk, $2 a tree to lay over the root at the first boot, the rest SOURCE:TARGET to bind.
+SET_UP = rf"""
+set -e
+cd "$1"
 mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work overlay root; cd root
 mount -t proc -o nosuid,nodev,noexec proc proc
 mount --bind proc/sys proc/sys; mount -o remount,bind,ro proc/sys
@@ -46,16 +53,24 @@ ln -s fd/0 dev/stdin; ln -s fd/1 dev/stdout; ln -s fd/2 dev/stderr
 mount -t tmpfs -o mode=755,nosuid,nodev tmpfs run
 for it in dev/shm tmp; do mount -t tmpfs -o mode=1777,nosuid,nodev tmpfs $it; done
 for it in etc/systemd/system var/log/journal; do
-  mkdir -p $it; mount -t tmpfs -o mode=755 tmpfs $it
+  mkdir -p $it ../kept/$it; mount --bind ../kept/$it $it
 done
-systemd-id128 new > etc/machine-id; hostname > etc/hostname; : > etc/fstab
-cp -r "$2"/. .
+if [ -e ../boot_id ]; then
+  target=multi-user.target
+  cat /proc/sys/kernel/random/uuid > ../boot_id
+  mount --bind -o ro ../boot_id proc/sys/kernel/random/boot_id
+else
+  target=lab.target
+  touch ../boot_id
+  systemd-id128 new > etc/machine-id; hostname > etc/hostname; : > etc/fstab
+  cp -r "$2"/. .
+fi
 shift 2
 for it; do mkdir -p ".${{it#*:}}"; mount --rbind "${{it%%:*}}" ".${{it#*:}}"; done
 pivot_root . mnt; umount -l /mnt; mount --make-rshared /; exec < /dev/null > /dev/null 2>&1
 exec env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin container=lab \
     setpriv --bounding-set -sys_time,-sys_module,-sys_rawio,-audit_control,-audit_read \
-    {INIT} --system --unit=lab.target --show-status=no"""
+    {INIT} --system --unit=$target --show-status=no"""
 
 # The name in libc and in systemd; SIGABRT itself is the watchdog's as well.
 ABORTED = re.compile(r"^Assertion failed|code=(killed|dumped), status=[0-9]+/(SEGV|BUS|ILL|FPE)")
@@ -78,19 +93,16 @@ class Booted:
         `binds`: SOURCE:TARGET, shown there and writable; the overlay has the root's file system
         alone, and /tmp is empty.
         """
-        self._tree = {"/etc/systemd/system/lab.target": TARGET, **tree}
+        self._tree = {"/etc/systemd/system/lab.target": TARGET, NO_SCRIPTS: "", **tree}
         self._binds = list(binds)
-        self._enter = [*within, "unshare", *(() if within else ("--net",))]
+        self._enter = [*within, "unshare", "--mount", *(() if within else ("--net",))]
         self._undo = contextlib.ExitStack()
         self.pid = 0
         self.expects_internal_error = False  # a traceback or code 7, which the test causes
 
     def __enter__(self) -> Self:
-        with contextlib.ExitStack() as undo:
+        with self._undo as undo:
             scratch = Path(undo.enter_context(tempfile.TemporaryDirectory(prefix="discoagent-")))
-            group = _control_groups() / f"{CONTROL_GROUP}-{os.getpid()}-{next(_count)}"
-            group.mkdir()
-            undo.callback(_remove, group)
             root, tree = scratch / "root", scratch / "tree"
             root.mkdir()
             for name, text in self._tree.items():
@@ -98,9 +110,14 @@ class Booted:
                 file.parent.mkdir(parents=True, exist_ok=True)
                 file.write_text(text, encoding="utf-8")
                 file.chmod(0o755 if text.startswith("#!") else 0o644)
-            self._outer = self._boot(group, root, tree)
-            undo.callback(self._shut_down)
-            until(self._is_up, "systemd to come up")
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+            disk = undo.enter_context(
+                subprocess.Popen([*self._enter, "sh", "-c", DISK, "sh", str(root)], **pipes)
+            )
+            assert disk.stdout.readline() == b"up\n", "the host got no disk"
+            self._on_disk = ["nsenter", "-t", str(disk.pid), "-m", "-n", "-u", "--"]
+            self._set_up = ["sh", "-c", SET_UP, "sh", str(root), str(tree), *self._binds]
+            self._boot("lab.target")
             self._undo = undo.pop_all()
         return self
 
@@ -136,14 +153,20 @@ class Booted:
             ended = [it for it in told if f"code=exited, status={INTERNAL_ERROR}/" in it]
             assert not ended, "\n".join(told[-200:])
 
-    def _boot(self, group: Path, root: Path, tree: Path) -> "subprocess.Popen[bytes]":
+    def _boot(self, unit: str) -> None:
+        """Start systemd, and wait until a unit is active."""
+        group = _control_groups() / f"{CONTROL_GROUP}-{os.getpid()}-{next(_count)}"
+        group.mkdir()
+        self._undo.callback(_remove, group)
         join = 'echo $$ > "$0/cgroup.procs" && exec "$@"'
         spaces = ["--mount", "--pid", "--fork", "--kill-child", "--uts", "--ipc", "--cgroup"]
-        inside = ["sh", "-c", SET_UP, "sh", str(root), str(tree), *self._binds]
         tied = ["setpriv", "--pdeathsig", "KILL", "sh", "-c", join, str(group)]
-        return subprocess.Popen([*tied, *self._enter, *spaces, *inside])
+        self.pid = 0
+        self._outer = subprocess.Popen([*tied, *self._on_disk, "unshare", *spaces, *self._set_up])
+        self._undo.callback(self._shut_down)
+        until(lambda: self._is_up(unit), "systemd to come up")
 
-    def _is_up(self) -> bool:
+    def _is_up(self, unit: str) -> bool:
         assert self._outer.poll() is None, "systemd did not come up"
         if not self.pid:  # the only child of unshare: is it systemd by now?
             outer = self._outer.pid
@@ -151,7 +174,7 @@ class Booted:
             if not children or not os.readlink(f"/proc/{children[0]}/exe").endswith("/systemd"):
                 return False
             self.pid = int(children[0])
-        return self.run("systemctl", "is-active", "-q", "lab.target").returncode == 0
+        return self.run("systemctl", "is-active", "-q", unit).returncode == 0
 
     def _shut_down(self) -> None:
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -163,7 +186,24 @@ class Booted:
     def halt(self) -> None:
         """Shut the host down in order, and wait until it is off."""
         os.kill(self.pid, signal.SIGRTMIN + 3)  # as `systemctl halt`: see systemd(1), SIGNALS
+        self.wait_until_off()
+
+    def wait_until_off(self) -> None:
+        """Wait for the end of a shutdown. After `systemctl reboot`, too, the host stays off."""
         self._outer.wait(DEADLINE)
+
+    def switch_on(self) -> None:
+        """Boot a host that is off. Its enabled units may still be starting afterwards."""
+        self._boot("dbus.service")
+
+    def reboot(self) -> None:
+        """Shut the host down in order, and switch it on."""
+        self.halt()
+        self.switch_on()
+
+    def finish_boot(self) -> str:
+        """Wait until the boot is over; return the state, such as `running` or `degraded`."""
+        return self.run("systemctl", "is-system-running", "--wait").stdout.strip()
 
     def command(self, *argv: str) -> list[str]:
         """Return what runs `argv` in there."""

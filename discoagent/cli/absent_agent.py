@@ -1,0 +1,68 @@
+"""`--wait-for-agent`: commands of systemd units outlast an agent that does not run yet.
+
+Such a command must not fail and leave the retry to systemd, because each start of its unit would
+start the failed agent again.
+"""
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
+from discoagent.system.proc import Stat
+
+ABSENT = (AgentUnavailable, TimeoutExpired)
+RETRY_SECONDS = 0.25
+
+
+def wait_for(ask: Callable[[], object], report: Callable[[str], None]) -> None:
+    """Ask the agent until it answers; report once that it does not."""
+    try:
+        ask()
+    except ABSENT as error:
+        report(f"waiting for the agent: {error.message}")
+        _retry(ask, lambda: True)
+
+
+def go_on_in_background(
+    ask: Callable[[], object], error: DiscoError, pid: int, report: Callable[[str], None]
+) -> None:
+    """Fork, and let the child ask until the agent answers or the process `pid` has ended.
+
+    The parent returns at once, and the child when it is done. Only stderr stays open in the child.
+    Raises NoInstance if the process does not run.
+    """
+    started = _start_of(pid)
+    if started is None:
+        raise NoInstance(f"process {pid} is not running")
+    report(f"waiting for the agent in the background: {error.message}")
+    sys.stderr.flush()
+    if os.fork():
+        return
+    os.setsid()
+    with open(os.devnull, "r+b") as nothing:
+        os.dup2(nothing.fileno(), sys.stdin.fileno())
+        os.dup2(nothing.fileno(), sys.stdout.fileno())
+    _retry(ask, lambda: _start_of(pid) == started)
+
+
+def _retry(ask: Callable[[], object], is_wanted: Callable[[], bool]) -> None:
+    while True:
+        time.sleep(RETRY_SECONDS)
+        if not is_wanted():
+            return
+        with suppress(*ABSENT):
+            ask()
+            return
+
+
+def _start_of(pid: int) -> int | None:
+    """Return when a process started, which tells it from a later one with its pid; None if gone."""
+    try:
+        stat = Stat(Path(f"/proc/{pid}/stat").read_bytes())
+    except OSError:
+        return None
+    return None if stat.has_ended else stat.start
