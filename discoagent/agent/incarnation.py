@@ -198,6 +198,7 @@ class Incarnation:
             spawn=self.spawn,
             settings=self._settings,
             services=self.registry.services,
+            drained_earlier=self.registry.maintenance.drained_earlier,
             doors=config.doors,
             warnings=lambda: self._config.warnings,
             datacenters=self._datacenters.examine,

@@ -4,6 +4,7 @@
 """
 
 import time
+from functools import partial
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Any
 
@@ -139,6 +140,11 @@ def instance_options(function: F) -> F:
     metavar="all|N",
     help="Wait until all other nodes, or N of them, have received the registration.",
 )
+@click.option(
+    "--wait-for-agent",
+    is_flag=True,
+    help="If no agent answers, exit with 0, and keep trying in the background while P runs.",
+)
 def register(
     options: GlobalOptions,
     *,
@@ -147,6 +153,7 @@ def register(
     ttl: float | None,
     static: bool,
     wait_seen: str | int | None,
+    wait_for_agent: bool,
     meta: tuple[tuple[str, str], ...],
     **what: Any,
 ) -> int:
@@ -161,6 +168,11 @@ def register(
             "time) or --static (until `discoctl deregister`)",
             "lifetime",
         )
+    if wait_for_agent:
+        if pid is None or wait_seen is not None:
+            usage("--wait-for-agent: only with --pid, and not with --wait-seen", "wait_for_agent")
+        _register_now_or_later(options, name, pid, meta=dict(meta), **what)
+        return 0
     began = time.monotonic()
     with options.disco(waits=wait_seen is not None) as disco:
         registration = disco.register(
@@ -172,6 +184,21 @@ def register(
         left = None if options.timeout is None else options.timeout - (time.monotonic() - began)
         seen = disco.wait_seen(wait_seen, left)
     return _report_replication(printer, registration.instance, seen, wait_seen)
+
+
+def _register_now_or_later(options: GlobalOptions, name: str, pid: int, **what: Any) -> None:
+    """Register a process; without an agent, leave that to a process in the background."""
+    from discoagent.cli import absent_agent
+
+    def attempt() -> None:
+        with options.disco() as disco:
+            options.printer().changed([disco.register(name, pid=pid, hold=False, **what).instance])
+
+    try:
+        attempt()
+    except absent_agent.ABSENT as error:
+        report = partial(output.info, quiet=options.quiet)
+        absent_agent.go_on_in_background(attempt, error, pid, report)
 
 
 def _report_replication(
@@ -370,11 +397,12 @@ def maint(
 @subcommand(
     "drain",
     example="discoctl drain web\n"
-    "discoctl drain --dry-run && discoctl drain --wait --timeout 10s    # all of this node",
+    "discoctl drain --dry-run && discoctl drain --wait --timeout 10s    # all of this node\n"
+    "discoctl drain --undo",
     exits={
         1: "there is no such instance, or --dry-run: a service would lose its last usable one",
         4: NOT_HERE[4],
-        5: "draining, but --timeout ended the wait for the other nodes",
+        5: "done, but --timeout ended the wait for the other nodes",
     },
     formats=output.INSTANCE,
 )
@@ -383,14 +411,19 @@ def maint(
 @click.option(
     "--dry-run", is_flag=True, help="Only print the number of usable instances that would be left."
 )
-def drain(options: GlobalOptions, *, id: str | None, wait: bool, dry_run: bool) -> int:  # noqa: A002
+@click.option("--undo", is_flag=True, help="End the draining; any maintenance stays.")
+def drain(options: GlobalOptions, *, id: str | None, wait: bool, dry_run: bool, undo: bool) -> int:  # noqa: A002
     """Stop sending new clients to an instance of this node.
 
     The instance gets the state draining: clients no longer find it, and it can complete its current
     requests before you stop it. Without ID the command applies to all instances of this node.
-    `discoctl maint off` makes them usable again.
+
+    Static instances, leases and those of service files stay draining over a reboot, until --undo.
+    An instance that is in maintenance stays in it.
     """
     printer = options.printer()
+    if undo and dry_run:
+        usage("--undo and --dry-run exclude each other: give one of them", "undo")
     began = time.monotonic()
     with options.disco(waits=wait) as disco:
         if dry_run:
@@ -402,13 +435,14 @@ def drain(options: GlobalOptions, *, id: str | None, wait: bool, dry_run: bool) 
             else:
                 printer.many(plan, DRAINS)
             return 1 if any(each["last"] for each in plan) else 0
-        _print(printer, disco.drain(id), id)
+        _print(printer, disco.drain(id, on=not undo), id)
         if not wait:
             return 0
         left = None if options.timeout is None else options.timeout - (time.monotonic() - began)
         missing = disco.wait_seen("all", left)["missing"]
     if missing:
-        printer.info(f"draining, but these nodes have not confirmed it yet: {', '.join(missing)}")
+        done = "no longer draining" if undo else "draining"
+        printer.info(f"{done}, but these nodes have not confirmed it yet: {', '.join(missing)}")
     return PARTIAL if missing else 0
 
 

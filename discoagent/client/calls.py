@@ -409,9 +409,10 @@ def node_checks(operation: str = "node-checks", **arguments: object) -> Call[lis
     return Call(operation, arguments, lambda _, body: list(body["checks"]))
 
 
-def drain(name: str | None) -> Call[list[Instance]]:
-    """Put an instance, or all of the node, into the state `draining`."""
-    return Call("drain", {"id": name}, _rows, extra_seconds=0.0 if name else WHOLE_NODE_SECONDS)
+def drain(name: str | None, *, on: bool = True) -> Call[list[Instance]]:
+    """Put an instance, or all of the node, into the state `draining`, or end that."""
+    arguments = {"id": name} if on else {"id": name, "on": False}  # earlier agents lack `on`
+    return Call("drain", arguments, _rows, extra_seconds=0.0 if name else WHOLE_NODE_SECONDS)
 
 
 def seen(nodes: str | int, timeout: str | float | None) -> "Call[results.SeenResult]":
@@ -537,9 +538,11 @@ def forget(node: str) -> "Call[results.ForgetResult]":
     return Call("forget", {"node": node}, _whole)
 
 
-def keys() -> "Call[list[results.NodeKeys]]":
-    """Ask for the cluster keys of all nodes."""
-    return Call("keys", {}, lambda _, body: list(body["nodes"]))
+def keys(*, absent: bool = False) -> "Call[list[results.NodeKeys]]":
+    """Ask for the cluster keys of all nodes. Agents up to 0.5.0 name no absent ones."""
+    return Call(
+        "keys", {}, lambda _, body: [*body["nodes"], *(body.get("absent", ()) if absent else ())]
+    )
 
 
 def change_keys(action: str, key: str, *, force: bool) -> "Call[results.KeyChange]":

@@ -4,6 +4,7 @@ import os
 import re
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -37,6 +38,27 @@ def test_a_process(process: int, ask: Ask) -> None:
     assert found["lifetime"] == {"kind": "process", "pid": process}
     assert found["owner"]["pid"] == process
     assert (found["port"], found["tags"]) == (8080, ["v2"])
+
+
+def test_a_registration_waits_for_the_agent_in_the_background(process, tmp_path):
+    """The command returns at once. Its child ends after the registration, or with its process."""
+
+    def register(name, pid):
+        argv = [sys.executable, "-m", "discoagent.cli", "--socket", tmp_path / "a.sock", "register"]
+        argv += [name, "--pid", str(pid), "--wait-for-agent"]
+        return subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as brief:
+        given_up, waiting = register("brief", brief.pid), register("web", process)
+        assert (given_up.wait(), waiting.wait(), waiting.stdout.read()) == (0, 0, "")
+    assert "waiting for the agent in the background" in given_up.communicate()[1]
+    with register("late", brief.pid) as late:
+        assert (late.wait(), "is not running" in late.stderr.read()) == (1, True)
+
+    with start_agent(tmp_path) as agent, Disco(agent.socket, timeout=ANSWER_SECONDS) as disco:
+        waiting.communicate()
+        assert [(it.service, it.owner.pid) for it in disco.list()] == [("web", process)]
+        assert register("db", process).communicate() == (f"db/db-{process}@a\n", "")
 
 
 def test_ids_without_a_port(process: int, ask: Ask) -> None:
@@ -331,6 +353,28 @@ def test_more_services_are_drained_than_one_question_may_name(tmp_path: Path, as
 
         assert planned.code == 1
         assert planned.out.count(" 1 -> 0: last instance\n") == NAMES_MAX + 1
+
+
+def test_a_drain_that_outlasts_a_leave_is_named_and_undone(tmp_path, ask):
+    def drains(agent):
+        found = ask("doctor", "--socket", agent.socket, "-o", "json").json
+        return [(it["state"], it["text"]) for it in found if it["subject"] == "draining"]
+
+    with start_agent(tmp_path) as agent:
+        for name in ("db", "web"):
+            ask("register", name, "--static", "--socket", agent.socket)
+        ask("drain", "--socket", agent.socket)
+        assert drains(agent) == []
+        ask("leave", "--socket", agent.socket)
+        assert agent.code() == 0
+    with start_agent(tmp_path) as agent:
+        since = "draining since before the agent started"
+        assert drains(agent) == [("warning", f"{since}: db/db, web/web")]
+        assert ask("drain", "--undo", "db", "--socket", agent.socket) == (0, "db/db@a\n", "")
+        assert drains(agent) == [("warning", f"{since}: web/web")]
+        undone = ask("drain", "--undo", "--wait", "--socket", agent.socket, "-o", "json")
+        assert [it["state"] for it in undone.json] == ["passing"] * 2
+        assert drains(agent) == []
 
 
 def test_nothing_to_drain(ask: Ask) -> None:

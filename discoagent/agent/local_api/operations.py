@@ -193,9 +193,10 @@ class NodeTtlCall(NamedTuple):
 
 
 class DrainCall(NamedTuple):
-    """Set an instance, or all of this node, to draining."""
+    """Begin or end the draining of an instance, or of all of this node."""
 
     id: Target | None = None
+    on: bool = True
 
 
 class ReloadCall(NamedTuple):
@@ -563,7 +564,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "check": rules.or_none(check_rules.check_id),
         },
     ),
-    "drain": Operation(DrainCall, {"id": rules.or_none(rules.target)}),
+    "drain": Operation(DrainCall, {"id": rules.or_none(rules.target), "on": rules.flag}),
     "reload": Operation(ReloadCall, {"dry_run": rules.flag}),
     "deregister": Operation(
         DeregisterCall, {**_ID, "cause": rules.or_none(rules.exit_cause), "own": rules.flag}

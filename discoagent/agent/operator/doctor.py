@@ -18,12 +18,14 @@ from discoagent.agent.operator.findings import (
     PeerFacts,
     StateFacts,
 )
+from discoagent.agent.operator.forgotten_drains import examine_drains
 from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.refused_names import examine_names
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.registry.service_files import ServiceFiles
 from discoagent.config.config import DoorPlace
 from discoagent.core.effects import DialOutcome, NodeState, Probed
+from discoagent.core.entry import Entry
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import PRESENT
 from discoagent.endpoints import Endpoint, parse
@@ -55,6 +57,7 @@ class Doctor:
         status: AgentStatus,
         store: Store,
         services: ServiceFiles,
+        drained_earlier: Callable[[], Collection[Entry]],
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
@@ -67,6 +70,7 @@ class Doctor:
         `doors`: those that this host may run. `warnings` returns those of the configuration.
         `datacenters` examines the gateways, and `sources` those in `join`. `bad_paths` returns the
         peers behind a wrong MTU. `next_start` examines whether the agent would start again.
+        `drained_earlier` returns the instances that were draining before this incarnation.
         """
         self._privileges = privileges
         self._driver = driver
@@ -75,6 +79,7 @@ class Doctor:
         self._now = driver.now
         self._store = store
         self._services = services
+        self._drained_earlier = drained_earlier
         self._doors = doors
         self._warnings = warnings
         self._datacenters = datacenters
@@ -144,7 +149,8 @@ class Doctor:
                 sources=tuple(self._sources()),
             )
         )
-        return [*found, *refused, *restart, *gateways, *doors]
+        drains = examine_drains(self._drained_earlier())
+        return [*found, *drains, *refused, *restart, *gateways, *doors]
 
     async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
         answer, (router, publisher) = await asyncio.gather(

@@ -17,6 +17,7 @@ from discoagent.agent.operator.nodes import Nodes
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.registry.service_files import ServiceFiles
 from discoagent.config.config import DoorPlace
+from discoagent.core.entry import Entry
 from discoagent.store.store import Store
 from discoagent.system import logs
 
@@ -37,6 +38,7 @@ class Operator:
         spawn: Callable[[Coroutine[Any, Any, None]], None],
         settings: Callable[[], Mapping[str, Any]],
         services: ServiceFiles,
+        drained_earlier: Callable[[], Collection[Entry]],
         doors: Collection[DoorPlace],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
@@ -58,6 +60,7 @@ class Operator:
             status=status,
             store=store,
             services=services,
+            drained_earlier=drained_earlier,
             doors=doors,
             warnings=warnings,
             datacenters=datacenters,

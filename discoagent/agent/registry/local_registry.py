@@ -142,7 +142,7 @@ class LocalRegistry:
             body = Body.unpack(raw)
             uid, private = unpack_owner(entry.owner).uid, self.local_state.private.get(entry.key)
             self.checking.bind(entry.key, uid, body, Hurry.NONE, private)
-            self.maintenance.end_in_time(entry.key, body.mode)
+            self.maintenance.revive(entry.key, body.mode)
 
     def _ended(self, keys: Sequence[Key], word: str) -> None:
         self._entries.ended([key for key in keys if not self.instances.give_back(key)], word)

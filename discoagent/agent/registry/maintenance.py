@@ -25,11 +25,12 @@ class End(NamedTuple):
     """The end of a `maint`, by the clock of the event loop and by the wall clock.
 
     The earlier one counts. The first clock stands still while the host is suspended, and the second
-    may be set back.
+    may be set back. `then_drains`: the instance was drained meanwhile, and must stay unusable.
     """
 
     at: float
     until_ms: int
+    then_drains: bool = False
 
 
 class Maintenance:
@@ -52,6 +53,7 @@ class Maintenance:
         self._privileges = privileges
         self._ends: dict[Key, End] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._drained_earlier: set[Key] = set()  # some may have ended or changed since
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
         """Return the handler of each operation."""
@@ -96,12 +98,33 @@ class Maintenance:
         return self._set(self._entries.services(), None, cause)
 
     def drain(self, call: DrainCall, asker: ClientCredentials) -> Iterator[Row]:
-        """Set instances to draining, one for each row: they get no new requests."""
+        """Begin or end the draining of instances, one for each row. Their `maint` stays."""
         if call.id is None:
             self._privileges.check_operator(asker, "drain of a whole node")
         found = [self._instances.own(call.id, asker)] if call.id else self._entries.services()
         cause = Cause(CauseWord.DRAINED, self._entries.actor(asker), self._entries.wall_ms())
-        return self._set(found, Mode(DRAINING), cause)
+        if not call.on:
+            cause = cause._replace(word=CauseWord.MAINT)  # as for each other end of draining
+        return (self._drain(entry, cause, on=call.on) for entry in self._present(found))
+
+    def _drain(self, entry: Entry, cause: Cause, *, on: bool) -> Row:
+        self._drained_earlier.discard(entry.key)
+        if _state_of_mode(entry) != MAINT:
+            return self._become(entry, Mode(DRAINING) if on else None, cause)
+        if (end := self._ends.get(entry.key)) is not None:
+            self._ends[entry.key] = end._replace(then_drains=on)
+        return self._instances.follow_health(entry, cause)
+
+    def revive(self, key: Key, mode: Mode | None) -> None:
+        """Continue the mode of an instance from the previous incarnation."""
+        self.end_in_time(key, mode)
+        if mode is not None and mode.state == DRAINING:
+            self._drained_earlier.add(key)
+
+    def drained_earlier(self) -> list[Entry]:
+        """Return the instances that have been draining since before this incarnation."""
+        present = filter(None, map(self._entries.get, self._drained_earlier))
+        return [it for it in present if _state_of_mode(it) == DRAINING]
 
     def close(self) -> None:
         """Stop the timer."""
@@ -152,11 +175,11 @@ class Maintenance:
         for key, end in list(self._ends.items()):
             if end.at <= now or end.until_ms <= wall_ms:
                 del self._ends[key]
-                self._over(key)
+                self._over(key, Mode(DRAINING) if end.then_drains else None)
         if self._ends:
             self._look_in(min(end.at for end in self._ends.values()) - now)
 
-    def _over(self, key: Key) -> None:
+    def _over(self, key: Key, then: Mode | None) -> None:
         cause = Cause(CauseWord.MAINT, b"", self._entries.wall_ms())
         if key == NODE_KEY:
             self._node.set_maint(None, cause)
@@ -164,4 +187,9 @@ class Maintenance:
         elif (entry := self._entries.get(key)) is not None:
             mode = Body.unpack(body_of(entry)).mode
             if mode is not None and mode.until_ms is not None:
-                self._become(entry, None, cause)
+                self._become(entry, then, cause)
+
+
+def _state_of_mode(entry: Entry) -> str | None:
+    mode = Body.unpack(body_of(entry)).mode
+    return None if mode is None else mode.state

@@ -502,15 +502,16 @@ class AsyncRegistrationMethods:
         """
         return await self._pool.ask(calls.node_checks())
 
-    async def drain(self, id: str | None = None) -> list[Instance]:  # noqa: A002
+    async def drain(self, id: str | None = None, *, on: bool = True) -> list[Instance]:  # noqa: A002
         """Stop sending new clients to instances of this node: their state becomes `draining`.
 
-        `maint(on=False)` makes them usable again.
+        An instance that is in maintenance stays in it.
 
         Args:
             id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance of this node; None:
                 all instances of this node, for which only root and the agent's own user have the
                 permission.
+            on: False ends the draining. Unlike `maint(on=False)`, it ends no maintenance.
 
         Returns: the instances afterwards.
 
@@ -522,7 +523,7 @@ class AsyncRegistrationMethods:
         Example:
             await disco.drain("web/web-8080")
         """
-        return await self._pool.ask(calls.drain(id))
+        return await self._pool.ask(calls.drain(id, on=on))
 
     async def drain_plan(self, id: str | None = None) -> "list[DrainPlan]":  # noqa: A002
         """Return the number of usable instances that a `drain` would leave, without draining.

@@ -147,6 +147,39 @@ def test_draining() -> None:
     in_world(story)
 
 
+def test_a_drain_and_its_end_leave_each_maintenance() -> None:
+    async def story(world: World) -> None:
+        for name in ("broken", "web"):
+            world.ask("register", service=name, **STATIC)
+        maint(world, id="broken", reason="on purpose")
+        assert [it.state for it in drain(world)] == ["maint", "draining"]
+        broken, web = drain(world, on=False)
+        assert (broken.maint["reason"], web.state) == ("on purpose", "passing")
+
+        drain(world)
+        maint(world)
+        assert [it.state for it in drain(world, on=False)] == ["maint", "maint"]
+        assert [it.state for it in maint(world, on=False, node_only=True)] == ["maint", "passing"]
+        with pytest.raises(Refused):
+            drain(world, STRANGER, on=False)
+
+    in_world(story)
+
+
+@pytest.mark.parametrize(("is_undone", "state"), [(False, "draining"), (True, "passing")])
+def test_a_maintenance_that_ends_during_a_drain(is_undone, state) -> None:
+    async def story(world: World) -> None:
+        world.ask("register", service="web", **STATIC)
+        maint(world, id="web", for_ms=100)
+        drain(world)
+        if is_undone:
+            drain(world, on=False)
+
+        assert of((await world.event(3)).entry).state == state
+
+    in_world(story)
+
+
 def test_a_whole_node() -> None:
     """All of its instances, and no presence; permitted to operators only."""
 
