@@ -5,7 +5,8 @@ each change at once, later every `SEND_AGAIN` seconds. So a node that was away g
 from any peer, which still connects with the former key.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -14,6 +15,7 @@ from discoagent.agent.host.access import Privileges
 from discoagent.agent.keyring import Keyring
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.core.digest import fingerprint
 from discoagent.core.effects import KeysReceived, Send
 from discoagent.core.entry import Cause, CauseWord, MemberRecord
 from discoagent.core.limits import KEYS_INSTALLED_MAX
@@ -26,6 +28,7 @@ from discoagent.model.cluster_key import parse_keys
 
 SEND_AGAIN = 2.0  # seconds
 DIGITS_MIN = 4  # of a fingerprint
+_FINGERPRINT = re.compile("[0-9a-f]{16}")
 
 
 class ClusterKeys:
@@ -52,7 +55,10 @@ class ClusterKeys:
 
         def status(caller: Caller, _: operations.KeysCall) -> None:
             self._privileges.check_operator(caller.asker, "keys")
-            replies.answer(caller, {"nodes": [self._row(view) for view in self._views()]})
+            nodes = [self._row(view) for view in self._views()]
+            replies.answer(
+                caller, {"nodes": nodes, "absent": list(map(self._row, self._awaited()))}
+            )
 
         def change(caller: Caller, call: operations.ChangeKeysCall) -> None:
             self._privileges.check_operator(caller.asker, "keys")
@@ -106,7 +112,13 @@ class ClusterKeys:
 
     def _use_key(self, digits: str, *, force: bool) -> tuple[str, list[str]]:
         """Let all agents listen with this key, unless a running one lacks it."""
-        key = self._find(digits)
+        key = _find(digits, self._keyring.fingerprints)
+        if key is None:
+            holders = self._holders()
+            text = f"key: this agent has no key {digits}"
+            if (other := _find(digits, holders)) is not None:
+                text += f"; run the command on a node that has it: {', '.join(holders[other][:3])}"
+            raise NoInstance(text, field="key")
         lagging = [view.replica.node for view in self._views() if not _has(view, key)]
         if force or not lagging:
             self._merge(self._keyring.ring.using(key, self._driver.wall_ms()))
@@ -115,7 +127,11 @@ class ClusterKeys:
 
     def _remove(self, digits: str, *, force: bool) -> tuple[str, list[str]]:
         """Remove a key from all agents, unless a known node would have no other one."""
-        key, used = self._find(digits), self._keyring.fingerprints[0]
+        # This agent no longer has the key if its key file was replaced first.
+        key = _find(digits, self._keyring.fingerprints) or _find(digits, self._holders())
+        if key is None:
+            raise NoInstance(f"key: no node has a key {digits}", field="key")
+        used = self._keyring.fingerprints[0]
         if key == used:
             raise Refused(
                 f"key: {key} is in use: run `discoctl keys use` with another one first",
@@ -130,18 +146,6 @@ class ClusterKeys:
             self._merge(replace(kept, removed=ring.removed | {key}))
             lagging = []
         return key, lagging
-
-    def _find(self, digits: str) -> str:
-        """Return the fingerprint of our key that begins with these digits."""
-        found = [it for it in self._keyring.fingerprints if it.startswith(digits.lower())]
-        if len(digits) < DIGITS_MIN or len(found) > 1:
-            text = (
-                f"key: {digits} is ambiguous: give at least {DIGITS_MIN} digits of one fingerprint"
-            )
-            raise InvalidRequest(text, field="key")
-        if not found:
-            raise NoInstance(f"key: this agent has no key {digits}", field="key")
-        return found[0]
 
     # ---- the ring
 
@@ -173,10 +177,30 @@ class ClusterKeys:
     # ---- the nodes
 
     def _views(self, *, absent: bool = False) -> Iterator[MemberView]:
-        """Return the present nodes, this one included; `absent`: also those that are down."""
+        """Return the present nodes, this one included; `absent`: also those down or left."""
         for view in self._driver.members():
             if absent or view.state in PRESENT:
                 yield view
+
+    def _awaited(self) -> Iterator[MemberView]:
+        """Yield the absent nodes that hold `remove` up, or will after `use` of an installed key.
+
+        The keys of a node that has left are not known, so it is always among them.
+        """
+        used, installed = self._keyring.fingerprints[0], self._keyring.ring.keys
+        for view in self._views(absent=True):
+            has_all = all(_has(view, fingerprint(secret)) for secret in installed)
+            if view.state not in PRESENT and not (has_all and _used(view) == used):
+                yield view
+
+    def _holders(self) -> dict[str, list[str]]:
+        """Return the nodes that have each key, but for the keys that were removed."""
+        holders: dict[str, list[str]] = {}
+        for view in self._views(absent=True):
+            for key in view.record.keys if view.record is not None else ():
+                if _FINGERPRINT.fullmatch(key) and key not in self._keyring.ring.removed:
+                    holders.setdefault(key, []).append(view.replica.node)
+        return holders
 
     def _row(self, view: MemberView) -> dict[str, Any]:
         keys = view.record.keys if view.record is not None else ()
@@ -201,3 +225,12 @@ def _used(view: MemberView) -> str:
 
 def _has(view: MemberView, key: str) -> bool:
     return view.record is not None and key in view.record.keys
+
+
+def _find(digits: str, keys: Iterable[str]) -> str | None:
+    """Return the fingerprint among `keys` that begins with these digits."""
+    found = [it for it in keys if it.startswith(digits.lower())]
+    if len(digits) < DIGITS_MIN or len(found) > 1:
+        text = f"key: {digits} is ambiguous: give at least {DIGITS_MIN} digits of one fingerprint"
+        raise InvalidRequest(text, field="key")
+    return found[0] if found else None

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Mapping
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -9,7 +10,8 @@ from typing import TYPE_CHECKING
 import click
 
 from discoagent.cli.command import PARTIAL, GlobalOptions, files, subcommand, usage
-from discoagent.cli.views import Column, TableView, words
+from discoagent.cli.output import Printer
+from discoagent.cli.views import Column, TableView, plain, words
 from discoagent.errors import InvalidRequest
 from discoagent.model.cluster_key import ClusterKey, parse_keys, write_new
 from discoagent.model.instance import JsonView
@@ -35,6 +37,7 @@ NODE_KEYS: TableView[JsonView] = TableView(
     none="no nodes",
 )
 WHERE_TO = "copy a cluster key to each host, and a WAN key to the gateways only"
+ABSENT = {"down": "is down", "left": "has left"}
 DONE = {
     "install": "is installed on all reachable nodes",
     "use": "is in use",
@@ -76,7 +79,7 @@ def keygen(options: GlobalOptions, file: str | None) -> int:
     example="discoctl keygen new.key\ndiscoctl keys install new.key\ndiscoctl keys status\n"
     "discoctl keys use 3f9a1c22\ndiscoctl keys remove 77aa04d1",
     exits={
-        1: "this agent has no such key",
+        1: "`use`: this agent has no such key; `remove`: no node has it",
         4: "the key is in use, or was removed; or you are not an operator",
         5: "a node lags: `use` and `remove` change nothing without --force",
     },
@@ -100,9 +103,9 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
     remove FINGERPRINT  make all agents drop this key
 
     Run them in this order, on any node. The first digits of a fingerprint are enough. A node that
-    was down in between gets the new key when it is back, until the old one is removed. Afterwards
-    copy the new key to the `key_file` of each host, and let the agent read it: `discoctl manual
-    security` has the commands.
+    is down or has left gets the new key when it is back, so `remove` waits for it; `status` names
+    it on stderr. Afterwards copy the new key to the `key_file` of each host, and let the agent read
+    it: `discoctl manual security` has the commands.
 
     `install` sends the key to every node of the cluster. If a host was lost or stolen, copy the new
     key to the other hosts instead: see `discoctl manual security`.
@@ -114,17 +117,43 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
         usage(text if key is None else "status takes no FILE", "key")
     with options.disco() as disco:
         if key is None:
-            nodes = disco.keys()
-            printer.many(nodes, NODE_KEYS)
-            return PARTIAL if any(it["lags"] for it in nodes) else 0
+            return _status(disco, printer)
         if action == "install":
             found, *_ = [disco.change_keys(action, each.word) for each in _read(key)]
         else:
             found = _changed(disco, action, key, force=force)
-    lagging = found["lagging"]
+        lagging = found["lagging"]
+        states = {it.node: it.state for it in disco.members()} if lagging else {}
     text = f"is not changed, because nodes lag: {words(lagging)}" if lagging else DONE[action]
     printer.value(found, [("", f"key {found['key']} {text}")])
+    absent = {node: states[node] for node in lagging if states.get(node) in ABSENT}
+    if absent:
+        printer.info(_choices(absent))
+    if len(absent) < len(lagging):
+        printer.info("`discoctl keys status` shows what the running nodes lack")
     return PARTIAL if lagging else 0
+
+
+def _status(disco: "Disco", printer: Printer) -> int:
+    found = disco.keys(absent=True)
+    nodes = [it for it in found if it["state"] not in ABSENT]
+    absent = {it["node"]: it["state"] for it in found if it["state"] in ABSENT}
+    printer.many(nodes, NODE_KEYS)
+    if absent and len({key for it in nodes for key in it["installed"]}) > 1:
+        printer.flush()
+        printer.info(f"`keys remove` is held up: {_choices(absent)}")
+    return PARTIAL if any(it["lags"] for it in nodes) else 0
+
+
+def _choices(absent: Mapping[str, str]) -> str:
+    """Return what an operator can do about these nodes, which are given with their states."""
+    node = next(iter(absent)) if len(absent) == 1 else "NODE"
+    facts = ", ".join(f"{name} {ABSENT[state]}" for name, state in absent.items())
+    return plain(
+        f"{facts}, and may lack the new key: start such a host and wait until it has the key; or "
+        f"run `discoctl forget {node}` if it will not return; or remove the key with --force, and "
+        "replace the key file of that host before it returns"
+    )
 
 
 def _read(file: str) -> tuple[ClusterKey, ...]:

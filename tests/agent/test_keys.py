@@ -1,5 +1,6 @@
 """Agents with cluster keys: admission, the errors at both ends, and a cluster that gets a key."""
 
+import itertools
 import os
 import signal
 from collections.abc import Iterator
@@ -80,6 +81,10 @@ def test_a_running_cluster_gets_its_first_key(directory: Path) -> None:
     files = {node: directory / f"{node}.toml" for node in "abc"}
     agents: dict[str, AgentProcess] = {}
 
+    def configure_all(*texts: str) -> None:
+        for text, node in itertools.product(texts, files):
+            configure(node, text)
+
     def configure(node: str, text: str) -> None:
         files[node].write_text(text)
         if node in agents:
@@ -101,15 +106,18 @@ def test_a_running_cluster_gets_its_first_key(directory: Path) -> None:
             at_a.register("web", id="before")
             assert next(events).kind == "added"
             key = f'key_file = "{directory / "first"}"\n'
-            for text in ("insecure = true\n" + key, key):
-                for node in files:
-                    configure(node, text)
+            configure_all("insecure = true\n" + key, key)
             for agent in agents.values():
                 wait_until(lambda agent=agent: agent.status()["secure"])  # type: ignore[misc]
             at_a.register("web", id="after")
             event = next(events)
             assert (event.kind, event.instance and event.instance.id) == ("added", "after")
             assert at_c.states() == dict.fromkeys(binds, "alive")
+
+            configure_all("insecure = true\n" + key, "insecure = true\n")  # the way back
+            at_a.register("web", id="back")
+            wait_until(partial(lists, at_c, "before", "after", "back"))
+            assert {agent.status()["key"] for agent in agents.values()} == {None}
     finally:
         for agent in agents.values():
             agent.kill()

@@ -78,8 +78,11 @@ class AsyncOperatorMethods:
         """
         return await self._pool.ask(calls.forget(node))
 
-    async def keys(self) -> "list[results.NodeKeys]":
-        """Return the cluster keys of all nodes, as fingerprints.
+    async def keys(self, *, absent: bool = False) -> "list[results.NodeKeys]":
+        """Return the cluster keys of all present nodes, as fingerprints.
+
+        Args:
+            absent: add the nodes that are down or have left, if they hold the removal of a key up.
 
         Returns: {"node", "state", "use", "installed", "lags"} for each; `use` is the key that its
             agent requires, and `lags` is True if that is another one than here, or if the node
@@ -92,7 +95,7 @@ class AsyncOperatorMethods:
         Example:
             print([it["node"] for it in await disco.keys() if it["lags"]])
         """
-        return await self._pool.ask(calls.keys())
+        return await self._pool.ask(calls.keys(absent=absent))
 
     async def change_keys(
         self, action: str, key: str, *, force: bool = False

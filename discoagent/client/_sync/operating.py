@@ -79,8 +79,11 @@ class OperatorMethods:
         """
         return self._pool.ask(calls.forget(node))
 
-    def keys(self) -> "list[results.NodeKeys]":
-        """Return the cluster keys of all nodes, as fingerprints.
+    def keys(self, *, absent: bool = False) -> "list[results.NodeKeys]":
+        """Return the cluster keys of all present nodes, as fingerprints.
+
+        Args:
+            absent: add the nodes that are down or have left, if they hold the removal of a key up.
 
         Returns: {"node", "state", "use", "installed", "lags"} for each; `use` is the key that its
             agent requires, and `lags` is True if that is another one than here, or if the node
@@ -93,7 +96,7 @@ class OperatorMethods:
         Example:
             print([it["node"] for it in disco.keys() if it["lags"]])
         """
-        return self._pool.ask(calls.keys())
+        return self._pool.ask(calls.keys(absent=absent))
 
     def change_keys(self, action: str, key: str, *, force: bool = False) -> "results.KeyChange":
         """Install a cluster key on all nodes, make them use it, or remove it.

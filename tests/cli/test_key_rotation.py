@@ -1,0 +1,72 @@
+"""`discoctl keys` in a rotation during which a host is off."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from discoagent.cli import keys
+from discoagent.model.cluster_key import ClusterKey, write_new
+from tests.agent.harness import wait_until
+from tests.agent.keyed import KEY, KeyedCluster
+from tests.cli.ctl import Answer, Ask
+
+OLD, NEW = KEY.fingerprint, ClusterKey(b"n" * 32)
+
+
+@pytest.fixture
+def cluster() -> Iterator[KeyedCluster]:
+    with KeyedCluster("a", "b", "c") as running:
+        write_new(running.directory / "new.key", NEW)
+        yield running
+
+
+def run(ask: Ask, cluster: KeyedCluster, *arguments: str) -> Answer:
+    return ask("--socket", cluster["a"].socket, *arguments)
+
+
+def use_new_key(ask: Ask, cluster: KeyedCluster) -> None:
+    assert run(ask, cluster, "keys", "install", str(cluster.directory / "new.key")).code == 0
+    assert run(ask, cluster, "keys", "use", NEW.fingerprint).code == 0
+    wait_until(lambda: run(ask, cluster, "keys", "status").code == 0)
+
+
+@pytest.mark.parametrize(("state", "said"), [("left", "c has left"), ("down", "c is down")])
+def test_an_absent_node_holds_the_removal_up(ask, cluster, monkeypatch, state, said):
+    if state == "left":
+        with cluster["c"].raw() as at_c:
+            at_c.ask("leave")
+    else:
+        cluster["c"].kill()
+    with cluster["a"].raw() as at_a:
+        wait_until(lambda: at_a.states()["c"] == state)
+    assert run(ask, cluster, "keys", "status").err == ""  # there is nothing to remove
+    use_new_key(ask, cluster)
+    monkeypatch.setattr(keys, "PATIENCE", 0)
+
+    status = run(ask, cluster, "keys", "status", "-o", "json")
+    refused = run(ask, cluster, "keys", "remove", OLD, "-o", "json")
+
+    assert (status.code, [it["node"] for it in status.json]) == (0, ["a", "b"])
+    assert (refused.code, refused.json) == (5, {"key": OLD, "lagging": ["c"]})
+    for text in (status.err, refused.err):
+        assert all(it in text for it in (said, "wait", "discoctl forget c", "--force"))
+
+    assert run(ask, cluster, "forget", "c").code == 0
+    assert run(ask, cluster, "keys", "status").err == ""
+    assert run(ask, cluster, "keys", "remove", OLD).code == 0
+
+
+def test_a_key_that_only_other_nodes_still_have(ask, cluster):
+    use_new_key(ask, cluster)
+    (cluster.directory / "cluster.key").write_text(NEW.to_text())
+    assert run(ask, cluster, "reload").code == 0
+
+    unusable = run(ask, cluster, "keys", "use", OLD)
+    assert (unusable.code, "b, c" in unusable.err) == (1, True)
+    assert run(ask, cluster, "keys", "remove", OLD[:6]).code == 0
+
+    def installed():
+        return [it["installed"] for it in run(ask, cluster, "keys", "status", "-o", "json").json]
+
+    wait_until(lambda: installed() == [[NEW.fingerprint]] * 3)
+    assert run(ask, cluster, "keys", "remove", OLD).code == 1
