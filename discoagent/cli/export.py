@@ -1,6 +1,7 @@
 """The agent's data in the formats of other programs: `metrics sd dashboard`."""
 
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -13,7 +14,8 @@ from discoagent.cli.views import TableView
 from discoagent.client import prometheus
 from discoagent.client.choice import WatchedInstances
 from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
-from discoagent.model.instance import Event, Json, Member, rfc3339
+from discoagent.model.datacenter import Datacenter
+from discoagent.model.instance import Event, Json, JsonView, Member, rfc3339
 from discoagent.system.output_files import STDOUT, OutputFile
 
 if TYPE_CHECKING:
@@ -37,12 +39,18 @@ def metrics(options: GlobalOptions) -> int:
     printer = options.printer()
     with options.disco() as disco:
         status = disco.status()
-        datacenters = disco.datacenters() if status["gateways"] else []
+        datacenters = _datacenters(disco, status)
     if printer.in_json:
         printer.many(list(prometheus.families(status, datacenters)), FAMILIES)
     else:
         printer.line(prometheus.text(status, datacenters).rstrip("\n"))
     return 0
+
+
+def _datacenters(disco: "Disco", status: JsonView) -> Sequence[Datacenter]:
+    if not prometheus.may_have_datacenters(status):
+        return ()
+    return prometheus.shown_datacenters(status, disco.datacenters())
 
 
 @subcommand(
@@ -139,7 +147,7 @@ def dashboard(options: GlobalOptions, out: str) -> int:
 def _data(disco: "Disco") -> Json:
     """Return what the page needs."""
     status, members = disco.status(), disco.members()
-    datacenters = disco.datacenters() if status.get("gateways") else []
+    datacenters = _datacenters(disco, status)
     why = {}
     for member in sorted(members, key=lambda it: it.state == "alive")[:NODES_MAX]:
         with suppress(NoInstance):  # forgotten since

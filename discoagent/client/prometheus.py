@@ -80,6 +80,20 @@ def families(status: JsonView, datacenters: Sequence[Datacenter] = ()) -> Iterat
     yield from _counters(status["counters"])
 
 
+def may_have_datacenters(status: JsonView) -> bool:
+    """Return whether to ask an agent for its datacenters, which it keeps when its gateways leave.
+
+    Without a gateway, an agent is not asked if it would wait, or is too old to know the question.
+    """
+    is_recent = status.get("hide_after_ms") is not None
+    return bool(status.get("gateways") or (status["ready"] and is_recent))
+
+
+def shown_datacenters(status: JsonView, found: Sequence[Datacenter]) -> Sequence[Datacenter]:
+    """Return the datacenters of an agent; none if it has no gateway and knows only its own."""
+    return found if status.get("gateways") or len(found) > 1 else ()
+
+
 def of_cluster(
     services: "Sequence[ServiceSummary]", members: Iterable[Member], expected: Iterable[str] = ()
 ) -> Iterator[Family]:

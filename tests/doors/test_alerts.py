@@ -34,6 +34,7 @@ pytestmark = [
 FASTER = 20
 SECONDS = {"s": 1, "m": 60, "h": 3600}
 FIRING_SECONDS_MAX = 70  # a scrape that fails on a busy machine restarts the wait of a rule
+IMPATIENT = {"remote": {"hide_after": "5s"}, "timing": {"restart_grace": "0s"}}
 PORTS = itertools.count(18_500)  # on an address that only this process uses
 
 
@@ -149,14 +150,14 @@ def restart(prometheus, sites, node, door):
 def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
     with ExitStack() as stack:
         sites = stack.enter_context(Sites("east", "west"))
-        impatient = {"remote": {"hide_after": "5s"}, "timing": {"restart_grace": "0s"}}
-        sites.settings["west", "g1"] |= impatient
+        sites.settings["west", "g1"] |= IMPATIENT
         sites["west"]["g1"].stop()
         sites.start("west", "g1")
         sites["west"].wait_acquainted()
         sick = sick_agent(stack)
         east = {node: Door(stack, agent) for node, agent in sites["east"].agents.items()}
-        west, lost, of_sick = (Door(stack, it) for it in (*sites["west"].agents.values(), sick))
+        beside = (*sites["west"].agents.values(), sick, sites["west"]["g1"])
+        west, lost, of_sick, off = (Door(stack, it) for it in beside)
         for node, service in (("g1", "web"), ("a", "db")):
             with Disco(sites["east"][node].socket, timeout=DEADLINE) as disco:
                 disco.register(service, port=80, static=True)
@@ -170,7 +171,7 @@ def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
             "discoagent-cluster-east": east.values(),
             "discoagent-agents-east": east.values(),
             "discoagent-cluster-west": [west, lost],
-            "discoagent-agents-west": [west, of_sick],
+            "discoagent-agents-west": [west, of_sick, lost, off],
             "discoagent-cluster-lost": [lost],
         }
         prometheus = stack.enter_context(Prometheus(tmp_path, jobs))
@@ -179,6 +180,7 @@ def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
         prometheus.wait_for("up == 1", sum(map(len, jobs.values())))
         prometheus.wait_for('discoagent_service_usable_instances{job=~".*-west"} == 1', 6)
 
+        off.stop()
         mail.kill()
         disco.ttl("web/w", "fail")
         sites["west"]["a"].kill()
@@ -187,8 +189,9 @@ def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
             restart(prometheus, sites, node, door)
 
         assert prometheus.alerts('job=~".*-east", alertstate="firing"') == set()
-        not_even_pending = 'job=~".*-east", alertname=~"Discoagent(Service|Node).*"'
-        assert prometheus.alerts(not_even_pending) == set()
+        assert not prometheus.alerts(
+            'job=~".*-east", alertname=~".*(Service|Node).*"'
+        )  # or pending
 
         faults = {
             ("ServiceDown", "web"),
@@ -197,6 +200,8 @@ def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
             ("NodeDown", "a"),
             ("DatacenterUnreachable", "east"),
             ("ClusterUnobserved", "discoagent-cluster-lost"),
+            ("AgentDown", lost.address),  # its door runs
+            ("AgentDown", off.address),
             ("AgentAlone", of_sick.address),
             ("AgentOverloaded", of_sick.address),
             ("StateNotWritable", of_sick.address),
@@ -209,3 +214,33 @@ def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
     assert fired >= faults
     assert [it for it in fired if it[1] in {"well", "g1"}] == []
     assert {f"Discoagent{name}" for name, _ in faults} == {*ALERTS}
+
+
+def test_the_loss_of_the_last_gateway_outlasts_a_restart_and_ends_by_the_manual(tmp_path):
+    alert = 'ALERTS{alertname="DiscoagentDatacenterUnreachable", datacenter="west"}'
+    firing = alert.replace("}", ', alertstate="firing"}')
+    listed = 'discoagent_datacenter_state{datacenter="west", state="local"}'
+    with ExitStack() as stack:
+        sites = stack.enter_context(Sites("east", "west", remote={"hide_after": "5s"}))
+        door = Door(stack, sites["east"]["a"])
+        prometheus = stack.enter_context(Prometheus(tmp_path, {"discoagent-cluster-east": [door]}))
+        prometheus.line("Server is ready to receive web requests")
+        prometheus.wait_for('discoagent:datacenter_expected{datacenter="west"} == 1')
+
+        with sites["east"]["g1"].raw() as asker:
+            asker.ask("leave")
+        sites["east"]["a"].stop()
+        door.stop()
+        sites.start("east", "a")
+        door.start()
+        prometheus.wait_for("up == 1")
+        prometheus.wait_for(listed, 0)
+        wait_until(lambda: prometheus.series(firing), FIRING_SECONDS_MAX)
+
+        key_file = str(sites.key_file("east"))
+        sites.configure("east", "a", "gateway", key_file=key_file)
+        prometheus.wait_for(alert, 0)
+        del sites.settings["east", "a"]["gateway"]
+        sites.reload("east", "a")
+        prometheus.wait_for("discoagent_datacenter_gateways > 0", 0)
+        prometheus.wait_for("discoagent:datacenter_expected", 0)

@@ -77,6 +77,22 @@ def test_there_are_no_numbers_while_the_agent_is_away_or_not_ready(tmp_path):
             wait_until(lambda: "not ready" in refusal())
 
 
+def test_the_door_reports_an_agent_that_has_never_started_or_has_stopped(tmp_path):
+    def says(following):
+        answer = door.ask("/metrics")
+        assert answer.status == 200
+        return b'discoagent_door_following{door="http"} %d' % following in answer.body
+
+    with start_agent(tmp_path) as agent:
+        agent.stop()
+    with HttpDoor(agent.socket, until=r"listening on \S+:(\d+), waiting for the agent") as door:
+        assert says(0)
+        with start_agent(tmp_path) as agent:
+            wait_until(lambda: says(1))
+            agent.stop()
+            wait_until(lambda: says(0))
+
+
 def test_a_node_is_up_until_it_is_down_or_has_left():
     with (
         Cluster("a", "b", "c", settings={"timing.restart_grace": "0s"}) as cluster,

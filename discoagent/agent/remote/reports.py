@@ -100,8 +100,10 @@ def findings(
     federation: Federation, gateways: Collection[str], failover: Collection[str], now: float
 ) -> list[Finding]:
     """Return the findings about these gateways of the mesh, and about the other datacenters."""
-    own = list(_of_gateways(federation.datacenter, gateways, answering(federation, now)))
     listed = _listed(federation, now)
+    if not gateways and not listed:  # the last gateway was retired
+        return []
+    own = list(_of_gateways(federation.datacenter, gateways, answering(federation, now)))
     others = [_of_remote(it, _state(it, federation, now)) for it in listed]
     if listed and (unknown := sorted(set(failover) - {it.name for it in listed})):
         text = f"remote.failover has {', '.join(unknown)}, which no gateway reads"

@@ -12,6 +12,7 @@ from discoagent.api import rules
 from discoagent.client import prometheus
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import Query
+from discoagent.doors.http.metrics import DatacenterSource
 from discoagent.errors import AgentUnavailable
 
 
@@ -20,6 +21,7 @@ class ClusterMetrics:
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
+        self._datacenters = DatacenterSource(follower)
 
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the route."""
@@ -33,7 +35,7 @@ class ClusterMetrics:
             raise AgentUnavailable("the agent does not answer; run `discoctl doctor` on its host")
         if not follower.status["ready"]:
             raise AgentUnavailable("the agent is not ready; it may not know all services yet")
-        datacenters = await follower.disco.datacenters() if follower.status.get("gateways") else []
+        datacenters = await self._datacenters.fetch()
         families = [*prometheus.of_cluster(follower.services(), follower.members, expected)]
         if datacenters:
             families += prometheus.of_datacenters(datacenters)

@@ -5,7 +5,7 @@ While the agent is away its own metrics are left out, because they would not cha
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate
 
@@ -21,11 +21,30 @@ BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0)
 DOOR = {"door": "http"}
 
 
+class DatacenterSource:
+    """Asks the agent for its datacenters, but only once in a cluster that has no others."""
+
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._had_none = False
+
+    async def fetch(self) -> Sequence[Datacenter]:
+        """Return the datacenters that the metrics show. Raises DiscoError."""
+        status = self._follower.status
+        still_none = self._had_none and not status.get("gateways")
+        if still_none or not prometheus.may_have_datacenters(status):
+            return ()
+        found = prometheus.shown_datacenters(status, await self._follower.disco.datacenters())
+        self._had_none = not found
+        return found
+
+
 class Metrics:
     """Counts the answers of the door, and exports the metrics of the agent and the door."""
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
+        self._datacenters = DatacenterSource(follower)
         self._codes: Counter[int] = Counter()
         self._buckets = [0] * (len(BOUNDS) + 1)
         self._seconds = 0.0
@@ -45,16 +64,13 @@ class Metrics:
         """Return the metrics."""
         follower = self._follower
         families: list[Family] = []
-        if not follower.stale_ms:
-            families += prometheus.families(follower.status, await self._datacenters())
+        if follower.synced and not follower.stale_ms:  # the status may follow the instances
+            datacenters: Sequence[Datacenter] = ()
+            with suppress(DiscoError):  # the other metrics are still worth an answer
+                datacenters = await self._datacenters.fetch()
+            families += prometheus.families(follower.status, datacenters)
         text = prometheus.exposition([*families, *self._families()]) + self._histogram()
         return web.Response(body=text.encode(), headers={"Content-Type": prometheus.TEXT_TYPE})
-
-    async def _datacenters(self) -> list[Datacenter]:
-        if self._follower.status.get("gateways"):
-            with suppress(DiscoError):  # the other metrics are still worth an answer
-                return await self._follower.disco.datacenters()
-        return []
 
     def _families(self) -> Iterator[Family]:
         codes: list[Sample] = [
