@@ -89,8 +89,8 @@ def _group_of_socket(config: Config) -> str:
 
 def _check(field: str, path: str, found: os.stat_result) -> None:
     """Refuse a file whose secret other users may know, or may have planted."""
-    mode = stat.S_IMODE(found.st_mode)
-    if found.st_uid not in (0, os.geteuid()):
+    mode, trusted = stat.S_IMODE(found.st_mode), (0, os.geteuid())
+    if found.st_uid not in trusted:
         problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user"
     elif mode & 0o007 or (mode & 0o040 and found.st_gid != os.getegid()):
         problem = f"may be read by other users (mode {mode:04o})"
@@ -98,5 +98,24 @@ def _check(field: str, path: str, found: os.stat_result) -> None:
         problem = f"may be written by its group (mode {mode:04o})"
     else:
         return
+    is_mask_at_fault = found.st_uid in trusted and not mode & 0o007
+    if is_mask_at_fault and (grants := _grants(path, found)) is not None:
+        # As in a credential of systemd: the group's bits are the mask of an ACL, and no rights.
+        others = (it for it in grants if it.kind != "uid" or it.number not in trusted)
+        other = next((it for it in others if it.rights & (os.R_OK | os.W_OK)), None)
+        if other is None:
+            return
+        verb = "read" if other.rights & os.R_OK else "written"
+        problem = f"may be {verb} by {other.kind} {other.number}, as its ACL says"
     remedy = file_rights.secret_remedy(path)
     raise Refused(f"{field}: {path} {problem}: {remedy}", kind="key", field=field)
+
+
+def _grants(path: str, found: os.stat_result) -> list[file_rights.Grant] | None:
+    """Return the ACL of the file that is being read; None if the path now leads to another one."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        is_same = os.path.samestat(os.fstat(descriptor), found)
+        return file_rights.grants(descriptor, found) if is_same else None
+    finally:
+        os.close(descriptor)

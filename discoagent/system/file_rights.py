@@ -12,10 +12,12 @@ import pwd
 import re
 import shlex
 import stat
+import struct
 from collections.abc import Collection
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Literal, NamedTuple
 
 from discoagent.system.safe_paths import ExposedError
 from discoagent.system.text_files import TextFileError
@@ -25,6 +27,41 @@ TMPFILES = Path("/etc/tmpfiles.d/discoagent.conf")
 PACKAGED_TMPFILES = Path("/usr/lib/tmpfiles.d", TMPFILES.name)
 KEY_NAMES = ("cluster.key", "wan*.key")  # in CONFIG_DIRECTORY; `systemd-tmpfiles` sets their rights
 _KEY_RIGHTS = re.compile(r"(?m)^(z /etc/discoagent/\S+[.]key) (\d+) (\S+)")
+_ACL_ENTRY = struct.Struct("<HHI")  # tag, rights and id, after a version; <linux/posix_acl_xattr.h>
+_ACL_VERSION = struct.pack("<I", 2)
+_USER, _OWN_GROUP, _GROUP, _MASK = 0x02, 0x04, 0x08, 0x10
+
+
+class Grant(NamedTuple):
+    """The rights that an ACL gives to a user or a group, as `os.R_OK`, `W_OK` and `X_OK`."""
+
+    kind: Literal["uid", "gid"]
+    number: int
+    rights: int
+
+
+def grants(file: int | Path, found: os.stat_result) -> list[Grant] | None:
+    """Return what the ACL of a file or descriptor gives to groups and to users but the owner.
+
+    None if there is no ACL. With one, the group's bits of the mode are only a mask for these.
+    """
+    try:
+        raw = os.getxattr(file, "system.posix_acl_access")
+    except OSError:
+        return None
+    if not raw.startswith(_ACL_VERSION):
+        return None
+    entries = list(_ACL_ENTRY.iter_unpack(raw.removeprefix(_ACL_VERSION)))
+    mask = next((rights for tag, rights, _ in entries if tag == _MASK), 0o7)
+    return [
+        Grant(
+            "uid" if tag == _USER else "gid",
+            found.st_gid if tag == _OWN_GROUP else who,
+            rights & mask,
+        )
+        for tag, rights, who in entries
+        if tag in (_USER, _OWN_GROUP, _GROUP)
+    ]
 
 
 def tmpfiles_for(text: str, user: str | None) -> str:
@@ -62,7 +99,10 @@ def exposure(path: str | Path, groups: Collection[str] = (AGENT,)) -> str | None
     for group in groups:
         with suppress(KeyError):
             gid = grp.getgrnam(group).gr_gid
-            if _permits(file, gid, os.R_OK) and all(_permits(it, gid, os.X_OK) for it in above):
+            way = zip(real.parents, above, strict=True)
+            if _permits(real, file, gid, os.R_OK) and all(
+                _permits(*it, gid, os.X_OK) for it in way
+            ):
                 return f"the group {group}"
     return None
 
@@ -140,7 +180,9 @@ def _is_key_of_host(path: Path) -> bool:
     return named and path.parent == CONFIG_DIRECTORY and not os.path.islink(path)
 
 
-def _permits(found: os.stat_result, gid: int, access: int) -> bool:
+def _permits(path: Path, found: os.stat_result, gid: int, access: int) -> bool:
+    if of_group := [it for it in grants(path, found) or () if it[:2] == ("gid", gid)]:
+        return any(it.rights & access for it in of_group)
     return bool(found.st_mode >> (3 if found.st_gid == gid else 0) & access)
 
 
