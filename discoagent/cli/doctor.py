@@ -23,7 +23,7 @@ from discoagent.api.socket_path import (
 )
 from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, subcommand
-from discoagent.cli.views import Column, TableView
+from discoagent.cli.views import Column, TableView, plain
 from discoagent.client import Diagnosis, Disco
 from discoagent.client.versions import versions
 from discoagent.errors import AgentUnavailable, DiscoError, Refused, TimeoutExpired
@@ -40,11 +40,11 @@ OPEN_TO_GROUP = (
 DIAGNOSES: TableView[Diagnosis] = TableView(
     columns=(
         Column("STATE", lambda it: it.state),
-        Column("SUBJECT", lambda it: it.subject),
-        Column("FINDING", lambda it: f"{it.text}; {it.advice}" if it.advice else it.text),
+        Column("SUBJECT", lambda it: plain(it.subject)),
+        Column("FINDING", lambda it: plain(f"{it.text}; {it.advice}" if it.advice else it.text)),
     ),
     to_json=lambda it: it._asdict(),
-    name=lambda it: it.subject,
+    name=lambda it: plain(it.subject),
     none="nothing was checked",
     prose=True,
 )

@@ -5,7 +5,6 @@ of a stream are flushed one by one. Writing to a closed pipe raises BrokenPipeEr
 ends silently.
 """
 
-import json
 import os
 import select
 import signal
@@ -330,7 +329,7 @@ def terminal_cells(out: TextIO) -> int:
 
 def dump(value: object, indent: int | None = None) -> str:
     """Return JSON text, on one line unless `indent` is given."""
-    return json.dumps(value, ensure_ascii=False, indent=indent)
+    return views.plain_json(value, indent)
 
 
 def wants_colour(out: TextIO) -> bool:

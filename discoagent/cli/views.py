@@ -125,15 +125,15 @@ def plain(text: str) -> str:
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
-def plain_json(value: object) -> str:
-    """Return JSON on one line, with JSON's own escapes for all unprintable characters.
+def plain_json(value: object, indent: int | None = None) -> str:
+    """Return JSON with its own escapes for all unprintable characters; one line without `indent`.
 
     JSON itself permits C1 controls, bidi controls and Unicode's line separators in strings.
     """
-    text = json.dumps(value, ensure_ascii=False)
-    if text.isprintable():
+    text = json.dumps(value, ensure_ascii=False, indent=indent)
+    if text.replace("\n", "").isprintable():  # in strings, line feeds are escaped already
         return text
-    return "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in text)
+    return "".join(c if c.isprintable() or c == "\n" else json.dumps(c)[1:-1] for c in text)
 
 
 def endpoint(host: str, port: int | None) -> str:
@@ -173,7 +173,7 @@ def pairs(values: Mapping[str, Any]) -> str:
 def meta_text(meta: Mapping[str, Any]) -> str:
     """Return a meta as JSON on one line, without its ref."""
     rest = {name: value for name, value in meta.items() if name != "ref"}
-    return plain(json.dumps(rest, ensure_ascii=False))
+    return plain_json(rest)
 
 
 def words(values: "tuple[str, ...] | list[str]") -> str:

@@ -10,8 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.cli import output, views
+from discoagent.cli.doctor import DIAGNOSES
 from discoagent.cli.output import Printer, fit
 from discoagent.cli.views import INSTANCES, JOINS, MEMBERS, SERVICES, Column, When
+from discoagent.client import Diagnosis
+from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, Instance, Json, Lifetime, Member, Owner, ServiceEvent
 
 WHEN = When(1_767_225_612)  # 2026-01-01T00:00:12Z
@@ -395,3 +398,32 @@ def test_nothing_from_elsewhere_reaches_the_terminal_raw() -> None:
 def test_lengths_of_time(ms: float, text: str) -> None:
     """A length of time has its two largest units."""
     assert views.span(ms) == text
+
+
+CONTROLS = "\x1b\x7f\x9b\u202e\u2028\U000e0001"
+
+
+@pytest.mark.parametrize("chosen", ["json", "jsonl"])
+def test_all_json_escapes_controls(chosen, capsys):
+    text = f"Ł{CONTROLS}\n"
+    item, printer = replace(WEB, meta={"note": text}), Printer(chosen)
+
+    printer.many([item], INSTANCES)
+    printer.instance(item)
+    printer.value({"note": text}, ())
+    output.print_error(DiscoError(text), chosen=chosen, quiet=False)
+
+    written = "".join(capsys.readouterr())
+    assert not set(CONTROLS) & set(written)
+    assert written.count("Ł") == 4
+    assert json.loads(output.dump([text], indent=2)) == [text]
+    assert output.dump(["Ł\x9b"], indent=2) == '[\n  "Ł\\u009b"\n]'
+
+
+@pytest.mark.parametrize("chosen", ["table", "name"])
+def test_findings_have_no_controls(chosen, capsys):
+    Printer(chosen).many([Diagnosis(f"a{CONTROLS}", "warning", CONTROLS, CONTROLS)], DIAGNOSES)
+
+    written = capsys.readouterr().out
+    assert "\\x1b" in written
+    assert not set(CONTROLS) & set(written)
