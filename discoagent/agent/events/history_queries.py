@@ -8,6 +8,7 @@ import asyncio
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from discoagent.agent.events.event_log import EventLog
@@ -116,12 +117,18 @@ class HistoryQueries:
                 pages, missing = await self._read(read)
                 last = {**replies.quality(), "missing_ms": missing}
                 told = asyncio.Event()
-                weakref.finalize(pages, told.set).atexit = False
+                pages = _of_this_thread(pages)
+                weakref.finalize(pages, self._set_soon, told).atexit = False
                 replies.pages(caller, pages, last)
                 del pages
                 await told.wait()  # before the next answer needs memory
         except Exception as error:  # noqa: BLE001 - the exception is the answer
             replies.fail(caller, error)
+
+    def _set_soon(self, event: asyncio.Event) -> None:
+        """Set an event from any thread: the garbage collector runs in each of them."""
+        with suppress(RuntimeError):  # the event loop is closed
+            self._loop.call_soon_threadsafe(event.set)
 
     async def _read(self, read: Callable[[LogReader], Answer]) -> Answer:
         incarnations, shown = self._log_store.incarnations(), self._replica.everything()
@@ -137,6 +144,15 @@ class HistoryQueries:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+
+def _of_this_thread(pages: Iterator[list[Row]]) -> Iterator[list[Row]]:
+    """Return the pages in an object that is freed as soon as this thread drops it.
+
+    The reading thread may hold its result for longer. Without the GIL it also frees the objects
+    that it has made, but only when it has work again.
+    """
+    yield from pages
 
 
 def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:

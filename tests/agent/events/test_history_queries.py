@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -55,6 +56,20 @@ class Answers:
     answer = answer_change = fail
 
 
+def asking(world: World, answers: Answers) -> Callable[[Caller, Any], None]:
+    """Return the handler of `history`."""
+    history = HistoryQueries(
+        loop=asyncio.get_running_loop(),
+        replica=world.replica,
+        event_log=world.event_log,
+        log_store=world.log_store,
+        store=world.store,
+        wall_ms=world.tick_ms,
+        days=1,
+    )
+    return history.handlers(answers)[HistoryCall]
+
+
 def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few are answered at a time, one of each user, for each may take much memory."""
     reading: list[threading.Event] = []
@@ -67,16 +82,7 @@ def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatc
 
         monkeypatch.setattr(world.store, "stored_logs", stored_logs)
         answers = Answers()
-        history = HistoryQueries(
-            loop=asyncio.get_running_loop(),
-            replica=world.replica,
-            event_log=world.event_log,
-            log_store=world.log_store,
-            store=world.store,
-            wall_ms=world.tick_ms,
-            days=1,
-        )
-        ask = history.handlers(answers)[HistoryCall]
+        ask = asking(world, answers)
         for number, uid in enumerate([1, 1, 1, 1, 2, 3]):
             ask(Caller(b"", number, ClientCredentials(uid, uid, 0)), HistoryCall())
         while len(reading) < QUESTIONS_AT_ONCE:
@@ -90,5 +96,33 @@ def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatc
                 await turn()
         assert sorted(answers.uids[:4]) == [1, 1, 2, 3]
         assert answers.uids[4:] == [1, 1]
+
+    in_world(story)
+
+
+class SlowToForget(ThreadPoolExecutor):
+    """Keeps its results, as a thread does that is not scheduled again after it has delivered."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.kept: list[Any] = []
+
+    def submit(self, *arguments: Any) -> Any:
+        self.kept.append(super().submit(*arguments))
+        return self.kept[-1]
+
+
+def test_the_next_question_does_not_wait_for_the_thread_of_the_last() -> None:
+    """Without the GIL, an idle thread may not free its objects for good."""
+
+    async def story(world: World) -> None:
+        asyncio.get_running_loop().set_default_executor(SlowToForget())
+        answers = Answers()
+        ask = asking(world, answers)
+        for number in range(2):
+            ask(Caller(b"", number, ClientCredentials(1, 1, 0)), HistoryCall())
+        async with asyncio.timeout(DEADLINE):
+            while len(answers.uids) < 2:
+                await turn()
 
     in_world(story)
