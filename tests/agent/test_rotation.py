@@ -190,7 +190,7 @@ def refusals(cluster: KeyedCluster) -> list[str]:
     wait_until(lambda: cluster["a"].status()["uptime_ms"] > until)
     lines = [line for agent in agents for line in agent.lines if " warning: " in line]
     problems = [it[2] for agent in agents for it in agent.findings() if it[1] == "problem"]
-    return [it for it in (*lines, *problems) if "refused" in it or "accepts none" in it]
+    return [it for it in (*lines, *problems) if "was refused" in it or "accepts none" in it]
 
 
 @pytest.mark.parametrize("cluster", ["abc"], indirect=True)
@@ -321,3 +321,15 @@ def test_keys_that_were_chosen_while_the_clock_was_ahead(tmp_path: Path) -> None
     keyring.merge(keyring.ring.using(OLD.fingerprint, now[0]))
     assert keyring.fingerprints == (OLD.fingerprint, NEW.fingerprint)
     assert keyring.ring.number <= 2 * AHEAD_MS_MAX
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("cluster", ["ab"], indirect=True)
+def test_a_stranger_is_reported_during_a_rotation(cluster: KeyedCluster) -> None:
+    """Even at the address of a peer."""
+    with cluster["a"].raw() as asker:
+        change(asker, "install", NEW.word)
+        change(asker, "use", NEW.fingerprint)
+
+    with start_agent(cluster.directory, "x", join=[cluster["a"].bind]):
+        assert "block it" in cluster["a"].logged("was refused: it connects without a cluster key")

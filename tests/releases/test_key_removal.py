@@ -1,0 +1,30 @@
+"""Today's agent removes a key that only the agents of a release still have."""
+
+import pytest
+
+from discoagent.model.cluster_key import ClusterKey
+from tests.agent.harness import wait_until
+from tests.releases.known import RELEASES
+from tests.releases.running import TODAY, Site
+
+pytestmark = pytest.mark.releases
+
+
+@pytest.mark.parametrize("release", [it for it in RELEASES if it.keys], ids=str)
+def test_a_key_that_only_a_release_still_has(code_of, release):
+    new = ClusterKey(b"n" * 32)
+    with Site(keyed=True) as site:
+        a, b = site.cluster(TODAY, code_of(release))
+        old = a.ask("status")["key"]
+        a.ask("change-keys", action="install", key=new.word)
+        wait_until(lambda: not a.ask("change-keys", action="use", key=new.fingerprint)["lagging"])
+
+        (site.directory / "cluster.key").write_text(new.to_text())
+        a.ask("reload")
+
+        wait_until(lambda: not a.ask("change-keys", action="remove", key=old)["lagging"])
+
+        def installed():
+            return [it["installed"] for it in b.ask("keys")["nodes"]]
+
+        wait_until(lambda: installed() == [[new.fingerprint]] * 2)
