@@ -248,8 +248,9 @@ class AsyncOperatorMethods:
         from discoagent.client import prometheus
 
         status = await self._pool.ask(calls.status())
-        datacenters = await self._pool.ask(calls.datacenters()) if status["gateways"] else []
-        return prometheus.text(status, datacenters)
+        asks = prometheus.may_have_datacenters(status)
+        found = await self._pool.ask(calls.datacenters()) if asks else []
+        return prometheus.text(status, prometheus.shown_datacenters(status, found))
 
     async def examine(self) -> list[Diagnosis]:
         """Let the agent check its setup, which takes some seconds: it connects to its peers.

@@ -247,8 +247,9 @@ class OperatorMethods:
         from discoagent.client import prometheus
 
         status = self._pool.ask(calls.status())
-        datacenters = self._pool.ask(calls.datacenters()) if status["gateways"] else []
-        return prometheus.text(status, datacenters)
+        asks = prometheus.may_have_datacenters(status)
+        found = self._pool.ask(calls.datacenters()) if asks else []
+        return prometheus.text(status, prometheus.shown_datacenters(status, found))
 
     def examine(self) -> list[Diagnosis]:
         """Let the agent check its setup, which takes some seconds: it connects to its peers.
