@@ -5,6 +5,7 @@ The project's `systemd/` directory holds the files; the suffix decides where eac
     NAME.service           /etc/systemd/system/
     NAME.sysusers          /etc/sysusers.d/NAME.conf
     NAME.tmpfiles          /etc/tmpfiles.d/NAME.conf
+    NAME.preset            /etc/systemd/system-preset/80-NAME.preset
     NN-NAME.conf           /etc/systemd/system/UNIT.d/, only with --drop-in
 
 The unit of a door is installed only with --door. `packaged.py` has the plan for the Debian package.
@@ -28,12 +29,14 @@ PLACES = {
     ".service": "etc/systemd/system/{name}",
     ".sysusers": "etc/sysusers.d/{stem}.conf",
     ".tmpfiles": "etc/tmpfiles.d/{stem}.conf",
+    ".preset": "etc/systemd/system-preset/80-{name}",
     ".conf": "etc/systemd/system/{unit}.service.d/{name}",
     **{f".{it}": f"usr/local/share/man/man{it}/{{name}}" for it in (1, 5, 8)},
 }
 DROP_IN = ".conf"
 UNITS_OF_DROP_INS = {"10-port-53.conf": "discoagent-dns"}  # the other ones are for the agent's unit
 DOOR = re.compile(r"discoagent-([a-z]+)[.]service")
+PRESETS_IGNORE_SINCE = 254  # the version of systemd
 
 
 def shipped() -> list[Path]:
@@ -77,10 +80,19 @@ def installation(root: Path, chosen: Collection[str]) -> Iterator[InstallStep]:
         if path.suffix == ".tmpfiles":
             keeps_unit = leads_away(root / OWN_UNITS / f"{AGENT}.service", root)
             text = file_rights.tmpfiles_for(text, user_of_agent(root, keeps_unit=keeps_unit))
+        elif path.suffix == ".preset" and _systemd_version(root) < PRESETS_IGNORE_SINCE:
+            text = text.replace("\nignore ", "\ndisable ")
         written.append(place)
         yield writing(place, text)
     if is_this_host(root):
         yield from map(running, _announcements(written))
+
+
+def _systemd_version(root: Path) -> int:
+    """Return the version in the name of systemd's library, which an image has too; else 0."""
+    places = ("usr/lib*/systemd", "usr/lib/*-linux-*/systemd")
+    names = (it.name for place in places for it in root.glob(f"{place}/libsystemd-shared-[0-9]*"))
+    return max((int(re.findall(r"[0-9]+", name)[0]) for name in names), default=0)
 
 
 def user_of_agent(root: Path, *, keeps_unit: bool) -> str | None:

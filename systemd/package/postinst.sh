@@ -23,7 +23,18 @@ restart() {
     say "not all of these are ready yet; see: systemctl status" $others
 }
 
-compile # also after an aborted upgrade or removal, because prerm has deleted the byte code
+# The action depends on the version of systemd, whose upgrade triggers this script again.
+write_preset() {
+  version=$(systemctl --version 2>/dev/null | sed -n '1s/^systemd \([0-9]*\).*/\1/p')
+  [ "${version:-0}" -ge 254 ] && action=ignore || action=disable
+  mkdir -p "${PRESET%/*}"
+  sed "s/^ignore /$action /" $LIBRARIES/discoagent/units/discoagent.preset >$PRESET
+}
+
+# Also after an aborted upgrade or removal, because prerm has deleted the preset and the byte code.
+write_preset
+[ "$1" != triggered ] || exit 0
+compile
 [ "$1" = configure ] || exit 0
 
 systemd-sysusers discoagent.conf

@@ -6,8 +6,15 @@ delete_with_directory() {
   rmdir "${1%/*}" 2>/dev/null || true
 }
 
+# Delete a directory. A mount point is emptied and stays, and no failure ends the purge.
+delete_tree() {
+  rm -rf "$1" 2>/dev/null || [ -z "$(find "$1" ! -type d)" ] || say "not all files in $1 could be deleted"
+}
+
 purge() {
-  rm -rf /etc/discoagent /var/lib/discoagent /var/lib/private/discoagent # the last with DynamicUser=
+  delete_tree /etc/discoagent
+  delete_tree /var/lib/discoagent
+  delete_tree /var/lib/private/discoagent # with DynamicUser=
   for unit in $AGENT $COMPANIONS 'discoagent-register@*.service'; do
     # Links at the top are masks, which stay.
     find $UNITS -mindepth 2 -maxdepth 2 -type l -name "$unit" 2>/dev/null | while read -r link; do

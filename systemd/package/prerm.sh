@@ -20,4 +20,6 @@ if [ "$1" = remove ] && is_booted && ! has_other_installation; then
   fi
   deb-systemd-invoke stop $AGENT || true
 fi
+rm -f $PRESET
+rmdir "${PRESET%/*}" 2>/dev/null || true
 delete_byte_code

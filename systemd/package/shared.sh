@@ -3,6 +3,7 @@ set -ef
 umask 022
 
 LIBRARIES=/usr/lib/discoagent/site-packages
+PRESET=/usr/lib/systemd/system-preset/80-discoagent.preset
 AGENT=discoagent.service
 # The other units that keep running. They are named, because users may have units with our prefix.
 COMPANIONS='discoagent-http.service discoagent-dns.service discoagent-containers.service discoagent-render@*.service'

@@ -75,6 +75,26 @@ def test_all_files_are_installed(ask: Ask, tmp_path: Path, monkeypatch: pytest.M
     assert tree(tmp_path)[str(DROP_INS / OWNERS)] == (UNITS / OWNERS).read_text()
 
 
+@pytest.mark.parametrize(
+    ("library", "action"),
+    [
+        ("usr/lib/x86_64-linux-gnu/systemd/libsystemd-shared-252.so", "disable"),
+        ("usr/lib/x86_64-linux-gnu/systemd/libsystemd-shared-255.so", "ignore"),
+        ("usr/lib64/systemd/libsystemd-shared-257.7-1.fc42.so", "ignore"),
+    ],
+)
+def test_the_preset_names_each_unit_with_an_action_that_systemd_knows(
+    ask, tmp_path, library, action
+):
+    (tmp_path / library).parent.mkdir(parents=True)
+    (tmp_path / library).touch()
+    ask("install-units", "--root", tmp_path)
+
+    lines = (tmp_path / "etc/systemd/system-preset/80-discoagent.preset").read_text().splitlines()
+    rules = {line for line in lines if not line.startswith("#")}
+    assert rules == {f"{action} {unit.name}" for unit in UNITS.glob("*.service")}
+
+
 def test_a_door_is_installed_if_it_is_named(
     ask: Ask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

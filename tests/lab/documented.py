@@ -36,11 +36,16 @@ class Documented(Installed):
         return done.stdout + done.stderr
 
 
-def block(page, heading, number=0):
-    """Return an `sh` block below a heading of a document."""
-    below = page.read_text(encoding="utf-8").partition(f"\n## {heading}\n")[2]
+def blocks(page, heading):
+    """Return the `sh` blocks below a heading of a document, up to its next main heading."""
+    below = page.read_text(encoding="utf-8").partition(f"## {heading}\n")[2]
     section = below.partition("\n## ")[0]
-    return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)[number]
+    return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+
+
+def block(page, heading, number=0):
+    """Return one of these blocks."""
+    return blocks(page, heading)[number]
 
 
 @contextlib.contextmanager

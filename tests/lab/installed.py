@@ -17,7 +17,7 @@ from typing import Any
 
 import msgpack
 
-from discoagent.cli.installation import DROP_IN, place_of
+from discoagent.cli.installation import place_of
 from discoagent.system.unit_files import HIDDEN
 from tests.house.project import ROOT
 from tests.lab.booted import Booted
@@ -86,7 +86,7 @@ def files(*drop_ins: str, config: str = "") -> dict[str, str]:
     found = {f"{BIN}/{name}": program(it) for name, it in PROGRAMS.items()}
     found["/usr/local/bin/discoctl"] = found[f"{BIN}/discoctl"]  # where the manual links it
     for path in UNITS.iterdir():
-        if path.is_file() and (path.suffix != DROP_IN or path.name in drop_ins):
+        if path.suffix in (".service", ".sysusers", ".tmpfiles") or path.name in drop_ins:
             found[str(place_of(Path("/"), path))] = path.read_text(encoding="utf-8")
     return found | {"/etc/discoagent/agent.toml": config}
 

@@ -5,7 +5,6 @@ The package is built once, and installed only in the overlay of a booted host.
 
 import contextlib
 import json
-import re
 import shutil
 import subprocess
 from importlib import metadata
@@ -18,34 +17,34 @@ from discoagent import __version__
 from systemd.package.wheels import PYTHONS
 from tests.agent.restarting import Witness, told
 from tests.house.project import ROOT
-from tests.lab import booted, netlab
-from tests.lab.documented import CLONES, Documented, bare_host, block
+from tests.lab import netlab
+from tests.lab.documented import CLONES, bare_host, block
 from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed
+from tests.lab.packages import (
+    AS_A_SERVER,
+    INSTALL,
+    NEWER,
+    SET_UP,
+    SITE,
+    UPGRADE,
+    built,
+    packaged_host,
+)
 from tests.lab.waiting import until
-from tests.manual.documents import MANUAL, README, WRITTEN
-from tests.package.building import BUILD, build, copy_of_project, unpack
+from tests.manual.documents import MANUAL, WRITTEN
+from tests.package.building import BUILD, environment_with_index
 from tests.releases.known import RELEASES, checkout
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 (FORMER,) = (it for it in RELEASES if it.version == "0.4.0")
 OPERATING, COMPATIBILITY = MANUAL / "operating.md", MANUAL / "compatibility.md"
-INSTALL, SET_UP = block(README, "On your hosts", 1).split("\n", 1)
-UPGRADE = block(COMPATIBILITY, "Upgrade")
 MOVE = block(COMPATIBILITY, "Move from pip to the package")
 ETC, STATE, UNITS = "/etc/discoagent", "/var/lib/discoagent", "/etc/systemd/system"
-KEY, SITE = f"{ETC}/cluster.key", "usr/lib/discoagent/site-packages"
+KEY = f"{ETC}/cluster.key"
+NEEDRESTART = "/etc/needrestart"
 BOTH = ("discoagent", "discoagent-http")
-# Python would take the former byte code for a file of the same size and time.
-NEWER = re.sub(r"\d", "9", __version__)
-# An image for containers forbids restarts. The hooks, index and resolver of the machine are no use.
-AS_A_SERVER = f"""
-rm -rf /usr/sbin/policy-rc.d /etc/apt/apt.conf.d/* /etc/apt/sources.list*
-rm -f /etc/dpkg/dpkg.cfg.d/* /etc/resolv.conf /var/lib/man-db/auto-update
-echo 'APT::Get::Assume-Yes "true";' > /etc/apt/apt.conf.d/yes
-ip route add default via {netlab.NetLab.ipv4(2)}
-"""
 # The examples of both kinds. `db` has the port of the DNS door, which this host does not use.
 DB = "[Service]\nExecStart=python3 -m http.server --bind 127.0.0.1 8600\n"
 SERVICES = {
@@ -56,29 +55,7 @@ SERVICES = {
 
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory):
-    """Return a directory with the package in `first`, its files in `files`, and one in `newer`."""
-    if lacking := netlab.missing() + booted.missing():
-        pytest.skip(f"missing: {', '.join(lacking)}")
-    directory = tmp_path_factory.mktemp("t")
-    package = build(copy_of_project(directory))
-    package = package.parent.rename(directory / "first") / package.name
-    files = unpack(package, directory / "files")
-    for name in ("DEBIAN/control", f"{SITE}/discoagent/__init__.py"):
-        subprocess.run(["sed", "-i", f"s/{__version__}/{NEWER}/", files / name], check=True)
-        subprocess.run(["touch", "-r", files / "DEBIAN/postinst", files / name], check=True)
-    (directory / "newer").mkdir()
-    pack = ["dpkg-deb", "--root-owner-group", "-Znone", "--build", files, directory / "newer"]
-    subprocess.run(pack, check=True, capture_output=True)
-    directory.chmod(0o755)
-    return directory
-
-
-@contextlib.contextmanager
-def packaged_host(packages, lab):
-    """Boot the first host of a lab without discoagent; CLONES has the packages."""
-    with Documented({}, binds=[f"{packages}:{CLONES}"], within=lab.command(1, [])) as host:
-        host.do(AS_A_SERVER)
-        yield host
+    return built(tmp_path_factory)
 
 
 class Peer:
@@ -100,7 +77,7 @@ class Peer:
 def peer_of(host, lab):
     """Start services and the HTTP door on a host, and a second host that watches them."""
     for name, text in SERVICES.items():
-        host.write(f"{UNITS}/{name}", text)
+        host.write(f"{UNITS}/{name}", text.replace(" --wait-for-agent", ""))  # 0.4.0 lacks it
     host.do("discoctl install-units --door http; systemctl enable --now discoagent-http")
     host.do("systemctl start web db; discoctl register kept --static")
     config = f'bind = "{lab.ipv4(2)}:7800"\njoin = ["{lab.ipv4(1)}:7800"]\nkey_file = "{KEY}"\n'
@@ -143,7 +120,7 @@ def test_what_the_package_has(packages):
 
     assert [name for name in expected if not (files / name).stat().st_size] == []
     assert (files / rules).read_bytes() == (ROOT / "examples/prometheus/alerts.yml").read_bytes()
-    assert [name for name in ("etc", f"{SITE}/pip") if (files / name).exists()] == []
+    assert [name for name in ("etc/discoagent", f"{SITE}/pip") if (files / name).exists()] == []
 
 
 @pytest.mark.parametrize("python", PYTHONS)
@@ -162,6 +139,7 @@ def test_each_library_has_what_it_requires(packages, python):
 def test_from_installation_to_purge(packages):
     """One story, because each installation takes seconds."""
     with netlab.NetLab(2) as lab, packaged_host(packages, lab) as host:
+        host.do(f"mkdir {STATE} /srv/state; mount --bind /srv/state {STATE}")
         installing_starts_nothing(host)
         set_up = host.do(SET_UP)
         assert "then on each further host" in set_up
@@ -169,11 +147,12 @@ def test_from_installation_to_purge(packages):
         other_python_code_is_ignored(host)
         with peer_of(host, lab) as peer:
             assert host.do("discoctl list -o name | cut -d / -f 1") == "db\nkept\nweb\n"
+            add_needrestart(host, packages)
             an_upgrade_restarts_what_runs(host)
             peer.saw_nothing()
-            an_invalid_configuration_stops_the_restart(host)
             the_policy_stops_the_restart(host)
             peer.saw_nothing()
+            an_invalid_configuration_stops_the_restart(host, peer)
             removing_leaves_and_keeps_the_files(host, peer)
         purging_deletes_them(host)
 
@@ -192,24 +171,46 @@ def other_python_code_is_ignored(host):
     host.do("PYTHONPATH=/run/other discoctl dev 1 -- discoctl ping", "/run/other")
 
 
+def add_needrestart(host, packages):
+    """Let it restart services after each run of apt without asking, as on Ubuntu's servers."""
+    (packages / "needrestart/partial").mkdir(parents=True, exist_ok=True)
+    fetch = ["apt-get", "install", "-qq", "--download-only", "--reinstall", "needrestart"]
+    fetch += ["--no-install-recommends", "-o", f"Dir::Cache::archives={packages}/needrestart"]
+    subprocess.run(fetch, check=True, env=environment_with_index())
+    host.do("dpkg --install --force-confmiss *.deb", f"{CLONES}/needrestart")
+    host.write(f"{NEEDRESTART}/conf.d/automatic.conf", "$nrconf{restart} = 'a';\n")
+
+
 def an_upgrade_restarts_what_runs(host):
-    before = pids(host)
+    """It keeps the rights that an administrator has given to a directory."""
+    before, application = pids(host), host.property("MainPID", "web")
+    host.do(f"chgrp discoagent {ETC}/services.d; chmod 750 {ETC}/services.d")
     host.do(UPGRADE, f"{CLONES}/newer")
 
+    assert host.do(f"stat -c '%a %G' {ETC}/services.d {ETC}/units") == "750 discoagent\n755 root\n"
+    assert host.property("MainPID", "web") == application
     assert running_version(host) == NEWER
     assert {"0", *before}.isdisjoint(pids(host))
     assert host.property("ActiveState", "discoagent-dns") == "inactive"
 
 
-def an_invalid_configuration_stops_the_restart(host):
+def an_invalid_configuration_stops_the_restart(host, peer):
     """Installing the same version again takes the path of an upgrade."""
-    before = pids(host)
+    before, application = pids(host), host.property("MainPID", "web")
     host.write(f"{ETC}/agent.d/wrong.toml", 'bnid = "x"\n')
-    said = host.do("dpkg --install discoagent_*.deb", f"{CLONES}/newer")
+    said = host.do("apt-get reinstall ./discoagent_*.deb", f"{CLONES}/newer")
 
     assert "bnid" in said
     assert "nothing was restarted" in said
+    assert (pids(host), host.property("MainPID", "web")) == (before, application)
+    peer.saw_nothing()
+
+    # Without the exemption, needrestart has a reason to restart, as after an upgrade of Python.
+    said = host.do(f"mv {NEEDRESTART}/conf.d/discoagent.conf /run; needrestart -l")
+    assert "discoagent.service was not restarted" in said
     assert pids(host) == before
+    assert host.property("MainPID", "web") != application
+    host.do(f"mv /run/discoagent.conf {NEEDRESTART}/conf.d")
     host.path(f"{ETC}/agent.d/wrong.toml").unlink()
 
 
@@ -243,11 +244,13 @@ def removing_leaves_and_keeps_the_files(host, peer):
 
 
 def purging_deletes_them(host):
+    """The state directory is a mount point, which can only be emptied."""
     host.do("apt-get purge discoagent")
 
-    left = host.do("find /etc /var/lib -maxdepth 5 -path '*discoagent*' -not -path '*/dpkg/*'")
+    places = "/etc /var/lib /usr/lib/systemd"
+    left = host.do(f"find {places} -maxdepth 5 -path '*discoagent*' -not -path '*/dpkg/*'")
     drop_ins = f"{UNITS}/discoagent.service.d"
-    assert left.split() == [drop_ins, f"{drop_ins}/mine.conf"]
+    assert left.split() == [drop_ins, f"{drop_ins}/mine.conf", STATE]
     host.do("id discoagent; id discoagent-door")
 
 

@@ -19,14 +19,17 @@ def copy_of_project(directory):
     return shutil.copytree(ROOT, directory / "clone", ignore=ignored)
 
 
+def environment_with_index():
+    """conftest.py turns the resolver off for `doctor`, but pip and apt must find their index."""
+    return {name: it for name, it in os.environ.items() if name != "RES_OPTIONS"}
+
+
 def try_build(clone, umask=0o022, **variables):
     """Run the command in a copy of the project; return how it ended."""
-    # conftest.py turns the resolver off for `doctor`, but pip must find its index.
-    environ = {name: it for name, it in os.environ.items() if name != "RES_OPTIONS"}
     return subprocess.run(
         ["sh", "-ec", BUILD],
         cwd=clone,
-        env={**environ, "SOURCE_DATE_EPOCH": EPOCH, **variables},
+        env={**environment_with_index(), "SOURCE_DATE_EPOCH": EPOCH, **variables},
         umask=umask,
         capture_output=True,
         text=True,
