@@ -23,7 +23,7 @@ from tests.agent.harness import own_loopback, scratch_directory, start_agent, wa
 from tests.agent.sites import Sites
 from tests.doors.programs import missing
 from tests.doors.tls_door import LOCALHOST, READ_TOKEN, TlsDoor, block
-from tests.examples.test_prometheus import ALERTS, CONFIG, RULES
+from tests.examples.test_prometheus import ALERTS, CONFIG, RULES, shortened
 from tests.processes import DEADLINE, Running
 
 pytestmark = [
@@ -32,17 +32,9 @@ pytestmark = [
 ]
 
 FASTER = 20
-SECONDS = {"s": 1, "m": 60, "h": 3600}
 FIRING_SECONDS_MAX = 70  # a scrape that fails on a busy machine restarts the wait of a rule
 IMPATIENT = {"remote": {"hide_after": "5s"}, "timing": {"restart_grace": "0s"}}
 PORTS = itertools.count(18_500)  # on an address that only this process uses
-
-
-def shortened(text):
-    def shorter(found):
-        return f"{int(found[1]) * SECONDS[found[2]] * 1000 // FASTER}ms"
-
-    return re.sub(r"\b(\d+)([smh])\b", shorter, text)
 
 
 class Door:
@@ -67,7 +59,7 @@ class Prometheus(Running):
     """`jobs` has the doors of each job. The job `NAME-SUFFIX` is a copy of the example's `NAME`."""
 
     def __init__(self, directory, jobs):
-        config, *examples = re.split(r"(?m)^(?=  - job_name: )", shortened(CONFIG))
+        config, *examples = re.split(r"(?m)^(?=  - job_name: )", shortened(CONFIG, FASTER))
         for name, doors in jobs.items():
             kind = name.rpartition("-")[0]
             (example,) = (it for it in examples if f"job_name: {kind} " in it)
@@ -76,7 +68,7 @@ class Prometheus(Running):
         config = re.sub("/etc/prometheus|/usr/share/discoagent", str(directory), config)
         for file, text in {
             "prometheus.yml": config.replace("ca_file:", "server_name: localhost, ca_file:"),
-            "alerts.yml": shortened(RULES),
+            "alerts.yml": shortened(RULES, FASTER),
             "discoagent-ca.pem": block(LOCALHOST, "CERTIFICATE"),
             "discoagent.token": READ_TOKEN,
         }.items():

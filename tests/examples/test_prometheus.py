@@ -18,6 +18,16 @@ FOLDER = ROOT / "examples" / "prometheus"
 RULES, CONFIG = ((FOLDER / it).read_text() for it in ("alerts.yml", "prometheus.yml"))
 ALERTS = re.findall(r"- alert: (\w+)", RULES)
 RUNBOOK = r"runbook_url: file:///usr/share/doc/discoagent/manual/([\w-]+[.]md)#(\S+)"
+SECONDS = {"s": 1, "m": 60, "h": 3600}
+
+
+def shortened(text, faster):
+    """Divide each duration in the rules or the configuration, for tests with a real Prometheus."""
+
+    def shorter(found):
+        return f"{int(found[1]) * SECONDS[found[2]] * 1000 // faster}ms"
+
+    return re.sub(r"\b(\d+)([smh])\b", shorter, text)
 
 
 def promtool(file):

@@ -11,9 +11,11 @@ from tests.lab.waiting import DEADLINE
 HERE = Path(__file__).parent
 # These begin, so that no worker ends alone with one of them.
 LONGEST = (
+    "test_service_routine.py",
     "test_service_package.py",
     "test_service_healthy.py",
     "test_service_verdicts.py",
+    "test_service_boot.py",
     "test_healing.py",
     "test_whole.py",
     "test_service_upgrade.py",

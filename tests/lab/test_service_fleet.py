@@ -1,4 +1,4 @@
-"""Three hosts under three systemds: what restarts, upgrades and shutdowns look like elsewhere."""
+"""Three hosts under three systemds: what restarts and upgrades look like elsewhere."""
 
 import contextlib
 from collections.abc import Iterator
@@ -119,21 +119,3 @@ def test_an_upgrade_is_no_event(tmp_path: Path) -> None:
             return {member.version for disco in hosts.discos for member in disco.members()}
 
         until(lambda: versions() == {NEWER}, "all to know what the others are")
-
-
-@pytest.mark.lab
-def test_a_host_that_is_shut_down_leaves() -> None:
-    """None of its entries stays listed, though a mere stop of its agent leaves them."""
-    with fleet(3) as hosts:
-        hosts.start_services(each=2, wrapped=1)
-        with Witness(str(hosts.hosts[0].path(SOCKET))) as seen:
-            hosts.hosts[2].halt()
-            gone = [f"app-{n}" for n in range(2)]
-            for name in gone:
-                seen.until("removed", name)
-            causes = {event.cause for event in seen.events}
-        nodes = {it.node: it.state for it in hosts.discos[1].members()}
-
-        assert causes <= {"node-left", "exit", "exit:SIGTERM"}
-        assert nodes["h3"] == "left"
-        assert {it.node for it in hosts.discos[1].list(all=True)} == {"h1", "h2"}
