@@ -15,7 +15,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from discoagent import durable
 from discoagent.agent.key_files import exposed_keys, read_keys
@@ -37,6 +37,25 @@ _MAKE_WRITABLE = "make the state directory writable for the agent's user, and fr
 _log = logging.getLogger("discoagent")
 
 
+class _Stored(NamedTuple):
+    """The key ring, the last choice, and the first key of the file at that time.
+
+    `cluster` is the name of their cluster; None in a file of 0.5.0 or earlier.
+    """
+
+    ring: KeyRing = EMPTY_RING
+    chosen: str = ""
+    first_of_file: str = ""
+    cluster: str | None = None
+
+    def is_foreign(self, cluster: str, file: Iterable[ClusterKey]) -> bool:
+        """Return whether the host has moved: its cluster has another name, and other keys."""
+        installed = (ClusterKey(it).fingerprint for it in self.ring.keys)
+        known = {self.first_of_file, *installed, *self.ring.removed}
+        is_related = any(key.fingerprint in known for key in file)
+        return self.cluster not in (None, cluster) and not is_related
+
+
 class Keyring:
     """The keys of this host's agent. `on_change` is called after each change."""
 
@@ -50,22 +69,30 @@ class Keyring:
         self._wall_ms = wall_ms
         self._file: tuple[ClusterKey, ...] = ()
         self._cluster: tuple[ClusterKey, ...] = ()
-        self.ring, self._chosen, self._first_of_file = _read_ring(directory)
+        self._name = config.cluster
+        stored = _read_ring(directory)
+        self.ring = stored.ring
         self.keys = Keys((None,), NodeKey.new())
         self._insecure = True  # peers without a key have access
         self._accepted = False  # by a peer, so all hosts have the key
         self._unstored = Troubles("key", lasts=UNTIL_ENDED)
         self.on_change: Callable[[Keys], None] = lambda _: None
         self._file = self.read_file(config)
+        if stored.is_foreign(self._name, self._file):  # the new cluster would take over these keys
+            stored = _Stored()
+        self.ring, self._chosen, self._first_of_file, self._stored_name = stored
         self.use_file(self._file, insecure=config.insecure)
 
     def load_node_key(self) -> None:
         """Read or make the node key, if there is a cluster key.
 
-        Call it after the store is opened, which sets the key of another node name aside.
+        Call it after the store is opened, which sets the key of another node name aside. Installed
+        keys that were stored under no name of a cluster, or a former one, get the present name.
         """
         if self._file:
             self.keys = self.keys._replace(node=_node_key(self._directory, self._unstored))
+            if self.ring != EMPTY_RING and self._stored_name != self._name:
+                self._write(self.ring, self._chosen)
 
     def read_file(self, config: Config) -> tuple[ClusterKey, ...]:
         """Return the keys of the key file, and change nothing. Raises as the constructor."""
@@ -195,6 +222,7 @@ class Keyring:
             "removed": sorted(ring.removed),
             "chosen": chosen,
             "first_of_file": self._first_of_file,
+            "cluster": self._name,
         }
         path = self._directory / KEY_RING
         new = path.with_suffix(".new")
@@ -213,8 +241,8 @@ class Keyring:
         return True
 
 
-def _read_ring(directory: Path | None) -> tuple[KeyRing, str, str]:
-    """Return the stored key ring, the last choice, and the first key of the file at that time."""
+def _read_ring(directory: Path | None) -> _Stored:
+    """Return the stored key ring; an empty one if there is none."""
     path = directory and directory / KEY_RING
     try:
         if path is not None:
@@ -225,7 +253,7 @@ def _read_ring(directory: Path | None) -> tuple[KeyRing, str, str]:
                 raise LaterReleaseError(path, evidence)
             secrets = frozenset(map(bytes.fromhex, found["keys"]))
             ring = KeyRing(found["number"], found["used"], secrets, frozenset(found["removed"]))
-            return ring, found["chosen"], found["first_of_file"]
+            return _Stored(ring, found["chosen"], found["first_of_file"], found.get("cluster"))
     except FileNotFoundError:
         pass
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -234,7 +262,7 @@ def _read_ring(directory: Path | None) -> tuple[KeyRing, str, str]:
             path,
             error,
         )
-    return EMPTY_RING, "", ""
+    return _Stored()
 
 
 def read_key_file(config: Config) -> tuple[ClusterKey, ...]:
