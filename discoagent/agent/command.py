@@ -162,14 +162,15 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
     # Until the agent handles it: the configuration has not even been read yet.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
-    places: list[DoorPlace] = []
+    find_doors = partial(_doors, config_file, flags["set"], doors, {}, of_all=check_config)
 
     def load() -> Config:
-        return replace(config.load(config_file, flags, os.environ), doors=places)
+        loaded = config.load(config_file, flags, os.environ)
+        return replace(loaded, find_doors=lambda: find_doors([]))
 
     def load_with_doors(problems: list[str]) -> Config | None:
         loaded = _tried(load, problems)
-        places.extend(_doors(config_file, flags["set"], doors, problems, of_all=check_config))
+        find_doors(problems)
         return loaded
 
     children = DoorStart(doors, config_file, flags["set"])
@@ -199,17 +200,22 @@ def _doors(
     config_file: Path | None,
     sets: Sequence[str],
     children: Mapping[str, str],
+    places: dict[str, DoorPlace],
     problems: list[str],
     *,
     of_all: bool,
-) -> Iterator[DoorPlace]:
-    """Yield the address of each door. Add the problems of the `children`, or those `of_all`."""
+) -> list[DoorPlace]:
+    """Return the address of each door. Add the problems of the `children`, or those `of_all`.
+
+    `places` has the last valid address of each door, which stays while its settings are invalid.
+    """
     for table in DOORS:
         flags = {f"{table}.listen": children.get(table), "set": sets}
         read = partial(config.load_door, table, config_file, flags, os.environ)
         # The agent starts in spite of the problems of a door that it does not run.
         if found := _tried(read, problems if of_all or table in children else []):
-            yield found.place(table, child=table in children)
+            places[table] = found.place(table, child=table in children)
+    return list(places.values())
 
 
 def _tried(load: Callable[[], T], problems: list[str]) -> T | None:

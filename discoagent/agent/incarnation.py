@@ -199,7 +199,7 @@ class Incarnation:
             settings=self._settings,
             services=self.registry.services,
             drained_earlier=self.registry.maintenance.drained_earlier,
-            doors=config.doors,
+            doors=config.find_doors,
             warnings=lambda: self._config.warnings,
             datacenters=self._datacenters.examine,
             sources=lambda: self._sources.examine() if self._sources else (),
@@ -358,7 +358,8 @@ class Incarnation:
         self._driver.when_durable(partial(self._socket.send, name, frame))
 
     def _settings(self) -> dict[str, Any]:
-        return asdict(self._config)
+        settings = asdict(self._config)
+        return settings | {"doors": list(settings.pop("find_doors")())}
 
     def start(self, found: Collection[str] = ()) -> None:
         """Start serving applications, sending heartbeats and contacting peers.

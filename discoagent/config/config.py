@@ -92,7 +92,8 @@ class Config:
     log_level: str = "info"
     log_format: str | None = None  # None: journal if stderr is connected to it, else text
     services_dir: str | None = field(default=None, compare=False)  # next to the file; not a key
-    doors: Sequence[DoorPlace] = field(default=(), compare=False)  # for `discoctl doctor`
+    # For `discoctl doctor`. It reads the files again, because a door restarts without the agent.
+    find_doors: Callable[[], Iterable[DoorPlace]] = field(default=tuple, compare=False)
     warnings: tuple[str, ...] = field(default=(), compare=False)  # about ignored files and keys
     key_file_tried: str | None = field(default=None, compare=False)  # where it was sought first
     datacenter: str | None = None

@@ -182,6 +182,21 @@ def test_a_child_of_the_agent() -> None:
             wait_until(lambda: not doors_of(agent.socket))
 
 
+def test_the_doctor_finds_a_door_that_has_moved(tmp_path):
+    """The agent has not restarted. It keeps the address while the file is invalid."""
+    file = tmp_path / "agent.toml"
+    file.write_text('[http]\nlisten = "127.0.0.1:1"\n')
+    with (
+        start_agent(tmp_path, arguments=["--config", str(file)]) as agent,
+        HttpDoor(agent.socket) as door,
+    ):
+        for text in (f'[http]\nlisten = "127.0.0.1:{door.port}"\n', "["):
+            file.write_text(text)
+            with agent.raw() as asker:
+                found = [it[2] for it in asker.ask("examine")["diagnoses"]]
+            assert f"discoagent-http answers on 127.0.0.1:{door.port}" in found
+
+
 def doors_of(socket: str) -> list[int]:
     """Return the processes of doors that follow the agent of this socket."""
     found = []

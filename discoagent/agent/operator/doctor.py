@@ -3,7 +3,7 @@
 import asyncio
 import os
 import resource
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -58,7 +58,7 @@ class Doctor:
         store: Store,
         services: ServiceFiles,
         drained_earlier: Callable[[], Collection[Entry]],
-        doors: Collection[DoorPlace],
+        doors: Callable[[], Iterable[DoorPlace]],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
         sources: Callable[[], Collection[Finding]],
@@ -67,7 +67,7 @@ class Doctor:
     ) -> None:
         """`store` has the state directory; `services` have the errors of service files.
 
-        `doors`: those that this host may run. `warnings` returns those of the configuration.
+        `doors` finds those of this host. `warnings` returns those of the configuration.
         `datacenters` examines the gateways, and `sources` those in `join`. `bad_paths` returns the
         peers behind a wrong MTU. `next_start` examines whether the agent would start again.
         `drained_earlier` returns the instances that were draining before this incarnation.

@@ -8,7 +8,7 @@ import json
 import os
 import re
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -57,8 +57,9 @@ class DoorFacts(NamedTuple):
     containers: ContainerFacts | None = None
 
 
-async def examine_doors(node: str, places: Iterable[DoorPlace]) -> list[Finding]:
+async def examine_doors(node: str, find: Callable[[], Iterable[DoorPlace]]) -> list[Finding]:
     """Ask each door of this host for the node of this agent, and return the findings."""
+    places = await asyncio.to_thread(find)
     found = await asyncio.gather(*(_look_at_door(node, place) for place in places))
     return [finding for facts in found for finding in diagnose_door(facts)]
 
@@ -74,7 +75,7 @@ def diagnose_door(facts: DoorFacts) -> list[Finding]:
     if not facts.listens:
         text = f"{program} should run, but nothing listens on {place.listen}"
         log = "the agent's log" if place.child else f"`systemctl status {program}`"
-        advice = f"{log} shows why it ended"
+        advice = f"{log} shows why it ended; after a change of `listen`, restart it"
         return [Finding(program, State.PROBLEM, text, advice)] if facts.expected else []
     if facts.foreign:
         text = f"{program} should run, but another program listens on {place.listen}"

@@ -1,7 +1,7 @@
 """The operations for operators: the log, the diagnosis, the settings, and other nodes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any
 
@@ -39,7 +39,7 @@ class Operator:
         settings: Callable[[], Mapping[str, Any]],
         services: ServiceFiles,
         drained_earlier: Callable[[], Collection[Entry]],
-        doors: Collection[DoorPlace],
+        doors: Callable[[], Iterable[DoorPlace]],
         warnings: Callable[[], Collection[str]],
         datacenters: Callable[[], Awaitable[Collection[Finding]]],
         sources: Callable[[], Collection[Finding]],

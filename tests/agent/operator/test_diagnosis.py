@@ -237,7 +237,7 @@ def test_a_door_of_a_node_whose_name_is_too_long_for_dns() -> None:
         server = await asyncio.start_server(answer, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         place = DoorPlace("dns", f"127.0.0.1:{port}", "disco.internal")
-        (found,) = await examine_doors("n" * 64, [place])
+        (found,) = await examine_doors("n" * 64, lambda: [place])
         assert found.state is State.OK
         assert asked[14:].startswith(b"\x05disco\x08internal\0")
         server.close()
@@ -270,6 +270,6 @@ def test_another_program_on_the_port_of_a_door(
     async def found() -> list[State]:
         async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
             there = place._replace(listen=f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
-            return [it.state for it in await examine_doors("a", [there])]
+            return [it.state for it in await examine_doors("a", lambda: [there])]
 
     assert asyncio.run(found()) == states
