@@ -55,5 +55,5 @@ def test_a_command_without_memory_ends_alone() -> None:
 
 
 def test_a_start_that_must_fail_again_is_not_repeated() -> None:
-    """Configuration, permission, conflict: an operator has to solve these first."""
-    assert option("RestartPreventExitStatus") == ["2 4 6"]
+    """Installation, configuration, permission, conflict: an operator has to solve these first."""
+    assert option("RestartPreventExitStatus") == ["1 2 4 6 203"]

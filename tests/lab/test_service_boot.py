@@ -5,7 +5,7 @@ import time
 import pytest
 
 from tests.house.project import ROOT
-from tests.lab.installed import installed
+from tests.lab.installed import BIN, PROGRAMS, installed, program
 from tests.lab.waiting import until
 
 pytestmark = pytest.mark.lab
@@ -81,6 +81,23 @@ def test_a_mistyped_setting():
             host.check("systemctl", "stop", "discoagent", unit)
             host.check("systemctl", "start", unit)
             assert host.property("ActiveState") == "active", unit
+
+
+def test_a_broken_installation():
+    """No unit tries again, because each would start the agent again."""
+    lacks = "sys.modules['msgpack'] = None\n"
+    broken = {f"{BIN}/{name}": program(lacks + it) for name, it in PROGRAMS.items()}
+    with installed(tree={**TREE, **broken}) as host:
+        host.expects_internal_error = True
+        units = (*DOORS, "discoagent-render@web", REGISTERING[0])
+        host.check("systemctl", "enable", "web", *units)
+        boots(host)
+
+        for unit in ("discoagent", *units):
+            until(
+                lambda unit=unit: host.property("ActiveState", unit) == "failed", f"{unit} to fail"
+            )
+        assert starts_of_the_agent(host) == 1
 
 
 def test_a_mistyped_address():
