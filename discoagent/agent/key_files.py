@@ -39,7 +39,10 @@ def read_keys(path: str, field: str, tried: str | None = None, sharers: str = ""
         elif error.errno == errno.ENOENT and tried:
             text += f"; nor is there {tried}"
         elif error.errno == errno.ENOENT and sharers and not os.path.islink(path):
-            make = f"`discoctl keygen {path}` makes a key, and all {sharers} need the same one"
+            make = (
+                f"all {sharers} need the same key, so copy it from another one; on the first, "
+                f"`discoctl keygen {path}` makes it"
+            )
             text += f"; {file_rights.hidden_remedy(path) or make}"
         raise Refused(f"{field}: {clipped(text)}", kind="key", field=field) from None
     return parse_keys(text, path, field)

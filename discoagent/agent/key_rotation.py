@@ -118,6 +118,8 @@ class ClusterKeys:
             text = f"key: this agent has no key {digits}"
             if (other := _find(digits, holders)) is not None:
                 text += f"; run the command on a node that has it: {', '.join(holders[other][:3])}"
+            else:
+                text += "; `discoctl keys install FILE` comes first"
             raise NoInstance(text, field="key")
         lagging = [view.replica.node for view in self._views() if not _has(view, key)]
         if force or not lagging:

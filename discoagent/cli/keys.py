@@ -150,7 +150,7 @@ def _choices(absent: Mapping[str, str]) -> str:
     node = next(iter(absent)) if len(absent) == 1 else "NODE"
     facts = ", ".join(f"{name} {ABSENT[state]}" for name, state in absent.items())
     return plain(
-        f"{facts}, and may lack the new key: start such a host and wait until it has the key; or "
+        f"{facts}. Such a host may lack the new key: start it, and wait until it has the key; or "
         f"run `discoctl forget {node}` if it will not return; or remove the key with --force, and "
         "replace the key file of that host before it returns"
     )

@@ -122,5 +122,7 @@ def bind_error(at: Endpoint, role: str, code: int, field: str = "bind") -> Disco
             return InvalidRequest(text, field=field)
         case errno.EACCES | errno.EPERM:
             return Refused(text, kind="permission", field=field)
+        case errno.EADDRINUSE:
+            return BindError(f"{text}; `ss -lntp` shows which program uses it", field=field)
         case _:
             return BindError(text, field=field)

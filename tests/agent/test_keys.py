@@ -76,7 +76,7 @@ def test_agents_with_and_without_the_key(directory: Path) -> None:
         assert ("key", "problem") in {it[:2] for it in x.findings()}
 
 
-def test_a_running_cluster_gets_its_first_key(directory: Path) -> None:
+def test_a_running_cluster_gets_its_first_key(directory: Path, tmp_path: Path) -> None:
     """First each host gets the key, then each drops `insecure`; watchers see no event."""
     files = {node: directory / f"{node}.toml" for node in "abc"}
     agents: dict[str, AgentProcess] = {}
@@ -97,7 +97,7 @@ def test_a_running_cluster_gets_its_first_key(directory: Path) -> None:
             configure(node, "insecure = true\n")
             seeds = [agents["a"].bind] if agents else []
             agents[node] = start_agent(
-                directory, node, join=seeds, arguments=["--config", str(file)]
+                tmp_path, node, join=seeds, arguments=["--config", str(file)]
             )
         binds = {node: agent.bind for node, agent in agents.items()}
         with agents["a"].raw() as at_a, agents["c"].raw() as at_c:
@@ -167,7 +167,7 @@ def test_no_installed_key_is_sent_to_a_peer_without_one(directory: Path, tmp_pat
         (0o644, None, 4, "may be read by other users (mode 0644): chmod 600 it"),
         (0o600, "discoagent-key-1:AAAA\n", 2, "line 1 is not a cluster key"),
         (0o600, "# nothing\n", 2, "has no keys"),
-        (None, None, 4, "No such file or directory; `discoctl keygen"),
+        (None, None, 4, "No such file or directory; all hosts need the same key, so copy it"),
     ],
 )
 def test_a_key_file_that_cannot_be_used(

@@ -123,6 +123,7 @@ def test_a_drained_host(cluster: Cluster) -> None:
     with cluster["b"].raw() as asker:
         it = asker.register("drained", lifetime=["static"])
         asker.ask("drain", id=it.name)
+        asker.ask("seen", wait_ms=10_000)  # `history` fails for a name that has not arrived
 
     for node in NODES:
         events = wait_until(partial(_drained, cluster[node], it.name))

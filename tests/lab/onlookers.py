@@ -81,12 +81,19 @@ class Caller:
     """Runs `caller.py`."""
 
     def __init__(self, lab, number, directory, targets):
-        self._log = directory / "calls"
-        (directory / "ca.pem").write_text(CERTIFICATE)
+        self._lab, self._number, self._process = lab, number, None
+        self._log, self._ca = directory / "calls", directory / "ca.pem"
+        self._ca.write_text(CERTIFICATE)
+        self.ask(targets)
+
+    def ask(self, targets):
+        """Use the doors of these hosts from now on."""
+        if self._process is not None:
+            self._process.kill()
         program = Path(__file__).with_name("caller.py")
-        argv = [sys.executable, program, READ_TOKEN, directory / "ca.pem", *map(door_of, targets)]
+        argv = [sys.executable, program, READ_TOKEN, self._ca, *map(door_of, targets)]
         with self._log.open("a") as log:
-            lab.popen(number, argv, stdout=log)
+            self._process = self._lab.popen(self._number, argv, stdout=log)
 
     def lost(self):
         """Return the calls that were lost since the start."""

@@ -18,7 +18,7 @@ from systemd.package.wheels import PYTHONS
 from tests.agent.restarting import Witness, told
 from tests.house.project import ROOT
 from tests.lab import netlab
-from tests.lab.documented import CLONES, bare_host, block
+from tests.lab.documented import CLONES, bare_host, block, blocks
 from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed
 from tests.lab.packages import (
@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 (FORMER,) = (it for it in RELEASES if it.version == "0.4.0")
 OPERATING, COMPATIBILITY = MANUAL / "operating.md", MANUAL / "compatibility.md"
-MOVE = block(COMPATIBILITY, "Move from pip to the package")
+MOVE, MOVE_BACK = blocks(COMPATIBILITY, "Move from pip to the package")
 ETC, STATE, UNITS = "/etc/discoagent", "/var/lib/discoagent", "/etc/systemd/system"
 KEY = f"{ETC}/cluster.key"
 NEEDRESTART = "/etc/needrestart"
@@ -202,6 +202,7 @@ def an_invalid_configuration_stops_the_restart(host, peer):
 
     assert "bnid" in said
     assert "nothing was restarted" in said
+    assert "No containers need to be restarted" in said  # needrestart has run
     assert (pids(host), host.property("MainPID", "web")) == (before, application)
     peer.saw_nothing()
 
@@ -284,6 +285,13 @@ def test_the_move_from_pip(packages, tmp_path):
                 assert f"path=/usr/bin/{unit} " in host.property("ExecStart", unit)
             assert host.do("discoctl --version") == f"discoctl {__version__}\n"
             assert host.do("discoagent --check-config") == "the configuration is valid\n"
+
+            host.do(MOVE_BACK)
+            assert running_version(host) == FORMER.version
+            assert host.do(f"find {UNITS} /usr/local/bin -name 'disco*' -xtype l") == ""
+            assert all("path=/opt/" in host.property("ExecStart", unit) for unit in BOTH)
+            assert "0" not in pids(host)
+            peer.saw_nothing()
 
 
 @pytest.mark.soak

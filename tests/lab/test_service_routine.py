@@ -38,12 +38,13 @@ from tests.releases.known import RELEASES, checkout
 RUNBOOKS = MANUAL / "runbooks.md"
 DRAIN, REBOOT, UNDO, IS_BACK = blocks(RUNBOOKS, "Patch and reboot a host")
 LAST_DRAIN, REMOVE, FORGET, RETURN = blocks(RUNBOOKS, "Retire a host")
+SET_ASIDE, START_ANEW = blocks(RUNBOOKS, "Move a host to another cluster")
 UPGRADE, IS_UPGRADED, DOWNGRADE = blocks(MANUAL / "compatibility.md", "Upgrade")
 DOORS = block(MANUAL / "operating.md", "Add HTTP and DNS")
 TLS = block(MANUAL / "integrations.md", "Over HTTPS, from other hosts")
 
 NUMBERS, ONLOOKER = (1, 2, 3, 4), 5
-UNITS = "/etc/systemd/system"
+UNITS, STATE = "/etc/systemd/system", "/var/lib/discoagent"
 SERVER = """[Service]
 ExecStart=python3 -m http.server {port}
 [Install]
@@ -74,6 +75,7 @@ OURS = ("discoagent*", *SERVICES.split())
 ONLY_OUR_UNITS = "enable discoagent*\ndisable *\n"
 EXPECTED_WARNINGS = {
     "^the agent is away: answering from memory": "an upgrade restarts the agent before the doors",
+    "^no peer was reached .*tried beacon": "the first host of a cluster is alone",
 }
 
 
@@ -89,7 +91,7 @@ class Fleet:
         }
         self._wait_for_instances()
         self.prometheus = Prometheus(lab, ONLOOKER, directory, NUMBERS, faster)
-        self._caller = Caller(lab, ONLOOKER, directory, NUMBERS)
+        self.caller = Caller(lab, ONLOOKER, directory, NUMBERS)
 
     def _wait_for_instances(self):
         expected = {it for it in self._instances if it[0] in self.hosts}
@@ -99,13 +101,13 @@ class Fleet:
 
     def is_well(self):
         self._wait_for_instances()
-        self._caller.wait_for_answers(self.hosts)
+        self.caller.wait_for_answers(self.hosts)
         for name, host in self.hosts.items():
             examined = host.sh("discoctl doctor")
             assert examined.returncode == 0, f"{name}\n{examined.stdout}"
             assert "draining" not in examined.stdout
             assert unexpected_warnings(host) == [], name
-        assert self._caller.lost() == []
+        assert self.caller.lost() == []
         assert self.prometheus.ever("firing") == set()
 
     def shut_down(self, name):
@@ -310,6 +312,7 @@ def test_the_whole_routine(packages, tmp_path):
         turn_back_from_a_new_key(fleet)
         replace_the_key(fleet, absent="h3")
         bring_back(fleet, "h4", retire(fleet, "h4"))
+        move_away_and_back(fleet, "h4")
         no_alert_is_left(fleet, 300)
         lasting_faults_raise_alerts(fleet)
 
@@ -324,10 +327,40 @@ def turn_back_from_a_new_key(fleet):
     fleet.is_well()
 
 
-def bring_back(fleet, name, host):
-    host.do(RETURN, f"{CLONES}/first")
-    host.do(f"systemctl enable --now {SERVICES}; systemctl start discoagent-http discoagent-dns")
+def reboots(host, commands):
+    """Run commands that end with a reboot."""
+    host.sh(commands, f"{CLONES}/first")
+    host.wait_until_off()
+    host.switch_on()
+    host.finish_boot()
+
+
+def move_away_and_back(fleet, name):
+    """The other cluster has the same name, and only another key. This one has had a rotation."""
+    host = fleet.hosts.pop(name)
+    fleet.prometheus.scrape([number_of(it) for it in fleet.hosts])
+    fleet.caller.ask([number_of(it) for it in fleet.hosts])
+    host.do(f"{SET_ASIDE}mv {STATE}.former-* /srv/former; mv {KEY} /srv; discoctl keygen {KEY}")
+    reboots(host, START_ANEW)
+    fleet.hosts["h1"].do(forget(name))
+    (alone,) = json.loads(host.sh("discoctl keys status -o json").stdout)
+    assert len(alone["installed"]) == 1
+    assert {it[0] for it in instances(host)} == {name}
+    fleet.is_well()
+
+    host.do(f"{SET_ASIDE}mv /srv/former/* {STATE}; mv /srv/cluster.key {KEY}")
+    reboots(host, START_ANEW)
     fleet.hosts[name] = host
+    fleet.take_back(name)
+    fleet.prometheus.scrape(NUMBERS)
+    fleet.is_well()
+
+
+def bring_back(fleet, name, host):
+    reboots(host, RETURN)
+    host.do(f"systemctl enable --now {SERVICES}")
+    fleet.hosts[name] = host
+    fleet.take_back(name)
     fleet.prometheus.scrape(NUMBERS)
     fleet.is_well()
 
