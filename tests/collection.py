@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 MARKS = ("doors", "lab", "mutants", "releases", "root")
+OWN_RUNS = ("doors", "lab", "mutants", "releases", "soak")  # the default run leaves these out
 
 
 @functools.cache

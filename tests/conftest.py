@@ -16,7 +16,7 @@ from tests.agent import preloaded
 from tests.agent.users import load_all_modules
 from tests.house.project import ROOT, module_name
 
-pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm"]
+pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm", "tests.tiers"]
 
 # Shared machines pause: no example is judged by the time that it takes.
 settings.register_profile(
@@ -70,7 +70,10 @@ def pytest_collection(session: pytest.Session) -> None:
     worker = getattr(session.config, "workerinput", None)
     if worker is None or session.config.args_source is not pytest.Config.ArgsSource.TESTPATHS:
         return
-    files = sorted(ROOT.glob("tests/**/test_*.py"))
+    from tests.tiers import is_left_out  # pytest must be the first to import a plugin
+
+    found = sorted(ROOT.glob("tests/**/test_*.py"))
+    files = [it for it in found if not is_left_out(it, session.config)]
     for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
         with contextlib.suppress(Exception):  # the collection reports it
             importlib.import_module(module_name(file))

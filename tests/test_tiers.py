@@ -1,0 +1,35 @@
+"""The quick run and the thorough one share the tests between them."""
+
+import os
+import subprocess
+import sys
+
+from tests.house.project import ROOT
+from tests.tiers import DEAR, TESTS
+
+# One dear file with a quick test, one without, and a cheap one.
+FILES = ("tests/cli/test_dev.py", "tests/sim/test_guard.py", "tests/model/test_duration.py")
+
+
+def collected(*words):
+    only = f"testpaths={' '.join(sorted({it.rpartition('/')[0] for it in FILES}))}"
+    argv = [sys.executable, "-m", "pytest", "-q", "-n0", "--collect-only", "-o", only, *words]
+    argv += ["-p", "no:cacheprovider"]
+    environ = {**os.environ, "PYTEST_ADDOPTS": ""}
+    printed = subprocess.check_output(argv, cwd=ROOT, env=environ, text=True)
+    return {line for line in printed.splitlines() if line.startswith(FILES) and "::" in line}
+
+
+def test_the_table_names_tests_that_exist():
+    for name, quick in DEAR.items():
+        text = (TESTS / name).read_text(encoding="utf-8")
+        assert [it for it in quick if f"def {it.partition('[')[0]}(" not in text] == []
+
+
+def test_each_test_is_in_one_tier_and_a_named_file_runs_whole():
+    quick, thorough = collected(), collected("-m", "thorough")
+
+    assert quick.isdisjoint(thorough)
+    assert quick | thorough == collected(*FILES)
+    assert {it.partition("::")[0] for it in quick} == {FILES[0], FILES[2]}
+    assert {it.partition("::")[0] for it in thorough} == {FILES[0], FILES[1]}

@@ -1,0 +1,195 @@
+"""A pytest plugin: the plain `pytest` runs the quick tests, and leaves out those marked `thorough`.
+
+A run that names a path, a keyword or a mark has both kinds. A file is dear from about two seconds
+of processor time on. Each feature keeps a quick test with real processes, in a cheap file or by its
+name below.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from tests.collection import OWN_RUNS
+
+TESTS = Path(__file__).parent
+# The dear files, each with those of its tests that stay quick.
+DEAR = {
+    "adapters/test_calls.py": (
+        "test_each_request_chooses_and_sees_own_changes",
+        "test_without_an_instance_the_error_names_the_service",
+    ),
+    "adapters/test_phoenix.py": (
+        "test_a_join_gets_its_reply_then_the_state_then_diffs",
+        "test_an_update_is_one_diff",
+    ),
+    "agent/broadcast/test_abuse.py": (),
+    "agent/broadcast/test_agents.py": (
+        "test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is",
+    ),
+    "agent/events/test_many_watches.py": (),
+    "agent/events/test_tokens.py": ("test_from_a_token_elsewhere",),
+    "agent/health/test_grpc_check.py": ("test_only_serving_passes",),
+    "agent/health/test_headers.py": (),
+    "agent/health/test_https.py": ("test_an_agent_that_starts_as_on_a_host",),
+    "agent/join/test_listing.py": ("test_it_joins_the_printed_host_and_says_so",),
+    "agent/local_api/test_queries.py": (),
+    "agent/peers/test_mesh_fuzz.py": (),
+    "agent/registry/test_causes.py": (),
+    "agent/registry/test_named_checks.py": (),
+    "agent/remote/test_changes.py": (),
+    "agent/remote/test_queries.py": (
+        "test_a_remote_instance_is_the_owners_with_its_datacenter",
+        "test_a_watch_has_each_change_with_its_cause",
+        "test_failover_takes_the_local_instances_while_there_are_usable_ones",
+    ),
+    "agent/remote/test_wan_keys.py": (),
+    "agent/remote/test_wan_port.py": (),
+    "agent/test_cluster.py": (
+        "test_registered_here_seen_there",
+        "test_a_process_ends_there_too",
+        "test_every_agent_has_the_reason",
+    ),
+    "agent/test_command.py": ("test_check_config_of_a_good_one", "test_runs_until_it_is_stopped"),
+    "agent/test_insider.py": (),
+    "agent/test_keys.py": ("test_agents_with_and_without_the_key",),
+    "agent/test_late_peers.py": (),
+    "agent/test_log_of_agents.py": (),
+    "agent/test_next_start.py": (),
+    "agent/test_node_names.py": (),
+    "agent/test_older_state.py": (),
+    "agent/test_restart.py": ("test_restarts_are_no_event",),
+    "agent/test_restart_state.py": (),
+    "agent/test_rotation.py": ("test_changes_survive_a_restart", "test_a_node_that_was_down"),
+    "agent/test_troubles.py": (),
+    "benchmarks/test_smoke.py": (),
+    "broadcast/test_worlds.py": (),
+    "cli/test_child.py": (),
+    "cli/test_command_line.py": (),
+    "cli/test_completion.py": ("test_files_where_files_are_meant",),
+    "cli/test_contract.py": (),
+    "cli/test_datacenters.py": ("test_queries", "test_failover"),
+    "cli/test_dev.py": ("test_three_agents_and_demo_services",),
+    "cli/test_doctor.py": ("test_a_healthy_agent", "test_a_healthy_pair"),
+    "cli/test_key_rotation.py": (),
+    "cli/test_named_files.py": (),
+    "cli/test_render.py": (
+        "test_a_template_has_all_that_is_known",
+        "test_the_same_text_is_no_change",
+    ),
+    "cli/test_run.py": (
+        "test_the_instance_exists_as_long_as_the_command_runs",
+        "test_kill_9_of_the_command",
+        "test_drain_for_its_time",
+    ),
+    "cli/test_watch.py": (
+        "test_only_the_usable_ones",
+        "test_a_restart_of_the_agent_does_not_end_watch",
+    ),
+    "client/test_forks.py": ("test_each_process_has_its_own_registrations_and_connections",),
+    "client/test_interrupts.py": (),
+    "client/test_late_answers.py": (),
+    "client/test_mass_leave.py": (),
+    "client/test_presence.py": ("test_many_metas_from_several_nodes_and_processes",),
+    "client/test_restarts.py": ("test_a_restart_is_no_event_on_any_agent",),
+    "client/test_shared.py": (
+        "test_workers_share_an_instance_and_a_stranger_is_told_of_the_option",
+    ),
+    "config/test_any_content.py": (),
+    "consul/test_hcl.py": (),
+    "core/test_chain_laws.py": (),
+    "core/test_handover.py": (),
+    "core/test_scale.py": (),
+    "doors/beside_consul/test_table.py": (),
+    "doors/consul/test_maintainers.py": (),
+    "doors/consul/test_reads.py": (),
+    "doors/consul/test_shared_ids.py": (),
+    "doors/consul/test_work.py": (),
+    "doors/consul/test_writes.py": ("test_checks_stay_when_a_service_is_registered_again",),
+    "doors/containers/test_door.py": ("test_an_instance_follows_its_container",),
+    "doors/datacenters/test_dns.py": ("test_records",),
+    "doors/datacenters/test_faults.py": (),
+    "doors/datacenters/test_http.py": ("test_lists",),
+    "doors/datacenters/test_metrics.py": (),
+    "doors/datacenters/test_views.py": (),
+    "doors/test_access.py": ("test_a_request_without_a_host_needs_the_token",),
+    "doors/test_broadcasts.py": ("test_a_stream_has_the_messages_of_its_topics",),
+    "doors/test_consul_files.py": ("test_the_samples_mean_what_they_mean_in_consul",),
+    "doors/test_dns_answers.py": (),
+    "doors/test_load.py": (),
+    "doors/test_presence.py": ("test_queries", "test_a_server_tracks_replaces_and_untracks_by_id"),
+    "doors/test_program.py": (),
+    "doors/test_refusals.py": (),
+    "doors/test_registrations.py": ("test_a_lease", "test_checks_by_their_ids"),
+    "doors/test_tls.py": (
+        "test_only_the_tls_listener_asks_for_the_token",
+        "test_changes_and_the_presence_socket",
+    ),
+    "examples/test_examples.py": (
+        "test_a_shell_service_is_listed_as_long_as_it_runs",
+        "test_an_application_registers_and_follows",
+        "test_a_chat_room",
+    ),
+    "house/test_patterns.py": (),
+    "manual/test_documents.py": ("test_the_documents_are_true[start]",),
+    "manual/test_reference.py": (),
+    "mesh/test_links.py": (),
+    "mesh/test_wan.py": (),
+    "mesh/test_wan_limits.py": (),
+    "model/test_filter.py": (),
+    "releases/test_surface.py": (),
+    "sim/test_copies.py": (),
+    "sim/test_datacenter_seeds.py": (),
+    "sim/test_datacenters.py": (),
+    "sim/test_first_answers.py": (),
+    "sim/test_forgetting.py": (),
+    "sim/test_guard.py": (),
+    "sim/test_overload.py": (),
+    "sim/test_repair.py": (),
+    "sim/test_runs.py": ("test_one_world_with_its_log",),
+    "sim/test_seeds.py": (),
+    "sim/test_silence.py": (),
+    "sim/test_stories.py": (),
+    "store/test_broken_disks.py": (),
+    "test_tiers.py": ("test_the_table_names_tests_that_exist",),
+    "test_typed_values.py": (),
+    "testing/test_agent.py": ("test_it_is_ready_empty_and_ignores_the_settings_of_the_host",),
+    "wire/test_round_trip.py": (),
+}
+
+
+def is_quick_run(config):
+    """Is this `pytest` without any choice of tests?"""
+    option, own = config.option, config.getini("addopts")
+    is_chosen = option.keyword or option.markexpr not in own or getattr(option, "lf", False)
+    return config.args_source is pytest.Config.ArgsSource.TESTPATHS and not is_chosen
+
+
+def quick_tests_of(path):
+    """Return the quick tests of a dear file; None for any other file."""
+    return DEAR.get(path.relative_to(TESTS).as_posix()) if path.is_relative_to(TESTS) else None
+
+
+def is_left_out(path, config):
+    """Does this run have no test of the file, so that it need not be loaded?"""
+    quick = quick_tests_of(path)
+    if config.option.markexpr == "thorough":
+        return quick is None and path.match("test_*.py")
+    return quick == () and is_quick_run(config)
+
+
+def pytest_ignore_collect(collection_path, config):
+    return is_left_out(collection_path, config) or None
+
+
+def pytest_itemcollected(item):
+    quick = quick_tests_of(item.path)
+    has_own_run = any(mark.name in OWN_RUNS for mark in item.iter_markers())
+    if quick is not None and not has_own_run and {item.name, item.originalname}.isdisjoint(quick):
+        item.add_marker(pytest.mark.thorough)
+
+
+def pytest_collection_modifyitems(config, items):
+    if is_quick_run(config):
+        dear = [it for it in items if it.get_closest_marker("thorough")]
+        items[:] = [it for it in items if not it.get_closest_marker("thorough")]
+        config.hook.pytest_deselected(items=dear)
