@@ -10,6 +10,8 @@ from typing import NamedTuple
 from discoagent.channels.deadline import Deadline, deadline
 from discoagent.channels.frames import POLICY_VIOLATION, SocketError
 
+# Beyond this many bytes of replies and diffs, the socket is closed. The `presence_state` frames may
+# take as much again; beyond that, further joins wait.
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
 UNSENT_MESSAGE_BYTES_MAX = 1024 * 1024
 SEND_SECONDS_MAX = 10.0  # for the client to make room for the next frame

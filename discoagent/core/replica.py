@@ -108,7 +108,19 @@ class Replica:
 
     @property
     def counters(self) -> Counter[str]:
-        """The numbers of rejected and dropped messages, by reason."""
+        """The numbers of rejected and dropped messages, by reason.
+
+        `manual/reference.md` explains those that concern operators. The others count:
+
+        - `digest-asked`: digests sent to compare state with a peer.
+        - `chain-hash`: nodes fetched again, because our copy kept differing from their checksum.
+        - `grave`: messages from or about a forgotten node. Reports of other nodes cannot bring it
+          back, and an incarnation that has left never returns.
+        - `closed-by-another`: sync answers which claimed that another node has left.
+        - `page-out-of-line`: pages of a snapshot that did not follow on from the previous page.
+        - `scan-broken`: snapshots that were inconsistent.
+        - `no-sender`: messages without a sender.
+        """
         return self._members.counters
 
     # ---- this node's entries

@@ -95,7 +95,17 @@ class Transport:
     """The sockets of one agent. All calls and callbacks run in the thread of the event loop.
 
     `counters` has the dropped messages and failed connections by (socket, reason); the socket is
-    router, dealer, sub or pub. `manual/reference.md` explains the reasons.
+    router, dealer, sub or pub. `manual/reference.md` explains the reasons that concern operators,
+    and `WireError` has those of frames that cannot be decoded. The others are:
+
+    - `unreachable`, `no-link`: not sent, as the asker is gone or the endpoint is not connected.
+    - `frames`: the message has several frames.
+    - `misplaced`: this socket does not carry that kind of message.
+    - `identity`: the message names another sender than the one that made the connection.
+    - `entry`: the message has an invalid entry.
+    - `endpoint`: an address is malformed.
+    - `unfinished`: the peer sent more than a message may have, and did not end the message.
+    - `silent`: a connection on the WAN was replaced, because no answer came.
 
     `nonsense` counts the rejected messages by the address of the peer (for a DEALER its endpoint).
     """

@@ -6,6 +6,10 @@ real messages may wait here for a busy agent. So the difference is judged only w
 run empty, or has served the other connections in turn: then no complete message explains it.
 
 A large mesh has many connections, so the kernel is asked only after the agent's memory has grown.
+
+The agent looks twice a second, and less often while it is overloaded. So it may also hold what the
+network delivers in between, about 60 MiB for each Gbit/s. Small parts take more memory than their
+size: without a cluster key, empty parts take about 30 times their size on the wire.
 """
 
 import os

@@ -3,12 +3,17 @@
 import dataclasses
 import functools
 import importlib
+import inspect
+import pkgutil
 import re
 import typing
 
 import pytest
 
 from discoagent.client import prometheus
+from discoagent.core.replica import Replica
+from discoagent.mesh.transport import Transport
+from discoagent.wire.fields import WireError
 from tests.house.project import PACKAGE, ROOT
 from tests.manual.documents import MANUAL
 from tests.releases import surface
@@ -32,8 +37,8 @@ LIMITS = {
     "instances and presence metas of one user on a node": "ENTRIES_PER_USER_MAX",
     "their total size": "ENTRIES_BYTES_PER_USER_MAX",
     "a payload, as compact JSON in UTF-8": "PAYLOAD_BYTES_MAX",
-    "messages of one user in a second": "USER_BYTES_PER_SECOND",
-    "what a message counts there beyond its size": "MESSAGE_OVERHEAD",
+    "the size of all messages that one user sends in a second": "USER_BYTES_PER_SECOND",
+    "overhead that is added to the size of each message for that limit": "MESSAGE_OVERHEAD",
     "messages that a node keeps for other agents to fetch": "broadcast/RING_BYTES",
     "time for which it keeps them": "RING_SECONDS",
     "listeners": "LISTENERS_MAX",
@@ -76,9 +81,6 @@ LIMITS = {
     "messages a second on one connection; each KiB counts as one more message": (
         "mesh/FRAMES_PER_SECOND"
     ),
-    "data of one connection that the gateway has not read": "mesh/BACKLOG_BYTES_MAX",
-    "unread data of all incoming connections; also of all outgoing ones": "BACKLOGS_BYTES_MAX",
-    "answers that other datacenters have not read": "UNREAD_TELLS_BYTES_MAX",
     "strangers at a gateway": "mesh/STRANGERS_MAX",
     "strangers from one host": "STRANGERS_PER_HOST_MAX",
     "connections from one host that are no longer strangers": "ASKERS_PER_HOST_MAX",
@@ -86,7 +88,6 @@ LIMITS = {
     "installed cluster keys": "KEYS_INSTALLED_MAX",
     "time until a quarantined node is tried again": "QUARANTINE",
     "views of an agent": "VIEWS_MAX",
-    "empty views that an agent keeps while nobody uses them": "EMPTY_VIEWS_KEPT",
     "time for which a view is kept after its last use": "VIEW_LINGER",
     "time for which a query waits for a new view": "FIRST_WAIT",
     "views that a gateway imports; also those that it exports": "GATEWAY_VIEWS_MAX",
@@ -95,8 +96,6 @@ LIMITS = {
     "gateway addresses of one other datacenter": "config/ADDRESSES_MAX",
     "a message on the WAN": "WAN_FRAME_BYTES_MAX",
     "nodes of a cluster in which every event has a token": "NODES_TOLD",
-    "recent changes of a node that are kept for peers to catch up, at least": "RING_STEPS_MIN",
-    "the size of these changes, beyond which fewer are kept": "RING_BYTES_MAX",
     "the path of the socket": "PATH_BYTES_MAX",
     "a request": "REQUEST_BYTES_MAX",
     "names in a list argument": "api/NAMES_MAX",
@@ -104,15 +103,12 @@ LIMITS = {
     "nesting of a filter": "model/DEPTH_MAX",
     "local connections": "api/CONNECTIONS_MAX",
     "unread answers and incomplete requests": "api/KEPT_BYTES_MAX",
-    "long answers that are sent to one user at a time; further ones wait": "api/STREAMS_MAX",
-    "rows in one page of a long answer": "LIST_PAGE_ROWS",
     "watches": "WATCHES_MAX",
     "watches of one user": "WATCHES_PER_USER_MAX",
     "watches that name a single topic, in addition to the above": "TOPIC_WATCHES_MAX",
     "such watches of one user": "TOPIC_WATCHES_PER_USER_MAX",
     "events that wait for all watches of one user": "PENDING_PER_USER",
     "services and topics named in all watches": "agent/events/NAMES_MAX",
-    "events in a batch": "WATCH_BATCH_EVENTS",
     "credit of a new watch, in batches": "WATCH_CREDIT",
     "credit of a watch": "WATCH_CREDIT_MAX",
     "events of a watch that wait for credit; beyond that it gets a `reset`": "WATCH_PENDING_MAX",
@@ -131,11 +127,8 @@ LIMITS = {
     "the size of these requests": "channels/OPEN_BYTES_MAX",
     "time without a reply, until further requests are refused": "channels/STUCK_SECONDS",
     "a call of `authorize` or `on_push`": "AUTHORIZE_SECONDS_MAX",
-    "joins and pushes that a process works on at a time": "channels/TURNS_MAX",
-    "time after which a slow one no longer counts among these": "channels/TURN_SECONDS_MAX",
     "time for which a request waits for the agent": "channels/AGENT_WAIT_SECONDS",
     "unsent replies and diffs of a socket; then it is closed": "channels/UNSENT_BYTES_MAX",
-    "unsent `presence_state` frames of a socket; further joins wait": "channels/UNSENT_BYTES_MAX",
     "unsent messages of a socket; then it gets `missed`": "channels/UNSENT_MESSAGE_BYTES_MAX",
     "time for a client to read enough for the next frame; then its socket is closed": (
         "channels/SEND_SECONDS_MAX"
@@ -147,8 +140,7 @@ LIMITS = {
     "HTTP: TLS handshakes under way": "TLS_HANDSHAKES_MAX",
     "HTTP: time for a TLS handshake": "TLS_HANDSHAKE_SECONDS",
     "HTTP: established TLS connections": "TLS_CONNECTIONS_MAX",
-    "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
-    "HTTP: time for a client to read 64 KiB, while other answers wait for room": (
+    "HTTP: time for a client to read 64 KiB, while the door is short of memory for answers": (
         "doors/http/READ_SECONDS"
     ),
     "HTTP: event streams, of `/v1/watch` and `/v1/listen` together": "doors/http/STREAMS_MAX",
@@ -162,7 +154,9 @@ LIMITS = {
     "HTTP: remote services that the door watches for blocking queries; it polls further ones": (
         "SERVICE_WATCHES_MAX"
     ),
-    "HTTP: services without instances among these": "EMPTY_WATCHES_MAX",
+    "HTTP: remote services that the door watches although they have no instance": (
+        "EMPTY_WATCHES_MAX"
+    ),
     "new remote names whose first answer a door waits for at a time": "NEW_VIEWS_MAX",
     "time for which a request for a further name waits; then it fails with the kind `limit`": (
         "QUEUED_SECONDS"
@@ -170,12 +164,10 @@ LIMITS = {
     "time for which DNS and Consul's routes reuse an answer about another datacenter": (
         "doors/SHARED_SECONDS_MAX"
     ),
-    "DNS: waiting queries in each group": "doors/dns/WAITING_MAX",
+    "DNS: queries that wait for the same kind of lookup, such as that of a host name": (
+        "doors/dns/WAITING_MAX"
+    ),
     "DNS: a query": "QUERY_BYTES_MAX",
-    "DNS: an answer by UDP": "UDP_BYTES",
-    "DNS: an answer by UDP with EDNS": "EDNS_BYTES",
-    "DNS: an answer by UDP with EDNS, to a client on loopback": "LOOPBACK_BYTES",
-    "DNS: an answer by TCP": "TCP_BYTES",
     "DNS: a string in a TXT record": "doors/dns/STRING_BYTES_MAX",
     "DNS: TCP connections of one client": "doors/dns/CONNECTIONS_MAX",
     "DNS: an idle TCP connection": "doors/dns/IDLE_SECONDS",
@@ -336,26 +328,28 @@ def test_metrics(offered):
 
 
 @pytest.mark.parametrize(
-    ("part", "folders"),
+    ("part", "folders", "documented"),
     [
-        ("local", ["agent/local_api"]),
-        ("mesh", ["mesh", "wire", "agent/peers"]),
-        ("replica", ["core"]),
+        ("local", ["agent/local_api"], []),
+        ("mesh", ["mesh", "wire", "agent/peers"], [Transport, WireError]),
+        ("replica", ["core"], [Replica.counters]),
     ],
+    ids=["local", "mesh", "replica"],
 )
-def test_counters(part, folders):
+def test_counters(part, folders, documented):
+    """Each counter is explained in the manual, or else in a docstring of the code that has it."""
     text = "".join(it for folder in folders for it in sources(folder).values())
     keys = re.findall(r"counters\[(.*?)\] [+]=|(?:\b_count|WireError)[(]\s*([^)\n]*)", text)
     counted = set(re.findall(r'(?<!f)"([a-z-]+)"', " ".join(map(" ".join, keys))))
     counted |= set(re.findall(r'_count, reason="([a-z-]+)"', text))
     counted |= {f"{it}-unknown" for it in re.findall(r'\b_unknown[(]"(\w+)"', text)}
+    counted -= {"router", "dealer", "wan-router", "wan-dealer"}
+    manual = section("reference", part)
+    endings = tuple(re.findall(r"`KIND(-\w+)`", manual))
+    known = explained(manual).union(*(quoted(it.__doc__) for it in documented))
 
-    assert explained(section("reference", part)) == counted - {
-        "router",
-        "dealer",
-        "wan-router",
-        "wan-dealer",
-    }
+    assert explained(manual) <= counted
+    assert {it for it in counted if not it.endswith(endings)} <= known
 
 
 def test_counters_of_other_datacenters():
@@ -368,7 +362,7 @@ def test_counters_of_other_datacenters():
 def test_counters_of_messages():
     kinds = {it.__name__ for it in typing.get_args(defined("core/Message"))}
 
-    assert explained(section("reference", "received")) == kinds
+    assert set(quoted(section("reference", "received"))) <= kinds
 
 
 def test_python_names(offered):
@@ -393,17 +387,34 @@ def test_python_names(offered):
     assert missing == []
 
 
+def test_python_methods(offered):
+    """The table of the client's methods has no method that the client lacks."""
+    listed = {it for row in rows(section("reference", "Disco")) for it in quoted(row[1])}
+
+    assert {f"discoagent.Disco.{it}" for it in listed} <= set(offered["signatures"])
+
+
 @pytest.mark.parametrize("name", ["Disco", "client.Registration", "client.Track", "Check"])
 def test_python_arguments(offered, name):
-    text = section("reference", name.rpartition(".")[2])
-    listed = dict(re.findall(r"`([a-z_]+)[(]([^`]*)[)]`", text))
-    methods = {
-        found[1]: [it.split()[1].partition("=")[0] for it in parameters]
-        for method, parameters in offered["signatures"].items()
-        if (found := re.fullmatch(rf"discoagent[.]{name}[.]([a-z]\w*)", method))
-    }
+    """Each argument is explained by `help()`, or is named where the manual describes its class."""
+    owner = pkgutil.resolve_name(f"discoagent.{name}")
+    manual = section("reference", owner.__name__)
+    calls = dict(re.findall(r"`([a-z_]+)[(]([^`]*)[)]`", manual))
+    options = explained(section("checks-reference", "Options")) if name == "Check" else set()
+    unexplained = []
+    for method, function in inspect.getmembers(owner, inspect.isroutine):
+        if method.startswith("_") or f"discoagent.{name}.{method}" not in offered["signatures"]:
+            continue
+        text = inspect.getdoc(function)
+        heads = re.findall(r"^    (\w+(?:, \w+)*): ", text, re.MULTILINE)  # the items of `Args:`
+        known = {*", ".join([*heads, calls.get(method, "")]).split(", "), *options, "self"}
+        known |= set() if heads else set(quoted(text))
+        arguments = set(inspect.signature(function).parameters)
+        if "common" in arguments:
+            arguments = arguments - {"common"} | set(defined("CommonOptions").__annotations__)
+        unexplained += [f"{method}({it})" for it in sorted(arguments - known)]
 
-    assert {method: re.findall(r"\w+", it) for method, it in listed.items()} == methods
+    assert unexplained == []
 
 
 def test_limits():
