@@ -9,7 +9,8 @@ the members, which it requests once a second, with the status of the agent.
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 from discoagent.aio import AsyncDisco
 from discoagent.client import calls
@@ -25,9 +26,12 @@ from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 MEMBERS_SECONDS = 1.0  # between two requests for the members
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that has never answered
+RESTART_SECONDS_MAX = 5.0  # since the agent went away, for which calls wait for the next one
+RECALL_SECONDS = 0.1  # between two attempts of such a call
 GONE_MAX = 10_000  # services without instances whose own index is remembered
 INDEX_STEP = 100  # an index has 16 digits, and Lua in nginx keeps only 14
 
+T = TypeVar("T")
 Subscriber = Callable[[Event], None]
 
 
@@ -202,6 +206,27 @@ class Follower:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def over_restart(
+        self, call: Callable[[], Awaitable[T]], *, waits_at_limit: bool = False
+    ) -> T:
+        """Make a call that may be repeated. If the agent restarts, this waits for it.
+
+        So a rolling upgrade causes no errors. If the agent refuses the call at one of its limits,
+        that error is raised at once, unless `waits_at_limit`.
+        """
+        began = time.monotonic()  # the call may fail on a connection other than the follower's
+        while True:
+            try:
+                return await call()
+            except AgentUnavailable as error:
+                if error.kind == "limit":
+                    if not waits_at_limit:
+                        raise
+                    began = time.monotonic()  # the agent has answered
+                if max(self.stale_ms / 1000, time.monotonic() - began) > RESTART_SECONDS_MAX:
+                    raise
+            await asyncio.sleep(RECALL_SECONDS)
 
     async def _follow(self) -> None:
         while True:

@@ -20,14 +20,12 @@ from discoagent.client.session import Call
 from discoagent.core.limits import NEAREST
 from discoagent.doors.follower import Follower
 from discoagent.doors.standby import Standby
-from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
+from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.model.datacenter import Datacenter
 from discoagent.model.instance import Instance, Member
 
 NEW_VIEWS_MAX = 128  # that the calls for new names hold at a time
 QUEUED_SECONDS = 3.0  # for which such a call waits for its turn
-RESTART_SECONDS_MAX = 5.0  # since the agent went away, for which calls wait for the next one
-RETRY_SECONDS = 0.1
 IN_USE_MAX = 10_000  # names of one kind that are remembered to have had instances
 # An answer is shared for a moment. A long one takes more work, so it is shared for longer.
 SHARED_SECONDS, SHARED_SECONDS_PER_ROW, SHARED_SECONDS_MAX = 0.02, 0.0002, 1.0
@@ -163,24 +161,9 @@ class Remotes:
         self.standby.close()
         await self.disco.close()
 
-    async def over_restart(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Make a call that changes nothing. If the agent restarts, this waits for it.
-
-        The door has no copy of other datacenters, and a rolling upgrade must cause no errors.
-        """
-        began = time.monotonic()
-        while True:
-            try:
-                return await call()
-            except AgentUnavailable as error:
-                away = max(self._follower.stale_ms / 1000, time.monotonic() - began)
-                if error.kind == "limit" or away > RESTART_SECONDS_MAX:
-                    raise
-            await asyncio.sleep(RETRY_SECONDS)
-
     async def datacenters(self) -> list[Datacenter]:
         """Return the datacenters: the own first, then the nearest."""
-        ask = partial(self.over_restart, self.disco.datacenters)
+        ask = partial(self._follower.over_restart, self.disco.datacenters)
         return await self._share("datacenters", ask, 0.0)
 
     async def snapshot(
@@ -200,7 +183,10 @@ class Remotes:
 
         async def ask() -> Snapshot:
             asked = time.monotonic()
-            found = await (self.over_restart(call) if in_use else self.in_turn(dc, names, call))
+            if in_use:
+                found = await self._follower.over_restart(call)
+            else:
+                found = await self.in_turn(dc, names, call)
             return Snapshot(found, asked, self.disco.stale, self.disco.unreachable)
 
         return await self._share(key, ask, since)
@@ -220,7 +206,7 @@ class Remotes:
         async with AsyncExitStack() as held:
             if new:
                 await self._take(held, new if dc else NEAREST)
-            found = await self.over_restart(call)
+            found = await self._follower.over_restart(call)
         for service in {it.service if names else "" for it in found}:
             self._note(dc, service)
         return found

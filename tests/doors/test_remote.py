@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from discoagent.aio import AsyncDisco
-from discoagent.doors import remote
+from discoagent.doors import follower, remote
 from discoagent.doors.follower import Follower
 from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable
@@ -19,7 +19,7 @@ def remotes(tmp_path):
 
 
 def test_no_call_waits_for_an_agent_that_has_been_away_for_long(remotes, monkeypatch):
-    monkeypatch.setattr(remote, "RESTART_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(follower, "RESTART_SECONDS_MAX", 0.2)
     attempts = []
 
     async def call():
@@ -30,10 +30,25 @@ def test_no_call_waits_for_an_agent_that_has_been_away_for_long(remotes, monkeyp
         for _ in range(2):
             attempts.append(0)
             with pytest.raises(AgentUnavailable):
-                await asyncio.wait_for(remotes.over_restart(call), DEADLINE)
+                await asyncio.wait_for(remotes.in_turn("west", ["web"], call), DEADLINE)
 
     asyncio.run(ask_twice())
     assert attempts[1] == 1
+
+
+def test_a_call_waits_at_a_limit_of_the_agent_only_if_asked_to(tmp_path, monkeypatch):
+    monkeypatch.setattr(follower, "RESTART_SECONDS_MAX", DEADLINE)
+    over_restart = Follower(AsyncDisco(str(tmp_path / "s")), max_stale=300).over_restart
+    refusals = [AgentUnavailable("too many requests", kind="limit") for _ in range(2)]
+
+    async def call():
+        if refusals:
+            raise refusals.pop()
+        return "answer"
+
+    with pytest.raises(AgentUnavailable):
+        asyncio.run(over_restart(call))
+    assert asyncio.run(over_restart(call, waits_at_limit=True)) == "answer"
 
 
 def test_a_call_whose_callers_have_gone_before_its_turn_is_not_made(remotes):

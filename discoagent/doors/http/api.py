@@ -140,7 +140,7 @@ class Api:
         service, name = request.match_info["service"], request.match_info["id"]
         if dc := other_datacenter(self._follower, Query(request)):
             get = partial(self._remote.get, f"{service}/{name}", dc=dc)
-            remote = await self._remotes.over_restart(get)
+            remote = await self._follower.over_restart(get)
             return marked(self._remote, answer(remote.to_json()))
         instance_id, _, node = name.partition("@")
         node = node or self._follower.node
@@ -157,14 +157,14 @@ class Api:
     async def services(self, request: web.Request) -> web.Response:
         """Return each service with the number of its instances by state."""
         if dc := other_datacenter(self._follower, Query(request).only("dc")):
-            found = await self._remotes.over_restart(partial(self._remote.services, dc=dc))
+            found = await self._follower.over_restart(partial(self._remote.services, dc=dc))
             return marked(self._remote, answer(found))
         return answer(self._follower.services())
 
     async def datacenters(self, request: web.Request) -> web.Response:
         """Return the datacenters with their states: the own first, then the nearest."""
         Query(request).only()
-        found = await self._remotes.over_restart(self._remote.datacenters)
+        found = await self._follower.over_restart(self._remote.datacenters)
         return answer([it.to_json() for it in found])
 
     async def members(self, request: web.Request) -> web.Response:

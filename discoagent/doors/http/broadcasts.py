@@ -14,7 +14,6 @@ from discoagent.doors.http.answers import Query
 from discoagent.doors.http.body import body_of
 from discoagent.doors.http.registrations import Registrar
 from discoagent.doors.http.streams import EventStreams, next_text
-from discoagent.doors.remote import Remotes
 from discoagent.errors import InvalidRequest
 
 MESSAGE_FIELDS = ("topic", "event", "payload")
@@ -23,12 +22,9 @@ MESSAGE_FIELDS = ("topic", "event", "payload")
 class BroadcastRoutes:
     """The routes. Each stream is a listener of the agent."""
 
-    def __init__(
-        self, follower: Follower, registrar: Registrar, remotes: Remotes, streams: EventStreams
-    ) -> None:
+    def __init__(self, follower: Follower, registrar: Registrar, streams: EventStreams) -> None:
         self._follower = follower
         self._registrar = registrar
-        self._over_restart = remotes.over_restart
         self._streams = streams
         # A connection of its own, so that a flood of messages delays no registration or event.
         self._disco = AsyncDisco(follower.socket)
@@ -51,7 +47,7 @@ class BroadcastRoutes:
             topic = rules.topic(fields.get("topic"), "topic")
             event = rules.event(fields.get("event"), "event")
             if self._follower.stale_ms:  # wait with a query, because a message is never repeated
-                await self._over_restart(self._disco.status)
+                await self._follower.over_restart(self._disco.status)
             await self._disco.broadcast(topic, event, fields.get("payload"), via=requester)
         return web.Response(status=HTTPStatus.NO_CONTENT)
 
@@ -67,7 +63,7 @@ class BroadcastRoutes:
         topics = rules.some_topics(given, "topic")
         async with (
             self._streams.serving(request) as response,
-            await self._over_restart(lambda: self._disco.listen(*topics)) as listener,
+            await self._follower.over_restart(lambda: self._disco.listen(*topics)) as listener,
         ):
             await response.prepare(request)
             await response.write(b": listening\n\n")  # for clients that show only the body

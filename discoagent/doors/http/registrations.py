@@ -24,15 +24,13 @@ from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import has_full_token, has_read_token, read_token_refusal
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.endpoints import parse_ip
-from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, NoInstance, Refused
+from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
 from discoagent.model.instance import Event, Instance, Json
 from discoagent.system import network
 
 SHOWN_SECONDS = 0.25  # for a change to arrive from the agent
 NEW_ID_SECONDS = 5.0  # for one with a new id, by which the next request may look the instance up
-RESTART_MS_MAX = 5_000  # since the agent's last answer; then a change is refused
-RETRY_SECONDS = 0.1
 ROOT = "http/0"
 TOKEN = "http/token"  # noqa: S105 - a name
 
@@ -204,15 +202,10 @@ class Registrar:
         """Do work under the lock of an instance. If the agent restarts, this waits for it.
 
         Otherwise a client that starts or ends meanwhile would fail, or leave its instance behind.
+        For the same reason the work waits if the agent is at a limit, while a query fails.
         """
         async with self._turns.setdefault(key, asyncio.Lock()):
-            while True:
-                try:
-                    return await work()
-                except AgentUnavailable:
-                    if self._follower.stale_ms > RESTART_MS_MAX:
-                        raise
-                await asyncio.sleep(RETRY_SECONDS)
+            return await self._follower.over_restart(work, waits_at_limit=True)
 
     def _follower_has_all(self) -> bool:
         """Return whether the follower knows the owners, which saves a request to the agent."""

@@ -97,7 +97,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     registrar = Registrar(follower, write=settings.write)
     consul = Consul(follower, registrar, remotes, refusals)
     presence = PresenceRoutes(follower, registrar, remotes.disco)
-    broadcasts = BroadcastRoutes(follower, registrar, remotes, streams)
+    broadcasts = BroadcastRoutes(follower, registrar, streams)
     for part in (
         Api(follower, registrar, remotes),
         streams,
