@@ -60,9 +60,9 @@ class ListenProgress(Progress[Message]):
         """
         if row[0] != "message":
             return bool(row[0] == "missed")  # a later release may have further kinds
-        node, place = row[2], (row[3], row[4])
-        latest = self._latest.get(node)
-        if latest is not None and place[0] == latest[0] and place <= latest:
+        _, _, node, incarnation, number, *_ = row
+        latest_incarnation, latest_number = self._latest.get(node, (None, 0))
+        if incarnation == latest_incarnation and number <= latest_number:
             return False
-        self._latest[node] = place
+        self._latest[node] = incarnation, number
         return True

@@ -65,6 +65,7 @@ T = TypeVar("T")
 
 def pack_host(endpoint: str, labels: Mapping[str, str]) -> bytes:
     """Return what a slice carries of its node: `[address, labels]`."""
+    # As `endpoints.host_of`, which this pure package may not import: that module uses sockets.
     return _pack((endpoint.rpartition(":")[0].strip("[]"), dict(labels)))
 
 
