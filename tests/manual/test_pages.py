@@ -4,7 +4,8 @@ import click
 import pytest
 
 from discoagent.cli import output
-from discoagent.cli.manual import PAGES, lay_out, read
+from discoagent.cli.manual_layout import lay_out
+from discoagent.cli.manual_pages import PAGES, read, sections
 from tests.tools.man_pages import PAGES as MAN_PAGES
 from tests.tools.man_pages import pages
 
@@ -16,24 +17,68 @@ def test_the_man_pages_are_made_from_the_present_texts() -> None:
     assert committed == pages()
 
 
-@pytest.mark.parametrize("columns", [60, 100])
-@pytest.mark.parametrize("page", PAGES)
-def test_pages_fit_the_terminal(page: str, columns: int) -> None:
-    """No line of prose or of a table is longer; examples are never wrapped."""
-    lines = list(map(click.unstyle, lay_out(read(page), columns)))
-    prose = [line for line in lines if not line.startswith("    ")]
+@pytest.mark.parametrize("columns", [60, 80, 100])
+def test_pages_fit_the_terminal(columns: int) -> None:
+    """Only an example or a single word may be longer: they are never wrapped."""
+    lines = [click.unstyle(it) for page in PAGES for it in lay_out(page, read(page), columns)]
+    prose = [line for line in lines if not line.startswith("    ") and " " in line.strip()]
 
-    assert lines
+    assert prose
     assert [line for line in prose if output.width(line) > columns] == []
 
 
 def test_a_table_is_laid_out() -> None:
     """Cells are wrapped, and marks are left out."""
-    text = "| name | stands for |\n| --- | --- |\n| `a|b` | **one** of [two](concepts.md) |\n"
+    text = "| name | stands for |\n| --- | --- |\n| `a|b` | **one** or two of [these](start.md) |\n"
 
-    assert list(lay_out(text, 30)) == [
+    assert list(lay_out("http", text, 27)) == [
         "NAME  STANDS FOR",
-        "a|b   one of two (discoctl",
-        "      manual concepts)",
+        "a|b   one or two of",
+        "      these [1]",
+        "",
+        "  [1] discoctl manual start",
         "",
     ]
+
+
+def test_a_table_that_would_break_a_word_has_its_rows_one_below_the_other() -> None:
+    text = (
+        "| alert | means |\n| --- | --- |\n"
+        "| DiscoagentDatacenterUnreachable | no gateway of that well-known site answers |\n"
+        "| a \\| b | |\n"
+    )
+
+    assert list(lay_out("http", text, 40)) == [
+        "ALERT: DiscoagentDatacenterUnreachable",
+        "MEANS: no gateway of that well-known",
+        "  site answers",
+        "",
+        "ALERT: a | b",
+        "",
+    ]
+
+
+def test_links_become_notes() -> None:
+    """A command that is too long loses the words of its anchor that it does not need."""
+    text = (
+        "See [a](#tls), [b](https://example.org/b#c), [c](../core/README.md), [a](#tls) and "
+        "[d](security.md#replace-the-cluster-key). `discoctl manual\noutputs` has more."
+    )
+
+    assert list(lay_out("http", text, 52)) == [
+        "See a [1], b [2], c, a [1] and d [3]. The page",
+        "outputs [4] has more.",
+        "",
+        "  [1] discoctl manual 'http#tls'",
+        "  [2] https://example.org/b#c",
+        "  [3] discoctl manual 'security#replace-the-cluster'",
+        "  [4] discoctl manual outputs",
+        "",
+    ]
+
+
+def test_anchors_are_those_of_github() -> None:
+    """A repeated heading gets a number, and a comment in an example is no heading."""
+    text = "# A `b`, c\n\n## `--x`\n\n```sh\n# comment\n```\n\n## `--x`\n"
+
+    assert [it.anchor for it in sections(text)] == ["a-b-c", "--x", "--x-1"]

@@ -1,0 +1,94 @@
+"""The search in the manual: by headings, and if none has the words, by the text."""
+
+import re
+from collections.abc import Iterator, Sequence
+from functools import cache
+from typing import NamedTuple
+
+from discoagent.cli.manual_pages import OUTPUTS, PAGES, Section, read, sections
+
+_WORD = re.compile(r"[^\W_]+")
+_ENDING = re.compile(r"(?<=\w{3})(?:ing|ie[sd]|e[sd]|[ey]|(?<!s)s)$")
+_LINK_TARGET = re.compile(r"\]\([^)]*\)")
+
+
+class Matches(NamedTuple):
+    """Pages and sections as `PAGE` or `PAGE#SECTION`, best first, and where the words were."""
+
+    targets: list[str]
+    in_headings: bool
+
+
+class _Place(NamedTuple):
+    page: str
+    target: str
+    section: Section
+
+
+def search(typed: str) -> Matches:
+    """Find the sections that have all of the words, in any case and with any usual ending."""
+    terms = [it for it in dict.fromkeys(typed.lower().split()) if _WORD.search(it)]
+    if not terms:
+        return Matches([], in_headings=False)
+    places = list(_places())
+    by_heading = [(rank, it) for it in places if (rank := _heading_rank(it, terms))]
+    ranked = by_heading or [(rank, it) for it in places if (rank := _text_rank(it, terms))]
+    ranked.sort(key=lambda it: it[0])  # equal ones stay in the order of the manual
+    return Matches([place.target for _, place in ranked], in_headings=bool(by_heading))
+
+
+def _places() -> Iterator[_Place]:
+    for page in PAGES:
+        title, *rest = sections(read(page))
+        yield _Place(page, page, title._replace(heading=f"{page} {title.heading}"))
+        yield from (_Place(page, f"{page}#{it.anchor}", it) for it in rest)
+
+
+def _heading_rank(place: _Place, terms: Sequence[str]) -> tuple[int, ...] | None:
+    """Return a key by which better headings sort first; None if a term is missing.
+
+    The name of the page may supply some of the terms, as in `http tls`.
+    """
+    heading = place.section.heading.lower()
+    whole = [it for it in terms if _count(it, heading)]
+    begun = [it for it in terms if re.search(rf"(?<![^\W_]){re.escape(it)}", heading)]
+    found = {*whole, *begun}
+    if not found or not all(it in found or _count(it, place.page) for it in terms):
+        return None
+    return (
+        -len(whole),
+        place.page == OUTPUTS,  # its headings are single words, but only name schemas
+        len(heading.split()),
+        -sum(_count(it, _prose(read(place.page))) for it in terms),  # the page on that subject
+    )
+
+
+def _text_rank(place: _Place, terms: Sequence[str]) -> tuple[int, ...] | None:
+    """Return a key by which better texts sort first; None if a term is missing."""
+    text = _prose(place.section.own_text)
+    if not all(it in text or _count(it, text) for it in terms):
+        return None
+    # A table's row or a setting that begins with the term is likely to define it.
+    defined = sum(bool(re.search(rf"(?m)^[-|#*` ]*{re.escape(it)}(?:`| =)", text)) for it in terms)
+    verbatim = sum(it in text for it in terms)
+    return -defined, -verbatim, -min(_count(it, text) for it in terms)
+
+
+def _prose(text: str) -> str:
+    return _LINK_TARGET.sub("]", text).lower()
+
+
+def _count(term: str, text: str) -> int:
+    """Count a term in a text by whole words; the words of `key_file` must follow each other."""
+    return _stems(text).count(_stems(term))
+
+
+@cache
+def _stems(text: str) -> str:
+    """Return the words without their endings, each with a space of its own on both sides."""
+    return "".join(f" {_stem(it)} " for it in _WORD.findall(text))
+
+
+@cache
+def _stem(word: str) -> str:
+    return _ENDING.sub("", _ENDING.sub("", word))  # twice for `settings` and `gateways`

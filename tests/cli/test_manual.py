@@ -1,0 +1,187 @@
+"""`discoctl manual`: sections, links that can be pasted, and the search."""
+
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+import pytest
+
+from tests.cli.ctl import ANSWER_SECONDS, Ask, command
+
+KEY = "security#replace-the-cluster-key"
+SHELLS = {
+    "bash": ("--norc", "-O", "failglob", "-O", "extglob"),
+    "zsh": ("-f", "-o", "extended_glob"),
+    "fish": ("--no-config",),
+}
+Show = Callable[..., str]
+
+
+@pytest.fixture
+def show(ask: Ask) -> Show:
+    """Return what `discoctl manual` prints on a terminal with so many columns."""
+
+    def run(columns: int, *args: str) -> str:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("COLUMNS", str(columns))
+            patch.setattr(sys.stdout, "isatty", lambda: True)
+            patch.setattr(click, "echo_via_pager", sys.stdout.writelines)
+            answer = ask("manual", *args)
+        assert answer.code == 0, answer.err
+        return click.unstyle(answer.out)
+
+    return run
+
+
+def pages(ask: Ask) -> list[str]:
+    return ask("manual", "-o", "name").out.split()
+
+
+def links(text: str) -> set[str]:
+    """Return each command up to the end of its line.
+
+    Examples are indented, and have no links. A table's cell may name the bare command.
+    """
+    prose = re.sub(r"(?m)^    .*", "", text)
+    return set(re.findall(r"\S*discoctl\s+manual\b(?!  ).*", prose))
+
+
+def offered(ask: Ask, *words: str) -> list[str]:
+    """Return the arguments of the commands that an error lists."""
+    answer = ask("manual", *words)
+    assert (answer.code, answer.out) == (1, "")
+    commands = [shlex.split(line) for line in answer.err.splitlines()[1:]]
+    assert all(it[:-1] == ["discoctl", "manual"] for it in commands)
+    return [it[-1] for it in commands]
+
+
+@pytest.mark.parametrize("target", [KEY, KEY.replace("#", ".md#"), "security#Replace the cluster"])
+def test_a_section_in_a_pipe_is_markdown_with_its_subsections(ask: Ask, target: str) -> None:
+    answer = ask("manual", target)
+
+    assert answer.code == 0
+    assert answer.out.startswith("## Replace the cluster key\n")
+    assert "\n### After a theft\n" in answer.out
+    assert "\n## " not in answer.out
+    assert answer.out in ask("manual", "security.md").out
+
+
+def test_a_section_on_a_terminal(show: Show) -> None:
+    lines = show(80, KEY).splitlines()
+
+    assert lines[0] == "Replace the cluster key"
+    assert "After a theft" in lines
+    assert "Local users" not in lines
+    assert show(80, "agent-reference#--check-config").startswith("`--check-config`\n")
+    assert show(80, KEY, "-q") == ""
+
+
+def test_an_unknown_section_names_those_of_the_page(ask: Ask) -> None:
+    found = offered(ask, "security#nope")
+
+    assert {KEY, "security#after-a-theft"} < set(found)
+    assert all(it.startswith("security#") for it in found)
+    assert offered(ask, "agent.toml#nope") == ["agent.toml"]
+    assert offered(ask, "security#a") == found  # the beginning of several
+
+
+@pytest.mark.parametrize("columns", [60, 80, 100])
+def test_every_link_is_a_command_that_works(ask: Ask, show: Show, columns: int) -> None:
+    found = {link for page in pages(ask) for link in links(show(columns, page))}
+
+    assert sum("#" in it for it in found) > 50
+    for link in found:
+        assert re.fullmatch(r"discoctl manual ([\w.-]+|'[\w.-]+#[\w-]+')", link)
+        assert ask(*shlex.split(link)[1:]).code == 0, link
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_shells_pass_each_link_on(ask: Ask, show: Show, shell: str, tmp_path: Path) -> None:
+    if not shutil.which(shell):
+        pytest.skip(f"no {shell} here")
+    found = sorted({link for page in pages(ask) for link in links(show(80, page))})
+    script = "\n".join(it.replace("discoctl", "echo", 1) for it in found)
+
+    said = subprocess.check_output(
+        [shell, *SHELLS[shell], "-c", script],
+        cwd=tmp_path,
+        env={"HOME": str(tmp_path), "PATH": str(Path(shutil.which(shell) or "").parent)},
+        text=True,
+        timeout=ANSWER_SECONDS,
+    )
+
+    assert f"manual {KEY}" in said
+    assert said.splitlines() == [" ".join(shlex.split(it)[1:]) for it in found]
+
+
+@pytest.mark.parametrize(
+    ("words", "best"),
+    [
+        ("keys", KEY),
+        ("upgrade", "compatibility#upgrade"),
+        ("UPGRADES", "compatibility#upgrade"),
+        ("replace key", KEY),
+        ("replacing keys", KEY),
+        ("http tls", "http#tls"),
+        ("firew", "operating#ports-and-firewall"),
+    ],
+)
+def test_a_word_leads_to_its_heading(ask: Ask, words: str, best: str) -> None:
+    assert offered(ask, *words.split())[0] == best
+
+
+def test_gunicorn_leads_to_the_guide(ask: Ask) -> None:
+    best = offered(ask, "gunicorn")[0]
+
+    assert best.partition("#")[0] == "python"
+    assert "-- gunicorn" in ask("manual", best).out
+
+
+@pytest.mark.parametrize("word", ["key_file", "DiscoagentDatacenterUnreachable", "discoagent_up"])
+def test_a_word_of_no_heading_is_found_in_the_text(ask: Ask, word: str) -> None:
+    assert word in ask("manual", offered(ask, word)[0]).out
+
+
+@pytest.mark.parametrize("word", ["a", "the", "must"])
+def test_the_list_fits_a_screen(ask: Ask, word: str) -> None:
+    assert 0 < len(offered(ask, word)) <= 20
+
+
+@pytest.mark.parametrize("typed", ["", "(?P<", "\x1b[2Jkey\n", "http#\x1b[2J", "x" * 9000, "../x"])
+def test_what_was_typed_stays_text(ask: Ask, typed: str) -> None:
+    answer = ask("manual", typed)
+
+    assert answer.code == 1
+    assert "\x1b" not in answer.err
+    assert len(answer.err) < 3000
+
+
+@pytest.mark.parametrize("typed", ["keys", "security#nope"])
+def test_errors_for_programs(ask: Ask, typed: str) -> None:
+    answer = ask("manual", typed, "-o", "json")
+
+    assert (answer.code, answer.out) == (1, "")
+    assert {**answer.error, "message": ""} == {
+        "code": 1,
+        "kind": "none",
+        "message": "",
+        "field": None,
+    }
+    assert KEY in answer.error["message"]
+    assert ask("manual", typed, "-q") == (1, "", "")
+
+
+def test_sections_are_completed() -> None:
+    manual = command("manual")
+
+    def complete(typed: str) -> list[str]:
+        return [it.value for it in manual.params[0].shell_complete(click.Context(manual), typed)]
+
+    assert complete("secu") == ["security"]
+    assert complete("security#repl") == [KEY]
+    assert complete("nope#") == []
