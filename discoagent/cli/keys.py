@@ -105,10 +105,16 @@ def keys(options: GlobalOptions, *, action: str, key: str | None, force: bool) -
     Run them in this order, on any node. The first digits of a fingerprint are enough. A node that
     is down or has left gets the new key when it is back, so `remove` waits for it; `status` names
     it on stderr. Afterwards copy the new key to the `key_file` of each host, and let the agent read
-    it: `discoctl manual security` has the commands.
+    it. The manual has the commands:
+
+    \b
+    discoctl manual 'security#replace-the-cluster-key'
 
     `install` sends the key to every node of the cluster. If a host was lost or stolen, copy the new
-    key to the other hosts instead: see `discoctl manual security`.
+    key to the other hosts instead:
+
+    \b
+    discoctl manual 'security#after-a-theft'
     """
     printer = options.printer()
     if (key is None) != (action == "status"):

@@ -4,10 +4,13 @@ import re
 
 import pytest
 
+from discoagent.cli.manual_pages import PAGES, command_for, find_section, sections, split_target
 from tests.house.project import PACKAGE, ROOT, shown
 from tests.manual.documents import BLOCK, MANUAL, WRITTEN
 
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]*))?\)")
+# In backquotes with any target, or elsewhere with a section. Capitals are placeholders.
+NAMED = re.compile(r"`discoctl\s+manual\s+([a-z.-]+)`|discoctl\s+manual\s+('?[a-z.-]+#[\w-]+'?)")
 ALL = sorted({*ROOT.glob("*.md"), *PACKAGE.rglob("*.md"), *(ROOT / "tests").glob("*/README.md")})
 
 
@@ -16,9 +19,7 @@ def prose(path):
 
 
 def anchors(path):
-    """Return the anchors that GitHub makes of the headings."""
-    headings = re.findall(r"^#+ (.*)", prose(path), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", it.lower()).replace(" ", "-") for it in headings}
+    return {it.anchor for it in sections(path.read_text(encoding="utf-8"))}
 
 
 def links(path):
@@ -55,12 +56,20 @@ def test_every_page_is_listed():
     assert set(MANUAL.glob("*.md")) == set(WRITTEN)
 
 
-def test_the_pages_that_messages_name_exist():
-    """Errors, findings and help texts say `discoctl manual NAME`."""
+def can_be_pasted(argument):
+    target = argument.strip("'")
+    page, anchor = split_target(target)
+    is_quoted = command_for(target) == f"discoctl manual {argument}"
+    return is_quoted and page in PAGES and find_section(page, anchor) is not None
+
+
+def test_the_pages_and_sections_that_messages_name_exist():
+    """Errors, findings and help texts have the command as a link has it, with its quotes."""
     named = {
-        name
+        page or section
         for path in (*PACKAGE.rglob("*.py"), *ALL)
-        for name in re.findall(r"`discoctl\s+manual\s+([a-z-]+)`", path.read_text(encoding="utf-8"))
+        for page, section in NAMED.findall(path.read_text(encoding="utf-8"))
     }
 
-    assert set() < named <= {"outputs", *(it.stem for it in WRITTEN)}
+    assert any("#" in it for it in named)
+    assert [it for it in named if not can_be_pasted(it)] == []

@@ -50,7 +50,7 @@ TROUBLES = {
     "descriptors": "clients wait until files are closed, or until LimitNOFILE= is higher",
     "refused": "see `discoctl manual limits`",
     "unread": "see whether that process hangs or is stopped",
-    "nonsense": "correct that program: see `discoctl manual local-api`",
+    "nonsense": "correct that program: see `discoctl manual 'local-api#requests-and-answers'`",
 }
 
 T = TypeVar("T")

@@ -113,8 +113,8 @@ def _diagnose_answers(program: str, facts: DoorFacts) -> list[Finding]:
         return [Finding(program, State.OK, text)]
     text += f", but the resolver of this host does not find names in {place.domain}"
     advice = (
-        f"forward {place.domain} to it: see `discoctl manual integrations`; direct queries with "
-        "`dig` work without that"
+        f"forward {place.domain} to it: see `discoctl manual 'integrations#forward-the-names'`; "
+        "direct queries with `dig` work without that"
     )
     return [Finding(program, State.WARNING, text, advice)]
 

@@ -103,7 +103,8 @@ class AsyncOperatorMethods:
         """Install a cluster key on all nodes, make them use it, or remove it.
 
         Args:
-            action: "install", "use" or "remove", in this order; see `discoctl manual security`.
+            action: "install", "use" or "remove", in this order; see
+                `discoctl manual 'security#replace-the-cluster-key'`.
             key: for "install" the line of a key file, else the first digits of a fingerprint.
             force: change it although nodes lag; these are then cut off.
 

@@ -108,7 +108,8 @@ class Reconciler:
         for problem in self._reported - problems:
             self._problems.end(problem)
         for problem in sorted(problems):
-            self._problems.report(problem, problem, "see `discoctl manual containers`")
+            remedy = "see `discoctl manual 'containers#if-a-container-is-not-registered'`"
+            self._problems.report(problem, problem, remedy)
         self._reported = problems
 
     async def _round(self) -> None:

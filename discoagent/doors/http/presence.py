@@ -104,7 +104,8 @@ async def _close(
     transport = request.transport
     if not isinstance(error, NotReadingError):
         text = f"closed a presence socket of {request.remote}, with its metas: {error.reason}"
-        _refused.report(error.code, text, "`discoctl manual http` has the rules of the socket")
+        remedy = "`discoctl manual 'http#presence-over-websockets'` has the rules of the socket"
+        _refused.report(error.code, text, remedy)
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS):
                 await response.close(code=error.code, message=error.reason.encode())
