@@ -28,7 +28,7 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import NamedTuple, Self
 
-from discoagent.cli.manual import CONFIGURATION, OUTPUTS, PAGES
+from discoagent.cli.manual_pages import CONFIGURATION, OUTPUTS, PAGES
 from tests.house.project import ROOT
 from tests.processes import DEADLINE, Running, clean_environment, judge_logs
 
@@ -199,7 +199,7 @@ def shell(*flags: str) -> Iterator[Shell]:
             places = {}
             if "--http" in flags:
                 places["localhost:8500"] = cluster.line("^http://(.*)/ui$")[1]
-                places["localhost:8501"] = places["localhost:8500"]  # its port beside Consul
+                places["localhost:8510"] = places["localhost:8500"]  # its port beside Consul
             if "--dns" in flags:
                 places["-p 8600"] = cluster.line("^dig .*(-p [0-9]+)")[1]
             with Shell(directory / "work", environ, places) as running:
