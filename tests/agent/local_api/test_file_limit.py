@@ -1,5 +1,7 @@
 """An agent that may open few files: idle connections of strangers neither end nor silence it."""
 
+import os
+import select
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -8,10 +10,13 @@ import pytest
 import zmq
 
 from discoagent.endpoints import parse
+from discoagent.mesh.quotas import FILES_PER_PEER
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import DEADLINE, AgentProcess, scratch_directory, start_agent, wait_until
+from tests.agent.programs.few_files import FILES
 
-CONNECTIONS = 330  # the agent may open 64 files
+CONNECTIONS = 330
+FREE_FILES = 8  # enough for registrations
 
 
 def local(agent: AgentProcess) -> socket.socket:
@@ -40,12 +45,21 @@ Connect = Callable[[AgentProcess], socket.socket]
 
 
 @contextmanager
-def crowded(agent: AgentProcess, connect: Connect) -> Iterator[None]:
+def crowded(agent: AgentProcess, connect: Connect) -> Iterator[list[socket.socket]]:
     """Open many connections that send nothing."""
     with ExitStack() as idle:
-        for _ in range(CONNECTIONS):
-            idle.enter_context(connect(agent))
-        yield
+        yield [idle.enter_context(connect(agent)) for _ in range(CONNECTIONS)]
+
+
+def has_closed_the_excess(agent: AgentProcess, idle: list[socket.socket]) -> bool:
+    """Return if the agent has ended the connections over its quota, and has files free again."""
+    ended = select.poll()
+    for it in idle:
+        ended.register(it, select.POLLRDHUP)
+    return (
+        len(idle) - len(ended.poll(0)) <= FILES // FILES_PER_PEER
+        and len(os.listdir(f"/proc/{agent.pid}/fd")) <= FILES - FREE_FILES
+    )
 
 
 def is_served(agent: AgentProcess) -> bool:
@@ -70,7 +84,11 @@ def is_served(agent: AgentProcess) -> bool:
     ],
 )
 def test_idle_connections(connect: Connect, keyed: bool) -> None:
-    """Open connections are served all the while; new ones too, unless that user has too many."""
+    """Open connections are served all the while; new ones too, unless that user has too many.
+
+    libzmq accepts TCP connections in a thread of its own, and may take every descriptor until the
+    agent has closed the excess. A registration reads /proc, so it may fail during that time.
+    """
     with ExitStack() as stack:
         directory = stack.enter_context(scratch_directory())
         write_new(directory / "key", ClusterKey(b"k" * 32))
@@ -79,7 +97,9 @@ def test_idle_connections(connect: Connect, keyed: bool) -> None:
         agent = stack.enter_context(start_agent(directory, arguments=flags, program=program))
         asker = stack.enter_context(agent.raw())
         asker.register("web", port=80)
-        with crowded(agent, connect):
+        with crowded(agent, connect) as idle:
+            assert len(asker.list("web")) == 1
+            assert wait_until(lambda: connect is local or has_closed_the_excess(agent, idle))
             for number in range(50):
                 asker.register("web", port=81 + number)
             assert len(asker.list("web")) == 51
