@@ -16,6 +16,7 @@ from discoagent.errors import InvalidRequest, NoInstance
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.test_lost_messages import FAST
 from tests.channels.sockets import OK, ClosedError, connected, error, in_loop, until
+from tests.loop_time import skip
 from tests.processes import DEADLINE
 
 SECRET = "the password of the database"
@@ -277,6 +278,23 @@ async def test_a_slow_authorize_delays_only_its_topic(app, monkeypatch):
         assert await client.ask("further", "phx_join") == error("too many requests are waiting")
         await client.beat()
     assert "slow" not in {it[2] for it in client.frames}
+
+
+@in_loop
+async def test_a_socket_that_the_server_does_not_read_is_not_silent(agent, monkeypatch):
+    idle = DEADLINE / 5
+    monkeypatch.setenv("DISCO_SOCKET", agent.socket)
+    monkeypatch.setattr(session, "OPEN_REQUESTS_MAX", 1)
+    monkeypatch.setattr(session, "STUCK_SECONDS", 2 * idle)
+    async with connected(PresenceApp(authorize, idle=idle)) as client:
+        await client.send("slow", "phx_join", {"hang": 1})
+        waiting = await client.send("further", "phx_join")
+        for _ in range(10):  # the server takes one request in each pass of the loop
+            await asyncio.sleep(0)
+        for _ in range(2):
+            await skip(idle)
+
+        assert await client.reply(waiting) == error("too many requests are waiting")
 
 
 @in_loop

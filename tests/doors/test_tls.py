@@ -32,6 +32,7 @@ from tests.doors.tls_door import (
     write_files,
     write_secret,
 )
+from tests.loop_time import skip
 from tests.processes import DEADLINE, Running
 
 
@@ -272,6 +273,29 @@ async def test_a_handshake_has_a_deadline(monkeypatch):
         reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         with closing(writer):
             assert await asyncio.wait_for(reader.read(), DEADLINE) == b""
+
+
+@in_loop
+async def test_an_established_connection_outlives_that_deadline():
+    async def echo(reader, writer):
+        with closing(writer):
+            for _ in range(2):
+                writer.write(await reader.readline())
+
+    def accept():
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(), echo)
+
+    loop = asyncio.get_running_loop()
+    tls = TlsListener(Certificate(str(LOCALHOST), str(LOCALHOST)), accept, Connections(1))
+    async with await loop.create_server(tls.accept, "127.0.0.1") as server:
+        address = server.sockets[0].getsockname()
+        reader, writer = await asyncio.open_connection(*address, ssl=trusting())
+        with closing(writer):
+            writer.write(b"before\n")
+            assert await reader.readline() == b"before\n"
+            await skip(tls_listener.TLS_HANDSHAKE_SECONDS)
+            writer.write(b"after\n")
+            assert await reader.readline() == b"after\n"
 
 
 def ran(host, directory, *flags, **settings):

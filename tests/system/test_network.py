@@ -7,7 +7,8 @@ import threading
 import pytest
 
 from discoagent.endpoints import LOOKUP_TIMEOUT, parse
-from discoagent.system.network import NoAddressError, advertised
+from discoagent.system.network import NoAddressError, advertised, wait_for
+from discoagent.system.systemd import Manager
 from tests.mesh.peers import needs_ipv6
 
 
@@ -93,3 +94,14 @@ def test_ipv4_only_never_advertises_ipv6() -> None:
     except NoAddressError as error:
         assert default_source() is None
         assert "set `bind` to [::]:7800" in str(error)  # noqa: PT017
+
+
+def test_nothing_waits_to_end_the_start_once_the_address_is_there() -> None:
+    """Such a task would report a stuck agent as ready, and feed its watchdog."""
+
+    async def story() -> None:
+        await wait_for(lambda: advertised(parse("127.0.0.1:1"), []), Manager({}), lambda: False)
+        await asyncio.sleep(0)
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    asyncio.run(story())

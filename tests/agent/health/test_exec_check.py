@@ -9,12 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from discoagent.agent.health.command import FLOOD_PAUSE, _Pipe
 from discoagent.agent.health.exec_check import NOBODY_S_GROUP, Running, Users, may_run_as
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.agent.health.state import UNKNOWN, CheckOutcome
 from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
 from tests.agent.harness import scratch_directory
+from tests.loop_time import skip
 from tests.processes import command_line
 
 DEADLINE = 15.0
@@ -154,6 +156,22 @@ def test_one_that_floods() -> None:
     assert outcome.output.startswith("not completed within 0.5 s 0123456789")
     assert len(outcome.output) < 1_200
     assert time.process_time() - began < 0.25
+
+
+def test_a_pipe_that_is_closed_during_its_pause_is_not_read_again(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def story() -> None:
+        reading, writing = os.pipe()
+        os.write(writing, b"too much")
+        os.close(writing)
+        pipe = _Pipe(asyncio.get_running_loop(), os.fdopen(reading, "rb"), 1, lambda: None)
+        pipe.read()
+        pipe.close()
+        await skip(FLOOD_PAUSE)
+
+    asyncio.run(story())
+    assert caplog.messages == []
 
 
 def test_much_output_and_a_good_end() -> None:

@@ -1,0 +1,35 @@
+"""A beacon has one timer, and none once it is closed. `tests/lab` has beacons with sockets."""
+
+import asyncio
+from types import SimpleNamespace
+
+from discoagent.agent.join.beacon import Beacon
+from discoagent.agent.join.beacon_schedule import ALONE_SECONDS
+from discoagent.config.join import BeaconEntry
+from tests.channels.sockets import in_loop
+from tests.loop_time import skip
+
+
+class PortTaken(Beacon):
+    """Tries at each tick to open its socket, and fails."""
+
+    attempts = 0
+
+    def _open(self):
+        self.attempts += 1
+
+
+@in_loop
+async def test_a_closed_beacon_does_not_open_its_port_again():
+    """It has heard a sender, which has moved its timer."""
+    driver = SimpleNamespace(replica=SimpleNamespace(reached=dict))
+    agent = SimpleNamespace(loop=asyncio.get_running_loop(), driver=driver, peers=lambda: 0)
+    beacon = PortTaken(BeaconEntry(), agent)
+    await skip(0)
+    beacon._hear({("127.0.0.1:1", 1)})
+
+    beacon.close()
+    attempts = beacon.attempts
+    await skip(2 * ALONE_SECONDS)
+
+    assert beacon.attempts == attempts > 0

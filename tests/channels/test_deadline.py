@@ -1,0 +1,36 @@
+"""A deadline that was stopped or left behind ends nothing."""
+
+import asyncio
+
+from discoagent.channels import outbox
+from discoagent.channels.deadline import deadline
+from discoagent.channels.outbox import Outbox
+from tests.channels.sockets import in_loop
+from tests.loop_time import skip
+
+
+def test_no_timer_fires_after_the_block():
+    errors = []
+
+    async def story():
+        asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
+        async with deadline() as limit:
+            limit.start(100)
+        await skip(100)
+
+    asyncio.run(story())
+    assert errors == []
+
+
+@in_loop
+async def test_an_idle_socket_outlives_the_deadline_of_its_last_frame():
+    sent = asyncio.Queue()
+    box = Outbox(sent.put)
+    sending = asyncio.create_task(box.run())
+    box.put("frame")
+    await sent.get()
+
+    await skip(outbox.SEND_SECONDS_MAX)
+    await skip(0)  # a timeout takes a further pass of the loop
+
+    assert not sending.done()

@@ -1,0 +1,11 @@
+"""Lets the time of an event loop pass at once, to show that a deadline was cancelled."""
+
+import asyncio
+
+
+async def skip(seconds: float) -> None:
+    """Advance the clock of the running loop, and run the timers that have become due."""
+    loop = asyncio.get_running_loop()
+    now = loop.time
+    loop.time = lambda: now() + seconds
+    await asyncio.sleep(0.001)  # timers run in the order of their times
