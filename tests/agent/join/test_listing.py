@@ -16,6 +16,7 @@ from tests.agent.health.test_exec_check import processes_with
 from tests.cli.ctl import ctl
 
 HASTY = "tests.agent.programs.hasty_join"
+IMPATIENT = "tests.agent.programs.impatient_join"
 
 
 @pytest.fixture
@@ -45,7 +46,9 @@ def members(agent):
 
 
 def warnings(agent):
-    return [it for it in agent.lines if "warning: " in it and "serving alone" not in it]
+    """Return the warnings, without those that any agent may log on a busy machine."""
+    busy = ("serving alone", "this agent is overloaded")
+    return [it for it in agent.lines if "warning: " in it and all(text not in it for text in busy)]
 
 
 def test_it_joins_the_printed_host_and_says_so(directory):
@@ -96,16 +99,17 @@ def test_the_default_port_is_that_of_bind(directory):
 
 MARK = f"613.{os.getpid()}"
 FORKS = f"sleep {MARK} & setsid sleep {MARK} &"
+TOO_LONG = "it had not ended within 0.2 s"
 
 
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        (f"{FORKS} echo waiting >&2; wait", "it had not ended within 1 s: waiting"),
+        (f"{FORKS} echo waiting >&2; wait", f"{TOO_LONG}: waiting"),
         (f"{FORKS} printf 'no\\nrole' >&2; exit 3", "it failed (exit code 3): no role"),
         ("kill -KILL $$", "it failed (ended by SIGKILL)"),
         (f"{FORKS} yes 127.0.0.1:1", "it printed more than 64 KiB"),
-        ("yes >&2", "it had not ended within 1 s: y y"),
+        ("yes >&2", f"{TOO_LONG}: y y"),
         (r"printf '<html> \033[2J \377\0'", "no usable addresses (3 in all): '<html>:"),
         ("echo 192.0.2.1", "cannot reach `bind`, which is a loopback address"),
     ],
@@ -113,7 +117,8 @@ FORKS = f"sleep {MARK} & setsid sleep {MARK} &"
 )
 def test_a_bad_command_gives_one_warning_and_leaves_no_process(directory, text, cause):
     entry = script(directory, f"[ -e {directory}/mended ] && exit; {text}")
-    with start_agent(directory, join=[entry], program=HASTY, ready=False) as agent:
+    program = IMPATIENT if TOO_LONG in cause else HASTY
+    with start_agent(directory, join=[entry], program=program, ready=False) as agent:
         wait_until(lambda: runs(directory) >= 3)
         agent.logged("ready ")
         (warning,) = warnings(agent)
@@ -219,6 +224,28 @@ def test_the_pauses_double_without_a_peer_and_begin_anew_after_one():
 
     asyncio.run(story())
     assert pauses == [2, 4, 8, 16, 32, 60, 60, 60, 2, 4]
+
+
+def test_a_closed_listing_does_not_run_its_command_again():
+    made = []
+
+    class Counted(listing.Listing):
+        async def _run_once(self):
+            made.append(None)
+
+        async def _take(self, _):
+            pass
+
+    async def story():
+        agent = SimpleNamespace(loop=asyncio.get_running_loop(), peers=lambda: 0)
+        source = Counted(CommandEntry(("true",)), agent, lambda: None)
+        await asyncio.sleep(0)
+        source.reloaded()  # ends the pause
+        source.close()
+        await asyncio.sleep(0)
+
+    asyncio.run(story())
+    assert len(made) == 1
 
 
 def test_the_forms_of_addresses():

@@ -1,0 +1,22 @@
+"""As `hasty_join`, and the command's time is up soon after it has written to stderr."""
+
+from discoagent.agent.health.command import CommandRun
+from discoagent.agent.join import listing
+from tests.agent.programs.hasty_join import main
+
+give_up = CommandRun._give_up
+
+
+def give_up_once_it_has_written(run: CommandRun, why: str) -> None:
+    """Extend the time of a command that starts slowly, because the warning quotes its stderr."""
+    _, errors = run._kept()
+    if why == "time" and not errors:
+        run._timer = run._loop.call_later(listing.TIMEOUT, run._give_up, why)
+    else:
+        give_up(run, why)
+
+
+if __name__ == "__main__":
+    listing.TIMEOUT = 0.2
+    CommandRun._give_up = give_up_once_it_has_written
+    main()
