@@ -238,6 +238,7 @@ class Incarnation:
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self._known_peers.changed)
         driver.on(StateChanged, lambda _: self._discovery.peers_changed())
+        driver.on(StateChanged, self._discovery.retire)
         driver.on(NameConflict, self._end_for_namesake)
         driver.on(IncarnationTooLow, self._rise)
         driver.on(ReportedDown, self._reachability.reported)

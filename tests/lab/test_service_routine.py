@@ -212,7 +212,7 @@ def install(fleet, names, command, release, version):
     for name in names:
         host = fleet.hosts[name]
         before = host.do(f"systemctl show -p MainPID {SERVICES}")
-        host.do(command, f"{CLONES}/{release}")
+        host.do(command.replace("VERSION", version), f"{CLONES}/{release}")
         assert re.search(rf"(?m)^{name} +alive .* {version}$", host.do(IS_UPGRADED))
         assert host.do(f"systemctl show -p MainPID {SERVICES}") == before
     fleet.is_well()
@@ -341,8 +341,8 @@ def move_away_and_back(fleet, name):
     fleet.prometheus.scrape([number_of(it) for it in fleet.hosts])
     fleet.caller.ask([number_of(it) for it in fleet.hosts])
     host.do(f"{SET_ASIDE}mv {STATE}.former-* /srv/former; mv {KEY} /srv; discoctl keygen {KEY}")
-    reboots(host, START_ANEW)
     fleet.hosts["h1"].do(forget(name))
+    reboots(host, START_ANEW)
     (alone,) = json.loads(host.sh("discoctl keys status -o json").stdout)
     assert len(alone["installed"]) == 1
     assert {it[0] for it in instances(host)} == {name}

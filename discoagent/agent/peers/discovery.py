@@ -14,7 +14,7 @@ from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import ALONE_AFTER, Readiness
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.seeds import NOT_OF_US, JoinOutcome, Joins, Seeds
-from discoagent.core.effects import Greeted, HelloRefused
+from discoagent.core.effects import Greeted, HelloRefused, NodeState, StateChanged
 from discoagent.errors import DiscoError
 from discoagent.store.rows import KnownPeer
 
@@ -71,8 +71,11 @@ class Discovery:
         self._configured = tuple(seeds)
         former = [it.endpoint for it in self._former]
         self._tried = tuple(dict.fromkeys((*sources, *self._configured, *former)))
+        self._contact()
+
+    def _contact(self) -> None:
         before = self._seeds.addresses
-        self._seeds.use(self._configured, (*self._found, *former))
+        self._seeds.use(self._configured, (*self._found, *(it.endpoint for it in self._former)))
         self._driver.log.use_seeds(before, self._seeds.addresses)
 
     def found(self, seeds: Iterable[str]) -> None:
@@ -110,6 +113,17 @@ class Discovery:
         """Process a change of a node's state. A peer may be present by its own Hello."""
         if self._is_unanswered:
             self.readiness.alone = not self._driver.present_peers()
+
+    def retire(self, change: StateChanged) -> None:
+        """Stop contacting a former peer that has left and is forgotten.
+
+        Its address may go to another cluster, whose refusals would never end. A peer that was only
+        down is still contacted, because that heals a long split.
+        """
+        node = change.replica.node
+        if (change.before, change.after) == (NodeState.LEFT, NodeState.FORGOTTEN):
+            self._former = tuple(it for it in self._former if it.node != node)
+            self._contact()
 
     def refused(self, effect: HelloRefused) -> None:
         """Process a refused Hello."""
