@@ -99,7 +99,7 @@ def manual(options: GlobalOptions, words: tuple[str, ...]) -> int:
 def _offer_matches(printer: Printer, typed: str, problem: str) -> int:
     targets, in_headings = search(typed)
     if not targets:
-        raise NoInstance(f"{problem}; use one of {', '.join(PAGES)}")
+        raise NoInstance(f"{problem}, and no section has that; `discoctl manual` lists the pages")
     where = "these headings" if in_headings else "the text of these sections"
     part = f" (the best {MATCHES_MAX} of {len(targets)})" if len(targets) > MATCHES_MAX else ""
     return _offer(printer, f"{problem}; found in {where}{part}", targets[:MATCHES_MAX])

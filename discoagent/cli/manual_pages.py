@@ -74,7 +74,7 @@ def sections(text: str) -> tuple[Section, ...]:
 def split_target(target: str) -> tuple[str, str]:
     """Return the page and the anchor of `PAGE#SECTION` or `PAGE.md#SECTION`; "" for none."""
     page, _, anchor = target.partition("#")
-    return page.removesuffix(".md"), anchor
+    return page.lower().removesuffix(".md").rpartition("manual/")[2], anchor
 
 
 def find_section(page: str, anchor: str) -> Section | None:

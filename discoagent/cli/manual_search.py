@@ -10,6 +10,11 @@ from discoagent.cli.manual_pages import OUTPUTS, PAGES, Section, read, sections
 _WORD = re.compile(r"[^\W_]+")
 _ENDING = re.compile(r"(?<=\w{3})(?:ing|ie[sd]|e[sd]|[ey]|(?<!s)s)$")
 _LINK_TARGET = re.compile(r"\]\([^)]*\)")
+# The field's usual words for tasks whose headings have other ones.
+_SYNONYMS = {
+    r"\b(roll ?back|downgrade)\b": "going back",
+    r"\brotat(e|ing|ion)\b": "replace key",
+}
 
 
 class Matches(NamedTuple):
@@ -27,7 +32,10 @@ class _Place(NamedTuple):
 
 def search(typed: str) -> Matches:
     """Find the sections that have all of the words, in any case and with any usual ending."""
-    terms = [it for it in dict.fromkeys(typed.lower().split()) if _WORD.search(it)]
+    typed = typed.lower()
+    for usual, ours in _SYNONYMS.items():
+        typed = re.sub(usual, ours, typed)
+    terms = [it for it in dict.fromkeys(typed.split()) if _WORD.search(it)]
     if not terms:
         return Matches([], in_headings=False)
     places = list(_places())
@@ -50,7 +58,8 @@ def _heading_rank(place: _Place, terms: Sequence[str]) -> tuple[int, ...] | None
     The name of the page may supply some of the terms, as in `http tls`.
     """
     heading = place.section.heading.lower()
-    whole = [it for it in terms if _count(it, heading)]
+    # A name such as `may_register` is not meant by a heading that merely has its words.
+    whole = [it for it in terms if _count(it, heading) and ("_" not in it or it in heading)]
     begun = [it for it in terms if re.search(rf"(?<![^\W_]){re.escape(it)}", heading)]
     found = {*whole, *begun}
     if not found or not all(it in found or _count(it, place.page) for it in terms):

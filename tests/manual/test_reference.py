@@ -81,6 +81,9 @@ LIMITS = {
     "messages a second on one connection; each KiB counts as one more message": (
         "mesh/FRAMES_PER_SECOND"
     ),
+    "data of one connection that the gateway has not read": "mesh/BACKLOG_BYTES_MAX",
+    "unread data of all incoming connections; also of all outgoing ones": "BACKLOGS_BYTES_MAX",
+    "answers that other datacenters have not read": "UNREAD_TELLS_BYTES_MAX",
     "strangers at a gateway": "mesh/STRANGERS_MAX",
     "strangers from one host": "STRANGERS_PER_HOST_MAX",
     "connections from one host that are no longer strangers": "ASKERS_PER_HOST_MAX",
@@ -140,6 +143,7 @@ LIMITS = {
     "HTTP: TLS handshakes under way": "TLS_HANDSHAKES_MAX",
     "HTTP: time for a TLS handshake": "TLS_HANDSHAKE_SECONDS",
     "HTTP: established TLS connections": "TLS_CONNECTIONS_MAX",
+    "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
     "HTTP: time for a client to read 64 KiB, while the door is short of memory for answers": (
         "doors/http/READ_SECONDS"
     ),
