@@ -27,8 +27,11 @@ class Scratch:
         for place in {tempfile.gettempdir(), FALLBACK}:
             _sweep(Path(place))
         self.path = _made(longest)
-        self._lock = os.open(self.path / LOCK, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        # The lock gets its name once it is held, or another process would remove the directory.
+        new = self.path / f"{LOCK}.new"
+        self._lock = os.open(new, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
+        new.rename(self.path / LOCK)
 
     def close(self) -> None:
         """Remove the directory, and release the lock last."""
