@@ -89,6 +89,7 @@ def test_sockets_of_libzmq(agent: AgentProcess, option: int, value: int | bytes)
     """With options that change the handshake or add commands."""
     with zmq.Context() as context, context.socket(zmq.DEALER) as client:
         client.linger = 0
+        client.set(zmq.HEARTBEAT_TIMEOUT, 15_000)  # or it hangs up if a pong takes one interval
         client.set(option, value)
         client.connect(f"ipc://{agent.socket}")
         for _ in range(3):
