@@ -20,8 +20,9 @@ from tests.agent.harness import Raw, scratch_directory, start_agent
 from tests.agent.local_world import ROOT, STRANGER, World, in_world, refusal
 from tests.agent.users import as_user
 
-ALICE = ClientCredentials(1_001, 100, 0)
-NAMES = {1_001: ("alice", ["staff"]), 1_002: ("bob", []), 4_001: ("", [])}
+# No account has these uids. The user who runs the tests is the agent's own, and may do everything.
+ALICE = ClientCredentials(61_001, 100, 0)
+NAMES = {61_001: ("alice", ["staff"]), 61_002: ("bob", []), 4_001: ("", [])}
 
 
 @pytest.fixture(autouse=True)
@@ -75,29 +76,29 @@ def test_the_first_glob_that_fits_decides() -> None:
         register=(
             ("web-secret", ()),
             ("web*", ("alice", "@deploy")),
-            ("db?", ("1001",)),
+            ("db?", ("61001",)),
             ("cache", ("@staff",)),
             ("queue", ("@100",)),
             ("all", ("*",)),
         )
     )
-    bob = ClientCredentials(1_002, 1_002, 0)
+    bob = ClientCredentials(61_002, 61_002, 0)
     decided = {
         (asker.uid, service): may_register(policy, asker, service)
         for asker in (ALICE, bob, ClientCredentials(0, 0, 0), ClientCredentials(99, 99, 0))
         for service in ("web-secret", "web-1", "db1", "db12", "cache", "queue", "all", "WEB-1")
     }
 
-    assert {service for (uid, service), may in decided.items() if uid == 1_001 and not may} == {
+    assert {service for (uid, service), may in decided.items() if uid == 61_001 and not may} == {
         "web-secret"
     }
-    assert {service for (uid, service), may in decided.items() if uid == 1_002 and may} == {
+    assert {service for (uid, service), may in decided.items() if uid == 61_002 and may} == {
         "db12",
         "all",
     }
     assert all(may for (uid, _), may in decided.items() if uid in (0, 99))
     # The kernel reports its group.
-    assert may_register(policy, ClientCredentials(1_002, 100, 0), "queue")
+    assert may_register(policy, ClientCredentials(61_002, 100, 0), "queue")
 
 
 DB = {"db": ["root"]}
@@ -133,15 +134,15 @@ def test_no_other_spelling_passes_the_policy(table, refused, permitted):
 
 def test_an_instance_that_the_policy_now_refuses_stays_and_is_named():
     async def story(world):
-        bob = ClientCredentials(1_002, 1_002, 0)
+        bob = ClientCredentials(61_002, 61_002, 0)
         for asker, service in ((bob, "DB"), (bob, "db"), (bob, "web"), (ALICE, "x.db")):
             world.ask("register", asker, service=service, lifetime=["static"])
         world.privileges.policy = Policy(register=grants({"db": ["@staff"]}))
 
         findings = await examine_names(world.privileges, world.replica.own)
         assert [it.text.partition(",")[0] for it in findings] == [
-            "uid 1002 has DB/DB",
-            "uid 1002 has db/db",
+            "uid 61002 has DB/DB",
+            "uid 61002 has db/db",
         ]
         assert not await permitted(lambda: world.privileges.check_register(bob, "DB"))
         assert world.ask("register", bob, service="DB", lifetime=["static"]).id == "DB"
@@ -189,7 +190,7 @@ def test_names_are_looked_up_again(monkeypatch: pytest.MonkeyPatch) -> None:
         privileges = Privileges(99, Policy(operators=("@staff",)), names)
         leave = partial(privileges.check_operator, ALICE, "leave")
         assert await permitted(leave)
-        monkeypatch.setitem(NAMES, 1_001, ("alice", []))
+        monkeypatch.setitem(NAMES, 61_001, ("alice", []))
         assert await permitted(leave)
         now[0] += user_names.KNOWN_SECONDS + 1
         assert await permitted(leave)
