@@ -189,8 +189,15 @@ def test_an_expired_certificate_is_a_warning_until_its_renewal(host, tmp_path):
         assert "".join(door.lines).count(warning) == 1
 
 
-def test_clients_that_connect_together_are_all_served(door):
+@pytest.fixture
+def patient_door(host, tmp_path):
+    with TlsDoor(host.agent.socket, tmp_path, module="tests.doors.slow_handshakes") as door:
+        yield door
+
+
+def test_clients_that_connect_together_are_all_served(patient_door):
     """All have connected before the first one begins its handshake."""
+    door = patient_door
     with ExitStack() as stack:
         clients = [
             stack.enter_context(socket.create_connection(("127.0.0.1", door.tls_port), DEADLINE))
@@ -213,7 +220,8 @@ def test_silent_clients_leave_files_for_the_agent(host, tmp_path):
         assert door.ask_tls("/v1/status").status == 200
 
 
-def test_silent_clients_displace_only_each_other(door):
+def test_silent_clients_displace_only_each_other(patient_door):
+    door = patient_door
     with ExitStack() as stack:
         established = stack.enter_context(door.connect())
         assert status(established) == 200
