@@ -93,9 +93,15 @@ def _write(file: output_files.OutputFile, text: str) -> None:
 
 
 def _make_directory(place: Path) -> None:
-    """Make the directory of a file. If something else has its name, writing the file says so."""
-    with _denied(), output_files.explained(place), contextlib.suppress(FileExistsError):
-        place.parent.mkdir(parents=True)
+    """Make the directories above a file, readable for the units' users under any umask.
+
+    If something else has the name of one, writing the file says so.
+    """
+    with _denied(), output_files.explained(place):
+        for directory in reversed(place.parents):
+            with contextlib.suppress(FileExistsError):
+                directory.mkdir()
+                directory.chmod(0o755)
 
 
 def _remove(place: Path) -> None:
