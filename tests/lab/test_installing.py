@@ -177,28 +177,23 @@ def test_a_unit_that_could_not_start_is_announced(tmp_path: Path) -> None:
         )
 
 
-# There is neither a container, nor another host, nor another key.
+# There is no container.
 STAND_INS = """
 set -eu
 PATH=/usr/local/bin:$PATH
 cd "$(mktemp -d)"
 docker() { test -e /run/discoagent/agent.sock; }
-scp() { cp -p "$2" "${3#*:}"; }
-ssh() { sh -c "$2"; }
-used() { discoctl keys status --no-headers | awk '{ print $3 }'; }
-installed() { discoctl keys status --no-headers | awk '{ print $4 }' | tr , ' '; }
-unused() { for key in $(installed); do [ "$key" = "$(used)" ] || echo "$key"; done; }
 """
 
 
 def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
     """Those of the manual for pip, in order: each succeeds. The README has some of them."""
-    operating, containers, security = (
-        (MANUAL / f"{it}.md").read_text() for it in ("operating", "containers", "security")
+    operating, containers = (
+        (MANUAL / f"{it}.md").read_text() for it in ("operating", "containers")
     )
     by_itself = containers.split("\n## Let a container register itself\n")[1]
     with_pip = operating.split("\n## Install with pip\n")[1]
-    script = commands(with_pip + by_itself + security)
+    script = commands(with_pip + by_itself)
     in_readme = commands(README.read_text().split("**On other systems**")[1])
     assert set() < set(in_readme) <= set(script)
     with prepared(tmp_path, f"{Path(str(msgpack.__file__)).parents[1]}:{LIBRARIES}") as host:
@@ -210,7 +205,7 @@ def test_a_host_is_set_up_by_the_documented_commands(tmp_path: Path) -> None:
 def commands(page: str) -> list[str]:
     """Return the commands in the `sh` blocks, except for pip: the package is from a wheel here."""
     blocks = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    lines = "".join(blocks).replace("FINGERPRINT", '"$(unused)"').splitlines()
+    lines = "".join(blocks).splitlines()
     return [
         re.sub(r" {2,}#.*", "", it)
         for it in lines

@@ -77,6 +77,10 @@ EXPECTED_WARNINGS = {
     "^the agent is away: answering from memory": "an upgrade restarts the agent before the doors",
     "^no peer was reached .*tried beacon": "the first host of a cluster is alone",
 }
+ABSENT = "h3"  # the host that is off while the key is replaced
+EXPECTED_OF_THE_ABSENT = {
+    "^node h.: alive -> suspect|^no peer was reached": "it hears peers only with the new key",
+}
 
 
 class Fleet:
@@ -106,7 +110,7 @@ class Fleet:
             examined = host.sh("discoctl doctor")
             assert examined.returncode == 0, f"{name}\n{examined.stdout}"
             assert "draining" not in examined.stdout
-            assert unexpected_warnings(host) == [], name
+            assert unexpected_warnings(name, host) == [], name
         assert self.caller.lost() == []
         assert self.prometheus.ever("firing") == set()
 
@@ -145,11 +149,12 @@ def doctor(host):
     return host.sh("discoctl doctor").stdout
 
 
-def unexpected_warnings(host):
+def unexpected_warnings(name, host):
     host.check("journalctl", "--sync")
     units = [f"--unit={it}" for it in OURS]
     lines = host.check("journalctl", "-q", "-o", "cat", "-p", "warning", *units).splitlines()
-    return [it for it in lines if not any(re.search(known, it) for known in EXPECTED_WARNINGS)]
+    expected = EXPECTED_WARNINGS | (EXPECTED_OF_THE_ABSENT if name == ABSENT else {})
+    return [it for it in lines if not any(re.search(known, it) for known in expected)]
 
 
 @contextlib.contextmanager
@@ -260,7 +265,7 @@ def retire(fleet, name):
     host.do(f"systemctl disable --now {SERVICES}")
     host.do(REMOVE)
     assert not re.search(rf"(?m)^{name} +(alive|left|down)", fleet.hosts["h1"].do(forget(name)))
-    assert unexpected_warnings(host) == []
+    assert unexpected_warnings(name, host) == []
     host.reboot()
     host.finish_boot()
     fleet.is_well()
@@ -292,7 +297,7 @@ def test_the_routine_in_short(packages, tmp_path):
         with as_an_image(fleet.hosts["h1"]):
             patch(fleet, ["h1"])
         install(fleet, ["h2"], UPGRADE, "newer", package.NEWER)
-        replace_the_key(fleet, absent="h3")
+        replace_the_key(fleet, ABSENT)
         retire(fleet, "h4")
         no_alert_is_left(fleet, 90)
 
@@ -310,7 +315,7 @@ def test_the_whole_routine(packages, tmp_path):
         install(fleet, everyone, UPGRADE, "first", __version__)
         patch(fleet, everyone, seconds_off=60)
         turn_back_from_a_new_key(fleet)
-        replace_the_key(fleet, absent="h3")
+        replace_the_key(fleet, ABSENT)
         bring_back(fleet, "h4", retire(fleet, "h4"))
         move_away_and_back(fleet, "h4")
         no_alert_is_left(fleet, 300)

@@ -37,6 +37,7 @@ RELEASES = (  # oldest first
 # For tests of what came with 0.3.0, such as ids of checks and the health of a node.
 UP_TO_0_2 = RELEASES[:3]
 UP_TO_0_3 = RELEASES[:4]  # without datacenters
+UP_TO_0_4 = RELEASES[:5]  # without broadcasts
 
 
 class NoHistoryError(Exception):

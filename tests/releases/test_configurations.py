@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.agent.harness import Raw, wait_until
-from tests.releases.known import RELEASES, UP_TO_0_2
+from tests.releases.known import RELEASES, UP_TO_0_2, UP_TO_0_4
 from tests.releases.running import TODAY, Host, Site
 
 pytestmark = pytest.mark.releases
@@ -50,7 +50,8 @@ def test_the_same_settings_and_services(code_of, release):
 
     (before, *old), (after, *new) = seen
     assert new == old
-    assert [after["policy"].pop(it) for it in ("broadcast", "listen")] == [[], []]  # new, and unset
+    if release in UP_TO_0_4:  # they lack these settings, which are unset
+        assert [after["policy"].pop(it) for it in ("broadcast", "listen")] == [[], []]
     if release in UP_TO_0_2:
         del after["policy"]["maintainers"]  # they have no such setting
     kept = ("node", "labels", "log_level", "history", "policy", "services_dir")
