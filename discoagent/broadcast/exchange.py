@@ -129,12 +129,12 @@ class Exchange:
         if sender is None:
             return
         try:
-            items = [item for item in reader.items(now) if item.number > sender.cursor]
+            items = reader.items(now)
         except WireError:
             sender.is_distrusted = True
             raise
+        items = self.fetcher.accept(sender, reader.head, items)
         self._counters["received"] += sum(1 for item in items if item.topic)
-        self.fetcher.accept(sender, reader.head)
         self._deliveries.append(self._deliver_batch(sender, items))
 
     # ---- delivering

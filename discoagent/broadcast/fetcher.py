@@ -7,13 +7,14 @@ from math import inf
 from discoagent.broadcast.limits import (
     CURSOR_LIFE,
     FETCHES_BEFORE_ALL,
+    FORGOTTEN_MAX,
     HOLD,
     LAST_GRACE,
     REPEAT,
     REPEAT_INTERVAL,
     SILENCE,
 )
-from discoagent.broadcast.messages import ALL_BITS, Batch, Fetch
+from discoagent.broadcast.messages import ALL_BITS, Batch, Fetch, Item
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import BROADCASTS, ReplicaId
 from discoagent.core.member_reports import PeerView
@@ -28,6 +29,7 @@ class Sender:
     replica: ReplicaId
     endpoint: str = ""
     cursor: int = 0
+    dated: float = -inf  # the date of the latest item that was accepted
     fetch: Fetch | None = None  # the one whose answer counts
     fetches: int = 0  # different ones since the last accepted answer
     waits_since: float = inf  # the time of the first of these
@@ -36,6 +38,8 @@ class Sender:
     is_distrusted: bool = False  # it has sent an invalid Batch since the last Fetch
     is_finished: bool = False  # its `last` Batch has arrived
     is_lost: bool = False  # the listeners know that messages may be lacking
+    may_go_on: bool = False  # it is away, but may be running: it can send after `missed` was given
+    has_left: bool = False
     away_since: float = inf  # it has crashed, or is down
     gone_since: float = inf  # its node is forgotten, or has another incarnation
 
@@ -49,6 +53,7 @@ class Fetcher:
         self._lost = lost
         self._senders: dict[ReplicaId, Sender] = {}
         self._current: dict[str, Sender] = {}  # those that are not gone
+        self._forgotten: dict[str, ReplicaId] = {}  # senders that may still be running
         self._due: dict[Sender, None] = {}
         self._has_new_bits = False
         self._number = 0
@@ -60,14 +65,15 @@ class Fetcher:
 
     @property
     def nodes(self) -> list[str]:
-        """The nodes that are known to send."""
-        return list(self._current)
+        """The nodes that are known to send, also those that are gone and may return."""
+        return list({*self._forgotten, *(it.node for it in self._senders)})
 
     def want(self, bits: int) -> None:
         """Fetch these bits from now on."""
         self._has_new_bits |= bool(bits & ~self.bits)
         self.bits = bits
         if not bits:
+            self._forgotten.clear()
             for sender in self._current.values():
                 self._ask_anew(sender)
 
@@ -78,20 +84,44 @@ class Fetcher:
         sender = self._current.get(node)
         if sender is not None and (view is None or view.replica != sender.replica):
             self._end(sender, now)
+            if view is None and not (sender.is_finished or sender.has_left):
+                self.await_return(sender.replica)
             sender = None
-        if view is None or (sender is None and BROADCASTS not in view.features):
-            return
-        if sender is None:
-            sender = self._current[node] = self._senders.get(view.replica) or Sender(view.replica)
-            self._senders[view.replica] = sender
-            # For the listeners it was lost already when they began, or when it was forgotten.
-            sender.gone_since, sender.away_since, sender.is_lost = inf, now, True
-        sender.endpoint = view.endpoint
-        if view.state not in REACHABLE:
+        if view is not None and (sender := sender or self._begin(view, now)) is not None:
+            sender.endpoint = view.endpoint
+            self._follow_state(sender, view.state, now)
+
+    def await_return(self, sender: ReplicaId) -> None:
+        """Remember a sender that is unknown now, to report it if another incarnation returns."""
+        self._forgotten[sender.node] = sender
+        if len(self._forgotten) > FORGOTTEN_MAX:
+            del self._forgotten[next(iter(self._forgotten))]
+
+    def _begin(self, view: PeerView, now: float) -> Sender | None:
+        """Return the sender for an incarnation that has appeared, if it is one."""
+        replica = view.replica
+        former = self._forgotten.pop(replica.node, None)
+        if former not in (None, replica):
+            self._lost(replica.node, now)
+        if not (BROADCASTS in view.features or former == replica or replica in self._senders):
+            return None
+        sender = self._current[replica.node] = self._senders.setdefault(replica, Sender(replica))
+        # If it is away already, it may have sent since the listeners began: they get `missed`.
+        sender.gone_since, sender.away_since, sender.is_lost = inf, now, False
+        return sender
+
+    def _follow_state(self, sender: Sender, state: NodeState, now: float) -> None:
+        sender.has_left = state is NodeState.LEFT
+        if state in REACHABLE:
+            if sender.away_since != inf:
+                sender.away_since, sender.may_go_on = inf, False
+                self._ask_anew(sender)
+        elif sender.has_left:
+            self._has_ended(sender, now)
+        else:
             self._goes_away(sender, now)
-        elif sender.away_since != inf:
-            sender.away_since = inf
-            self._ask_anew(sender)
+            # A firewall that rejects connections looks like a crash, but it lasts longer.
+            sender.may_go_on |= state is NodeState.DOWN or now - sender.away_since >= SILENCE
 
     def connected(self, endpoint: str) -> None:
         """Repeat the Fetch to an endpoint, because a former connection may have lost it."""
@@ -118,8 +148,14 @@ class Fetcher:
     def _end(self, sender: Sender, now: float) -> None:
         del self._current[sender.replica.node]
         sender.gone_since = now
-        self._goes_away(sender, now)
+        self._has_ended(sender, now)
         self._lose(sender, sender.away_since)
+
+    def _has_ended(self, sender: Sender, now: float) -> None:
+        """Make a `missed` due, unless there was one after the last message that it can have sent."""
+        if sender.may_go_on:
+            sender.away_since, sender.may_go_on = inf, False
+        self._goes_away(sender, now)
 
     @staticmethod
     def _goes_away(sender: Sender, now: float) -> None:
@@ -129,7 +165,8 @@ class Fetcher:
     def _lose(self, sender: Sender, since: float) -> None:
         if not (sender.is_lost or sender.is_finished):
             sender.is_lost = True
-            self._lost(sender.replica.node, since)
+            # A late Batch may have reached listeners that began after `since`.
+            self._lost(sender.replica.node, max(since, sender.dated))
 
     def _ask_anew(self, sender: Sender) -> None:
         sender.fetch, sender.fetches, sender.waits_since = None, 0, inf
@@ -181,12 +218,23 @@ class Fetcher:
         answers = sender.fetch is not None and sender.fetch.number == head.number
         return sender if head.last or (answers and self._covers(sender)) else None
 
-    def accept(self, sender: Sender, head: Batch) -> None:
-        """Advance beyond a valid Batch. Call `delivered` when the listeners have its items."""
+    def accept(self, sender: Sender, head: Batch, items: list[Item]) -> list[Item]:
+        """Advance beyond a valid Batch, and return its new items with their final dates.
+
+        Call `delivered` when the listeners have them.
+        """
+        new = [item for item in items if item.number > sender.cursor]
+        for place, item in enumerate(new):
+            # Dates never fall, or a new listener could get a late message but not the next one.
+            if item.at < sender.dated:
+                new[place] = item._replace(at=sender.dated)
+            else:
+                sender.dated = item.at
         sender.cursor = max(sender.cursor, head.cursor)
         sender.is_busy, sender.is_finished = True, head.last
         sender.is_lost = False  # a later gap needs a `missed` behind these messages
         self._ask_anew(sender)
+        return new
 
     def delivered(self, sender: Sender) -> None:
         """Fetch the next Batch."""

@@ -22,6 +22,7 @@ CLEAR_INTERVAL = 10.0
 LAST_GRACE = 0.2  # for the last Batch of a node that is gone, which comes over another connection
 ASKER_LIFE = 15.0  # a node that has fetched within this time gets a last Batch
 CURSOR_LIFE = 2 * RING_SECONDS
+FORGOTTEN_MAX = 1_024  # senders that were forgotten, and whose return is awaited
 DRIFT = 0.001  # the part by which the clock of another host may run faster
 
 LISTENERS_MAX, LISTENERS_PER_USER_MAX = 40_000, 10_000

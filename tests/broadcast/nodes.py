@@ -26,9 +26,12 @@ class Node:
             self.listeners,
             Ring() if ring is None else Ring(ring),
             counters=self.counters,
-            wall_ms=lambda: 0,
+            wall_ms=self.wall_ms,
             behind=self.behind.append,
         )
+
+    def wall_ms(self):
+        return 0
 
     def view(self, state=NodeState.ALIVE):
         return PeerView(self.id, self.name, state, (BROADCASTS,))
@@ -59,7 +62,7 @@ class Node:
     def rows(self, listener):
         found = []
         while listener.has_rows:
-            found += map(msgpack.unpackb, self.listeners.read(listener, lambda: 0))
+            found += map(msgpack.unpackb, self.listeners.read(listener, self.wall_ms))
         return found
 
     def heard(self, listener):

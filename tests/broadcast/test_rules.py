@@ -197,7 +197,7 @@ def test_a_silent_node_is_lost_once_and_its_messages_may_follow(a, b):
     assert b.heard(listener) == ["late"]
 
 
-@pytest.mark.parametrize("state", [NodeState.RESTARTING, NodeState.DOWN, NodeState.LEFT])
+@pytest.mark.parametrize("state", [NodeState.RESTARTING, NodeState.LEFT])
 def test_a_crash_is_missed_once_and_not_by_later_listeners(a, b, state):
     early = b.listen(0, "t")
     b.sees(a, 1, state)
@@ -209,6 +209,96 @@ def test_a_crash_is_missed_once_and_not_by_later_listeners(a, b, state):
     settle(b, successor, 2)
 
     assert (b.heard(early), b.heard(late)) == (["node-lost t", "back"], ["back"])
+
+
+def away(a, b, states):
+    """Let b see a in a state at each of these times; None: a is forgotten."""
+    for now, state in states.items():
+        b.exchange.fetcher.follow("a", state and a.view(state), now)
+        tick(now + 0.5, b)
+
+
+@pytest.mark.parametrize(
+    "states",
+    [
+        {1: NodeState.DOWN},
+        {1: NodeState.RESTARTING, 11: NodeState.RESTARTING},  # behind a firewall that rejects
+        {1: NodeState.DOWN, 2: None, 90: None},
+    ],
+    ids=["down", "rejected", "forgotten"],
+)
+def test_a_node_that_may_have_gone_on_sending_is_missed_again_when_it_is_replaced(a, b, states):
+    early = b.listen(0, "t")
+    away(a, b, states)
+    assert set(b.heard(early)) == {"node-lost t"}
+
+    late = b.listen(91, "t")
+    a.post("t", "lost", 92)
+    quiet = Node("a", 2).view()._replace(features=())
+    for now in (93, 94):
+        b.exchange.fetcher.follow("a", quiet, now)
+        tick(now + 0.5, b)
+    assert b.heard(early) == b.heard(late) == ["node-lost t"]
+
+
+@pytest.mark.parametrize("end", [None, NodeState.LEFT])
+def test_a_node_that_was_down_is_missed_again_when_it_is_forgotten_or_leaves(a, b, end):
+    listener = b.listen(0, "t")
+    away(a, b, {1: NodeState.DOWN})
+    assert b.heard(listener) == ["node-lost t"]
+
+    away(a, b, {5: end, 6: end, 7: None})
+    assert b.heard(listener) == ["node-lost t"]
+
+
+def test_a_node_that_has_stopped_when_its_first_message_becomes_known_is_missed(a):
+    b = Node("b")
+    listener = b.listen(0, "t")
+    a.post("t", "lost", 1)
+    away(a, b, {1.1: NodeState.RESTARTING})
+
+    assert b.heard(listener) == ["node-lost t"]
+
+
+def test_a_node_that_returns_from_a_split_is_not_missed_again(a, b):
+    listener = b.listen(0, "t")
+    away(a, b, {1: NodeState.DOWN})
+    a.post("t", "late", 2)
+    b.sees(a, 3)
+    settle(b, a, 3)
+    stop(a, b, 4)
+
+    assert b.heard(listener) == ["node-lost t", "late"]
+
+
+def test_a_new_listener_that_gets_an_old_message_gets_those_after_it(a, b):
+    b.listen(0, "price")
+    settle(b, a, 0)
+    a.post("price", "1", 1)
+    (late,) = a.answers(1)
+    a.post("price", "2", 1.01)
+    a.post("price", "3", 1.02)
+    new = b.listen(1.3, "price")
+    b.exchange.answered(a.id, late, 1.4)
+    b.deliver()
+    a.post("price", "4", 1.4)
+    settle(b, a, 1.4)
+
+    assert b.heard(new) == list("1234")
+
+
+def test_a_new_listener_that_gets_an_old_message_is_told_of_the_crash_after_it(a, b):
+    b.listen(0, "t")
+    settle(b, a, 0)
+    a.post("t", "late", 1)
+    (late,) = a.answers(1)
+    a.post("t", "lost", 1)
+    b.sees(a, 1.1, NodeState.RESTARTING)
+    new = b.listen(1.2, "t")
+    b.exchange.answered(a.id, late, 1.3)
+    tick(2, b)
+
+    assert b.heard(new) == ["late", "node-lost t"]
 
 
 def stop(a, b, now):

@@ -1,8 +1,7 @@
 """Seeded worlds: three nodes send and listen under loss, restarts, splits and forgetting.
 
-Each listener's rows are compared with all that was sent. Two kinds of gaps are excused, as in the
-manual, and both mean the same here: since the listener began, its agent has never seen that
-incarnation as a sender that is present.
+Each listener's rows are compared with all that was sent. One kind of gap is excused, as in the
+manual: since the listener began, its agent has never known that incarnation as a sender.
 """
 
 import heapq
@@ -34,7 +33,7 @@ class Sent(NamedTuple):
 
 @dataclass
 class Ear:
-    """A listener, with all that it has read. `present`: the senders that its agent has seen."""
+    """A listener, with all that it has read. `known`: the senders that its agent has known."""
 
     host: "Host"
     listener: object
@@ -42,7 +41,7 @@ class Ear:
     began: float
     is_lazy: bool
     rows: list = field(default_factory=list)
-    present: set = field(default_factory=set)
+    known: set = field(default_factory=set)
     is_open: bool = True
 
 
@@ -62,12 +61,15 @@ class Host(Node):
     def now(self):
         return self.offset + self.world.now * self.rate
 
+    def wall_ms(self):
+        return self.world.now  # exact, so that the check can tell when a `missed` was made
+
     def follow(self, name):
         view = self.views.get(name)
         self.exchange.fetcher.follow(name, view, self.now)
-        if view is not None and view.features and view.state in fetcher.REACHABLE:
+        if view is not None and view.features:
             for ear in self.ears:
-                ear.present.add(view.replica)
+                ear.known.add(view.replica)
 
 
 class World:
@@ -132,6 +134,7 @@ class World:
         listener = host.listen(host.now + 1e-7, *topics, uid=self.rng.randrange(2))
         self.now += 1e-6
         ear = Ear(host, listener, topics, self.now, is_lazy=self.rng.random() < 0.3)
+        ear.known.add(host.id)
         host.ears.append(ear)
         self.ears.append(ear)
         self.follow_all(host)
@@ -263,27 +266,36 @@ def check(world):
                 assert message.at > ear.began - DELAY_MAX - 0.1, "replayed"
                 latest[row[2]], places[message] = tuple(row[3:5]), place
         for node, topic in itertools.product(NAMES, ear.topics):
-            due = [it for it in world.sent if (it.sender.node, it.topic) == (node, topic)]
-            check_gaps(ear, [it for it in due if it.at >= ear.began or it in places], places, seen)
+            of_node = [it for it in world.sent if it.sender.node == node]
+            # All are due from the first that it has got, even if that is older than the listener.
+            due = itertools.dropwhile(
+                lambda it, ear=ear, places=places: it.at < ear.began and it not in places, of_node
+            )
+            check_gaps(ear, [it for it in due if it.topic == topic], places, seen)
     return seen
 
 
 def check_gaps(ear, due, places, seen):
-    """Between the messages around each gap, there must be a `missed` for its topic and node."""
+    """Between the messages around each gap, there must be a `missed` that is newer than all of it."""
     before, gap = -1, []
     for message in (*due, None):
         if message is not None and message not in places:
             gap.append(message)
             continue
         after = places.get(message, len(ear.rows))
-        is_owed = [it.sender == ear.host.id or it.sender in ear.present for it in gap]
-        is_owed = is_owed if message is not None or ear.is_open else []  # else it ended too early
-        if any(is_owed):
-            reports = {tuple(it[1:3]) for it in ear.rows[before + 1 : after] if it[0] == "missed"}
-            assert reports & {(gap[0].topic, gap[0].sender.node), (gap[0].topic, None)}, "a gap"
+        gap = gap if message is not None or ear.is_open else []  # else it ended too early
+        owed = [it for it in gap if it.sender in ear.known]
+        if owed:
+            assert any(reports(it, owed[-1]) for it in ear.rows[before + 1 : after]), "a gap"
             seen["gap"] += 1
-        seen["excused"] += is_owed.count(False)
+        seen["excused"] += len(gap) - len(owed)
         before, gap = after, []
+
+
+def reports(row, lost):
+    kind, topic, node, _, at, *_ = row
+    is_about = topic == lost.topic and node in (lost.sender.node, None)
+    return kind == "missed" and is_about and at >= lost.at
 
 
 @pytest.mark.parametrize(
