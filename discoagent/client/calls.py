@@ -167,6 +167,12 @@ def hello() -> Call[Greeting]:
     return Call("hello", {}, lambda _, body: Greeting(*(body[name] for name in names)))
 
 
+def hello_with_offers() -> Call[tuple[Greeting, frozenset[str]]]:
+    """Ask for the agent's identity, and for the additions to the protocol that it offers."""
+    read = hello().read
+    return Call("hello", {}, lambda _, body: (read([], body), frozenset(body.get("offers", ()))))
+
+
 def ping() -> Call[str]:
     """Ask for the name of the node, the shortest answer."""
     return Call("ping", {}, lambda _, body: str(body["node"]))
