@@ -14,6 +14,7 @@ from discoagent.channels.frames import POLICY_VIOLATION, SocketError
 # take as much again; beyond that, further joins wait.
 UNSENT_BYTES_MAX = 4 * 1024 * 1024
 UNSENT_MESSAGE_BYTES_MAX = 1024 * 1024
+UNSENT_OVERHEAD = 128  # bytes that the objects of an unsent message take beyond its text
 SEND_SECONDS_MAX = 10.0  # for the client to make room for the next frame
 MESSAGES_PER_PASS = 512  # that a socket sends; then other tasks get their turn
 
@@ -89,7 +90,7 @@ class Outbox:
         if self._message_bytes >= UNSENT_MESSAGE_BYTES_MAX:
             return False
         self._had_message = True
-        self._message_bytes += len(message.frame)
+        self._message_bytes += len(message.frame) + UNSENT_OVERHEAD
         self._append(message)
         return True
 
@@ -141,7 +142,7 @@ class Outbox:
         if kind is Kind.REPLY_OR_DIFF:
             self._bytes -= len(frame)
         elif kind is Kind.MESSAGE:
-            self._message_bytes -= len(frame)
+            self._message_bytes -= len(frame) + UNSENT_OVERHEAD
             self._messages_sent += 1
         elif kind is Kind.STATE:
             self._state_bytes -= len(frame)

@@ -2,6 +2,9 @@
 
 Each message is encoded once. A server that cannot keep up reads its listener more slowly, so the
 messages wait in the agent, which bounds them and sends `missed`.
+
+A listener stays when a reload narrows the agent's policy. So a channel that finds one in place
+needs a `Permission` of its own.
 """
 
 import asyncio
@@ -9,11 +12,14 @@ from typing import Protocol
 
 from discoagent.aio import AsyncDisco
 from discoagent.channels import frames
+from discoagent.channels.faults import Faults
 from discoagent.channels.outbox import MESSAGES_PER_PASS, Kind, Unsent
 from discoagent.channels.shared import Failing, SharedStream, opened
+from discoagent.errors import AgentUnavailable, DiscoError, Refused
 from discoagent.model.message import Message
 
 MESSAGE_COST_BYTES = 1_024  # a larger message counts as several
+PERMISSION_SECONDS = 1.0  # for which joins wait for a `Permission`
 
 
 class Receiver(Failing, Protocol):
@@ -46,6 +52,40 @@ class Pace:
             self._spent = 0
 
 
+class Permission:
+    """Asks the agent whether this process may still begin to listen to a topic.
+
+    `refusal` is the agent's error if it may not; that is known once `asking` is done.
+    """
+
+    def __init__(self, disco: AsyncDisco, topic: str) -> None:
+        self.refusal: Refused | None = None
+        self.asking = asyncio.create_task(self._ask(disco, topic))
+        self._waits_until = asyncio.get_running_loop().time() + PERMISSION_SECONDS
+
+    async def wait(self) -> None:
+        """Wait for the answer, but only briefly: a stalled agent must not keep all joins out."""
+        seconds = self._waits_until - asyncio.get_running_loop().time()
+        if seconds > 0 and not self.asking.done():
+            await asyncio.wait([self.asking], timeout=seconds)
+
+    async def _ask(self, disco: AsyncDisco, topic: str) -> None:
+        try:
+            await opened(lambda: _listen_briefly(disco, topic))
+        except Refused as error:
+            self.refusal = error
+        except DiscoError:
+            pass  # such as the limit of listeners, which the agent checks after the policy
+
+
+async def _listen_briefly(disco: AsyncDisco, topic: str) -> None:
+    """Begin a listener, and end it. Raises the agent's error, AgentUnavailable, TimeoutExpired."""
+    links: list[bool] = []
+    async with disco.listen(topic, on_link=links.append):
+        if links:  # with `require=False`, it begins without the agent
+            raise AgentUnavailable("the agent has not answered")
+
+
 class Relay(SharedStream[Receiver]):
     """The listener of a topic. `run` passes its messages to `subscribers`."""
 
@@ -56,6 +96,26 @@ class Relay(SharedStream[Receiver]):
         self._disco = disco
         self._pace = pace
         self._is_away = False
+        self._permission: Permission | None = None
+
+    def permission(self) -> Permission | None:
+        """Return the permission for a further channel; joins that arrive together share one.
+
+        None: the listener is not in place, so the agent's answer to it decides.
+        """
+        if not self._current.is_set():
+            return None
+        if self._permission is None or self._permission.asking.done():
+            self._permission = Permission(self._disco, self.name)
+        return self._permission
+
+    async def run(self, faults: Faults) -> None:
+        """Follow the topic until this is cancelled, or the agent refuses the listener."""
+        try:
+            await super().run(faults)
+        finally:
+            if self._permission is not None:
+                self._permission.asking.cancel()
 
     async def _follow(self) -> None:
         listener = await opened(lambda: self._disco.listen(self.name, on_link=self._take_link))

@@ -266,7 +266,7 @@ class Session:
             self._check_wanted(request)
             channel = Channel(self._hub, self._outbox, request, self._close, broadcasts=broadcasts)
             async with waiting_for_agent():
-                await channel.current()
+                await channel.admitted()
                 self._check_wanted(request)
                 if presence is not None:
                     await channel.metas.put(OWN_ID, presence)

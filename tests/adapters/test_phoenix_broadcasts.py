@@ -126,8 +126,8 @@ async def test_channels_share_a_listener_and_the_text_of_a_message(
         await one.beat()
         assert one.messages() == [("both", {})]
 
+        (listener,) = (it for it in listeners if not it.closed)
         assert await other.ask("shared", "phx_leave") == OK
-        (listener,) = listeners
         await until(lambda: listener.closed)
 
 

@@ -1,11 +1,19 @@
 """However many channels and messages there are, one pass of the event loop sends only some."""
 
 import asyncio
+import tracemalloc
 from itertools import pairwise
 
 import pytest
 
-from discoagent.channels.outbox import MESSAGES_PER_PASS, Kind, Outbox, Unsent
+from discoagent.channels import frames
+from discoagent.channels.outbox import (
+    MESSAGES_PER_PASS,
+    UNSENT_MESSAGE_BYTES_MAX,
+    Kind,
+    Outbox,
+    Unsent,
+)
 from discoagent.channels.relays import Pace, Relay, missed
 from tests.channels.sockets import in_loop
 
@@ -72,3 +80,16 @@ async def test_a_channel_has_at_most_one_unsent_missed():
         await most_in_a_pass(tab.sent, expected)
 
     assert tab.sent == [missed(it).frame for it in "abab"]
+
+
+def test_the_limit_of_unsent_messages_holds_for_the_memory_of_small_ones():
+    outbox = Outbox(None)
+    tracemalloc.start()
+    try:
+        while outbox.put_message(Unsent(frames.push(None, "a", "b", "{}"), Kind.MESSAGE)):
+            pass
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert held == pytest.approx(UNSENT_MESSAGE_BYTES_MAX, rel=0.25)
