@@ -73,6 +73,7 @@ DEAR = {
     "agent/test_troubles.py": (),
     "benchmarks/test_smoke.py": (),
     "broadcast/test_worlds.py": (),
+    "channels/test_shared_listeners.py": ("test_only_the_policy_refuses_a_further_join",),
     "cli/test_child.py": (),
     "cli/test_command_line.py": (),
     "cli/test_completion.py": ("test_files_where_files_are_meant",),
@@ -143,6 +144,7 @@ DEAR = {
         "test_only_the_tls_listener_asks_for_the_token",
         "test_changes_and_the_presence_socket",
     ),
+    "doors/test_unread_streams.py": ("test_a_blocking_listener",),
     "examples/test_examples.py": (
         "test_a_shell_service_is_listed_as_long_as_it_runs",
         "test_an_application_registers_and_follows",

@@ -7,6 +7,8 @@ no thread, so that `Disco` and `AsyncDisco` share it:
     reply = session.receive(frame)      # for each frame that arrives; None: there is no reply yet
     value = reply.outcome().result()    # or raises the agent's error
 
+A large batch of a stream comes as a `PackedBatch` instead, whose `take` returns the replies.
+
 `calls.py` has one function for each request, which also reads the result.
 """
 
@@ -33,6 +35,9 @@ CHANGES_INSTANCES = frozenset(
     | {"update"}
 )
 ANSWER_SECONDS = 0.25  # the part of the timeout in which the agent must not wait any more
+PART_BYTES = 4 * 1024  # a part of a batch is complete at this size, packed
+SMALL_FRAME_BYTES = 1_024  # such a batch is unpacked at once, because that is faster
+_HEAD_BYTES = 32  # hold the envelope of an answer, up to its first row
 
 
 class Call(NamedTuple, Generic[T_co]):
@@ -124,6 +129,7 @@ class Reply(NamedTuple):
     """The complete answer to a request, or, for a stream, the latest part of it.
 
     `bodies`: of all MORE answers (for a stream, of this one). `body`: of the last answer.
+    `continued`: it has only some rows of a batch, and the next reply has further ones.
     """
 
     number: int
@@ -131,6 +137,7 @@ class Reply(NamedTuple):
     status: Status
     bodies: list[Any]
     body: Any
+    continued: bool = False
 
     def outcome(self) -> CallOutcome:
         """Return the value and its quality, or the agent's error.
@@ -151,6 +158,44 @@ class Reply(NamedTuple):
         return CallOutcome(value, None, quality)
 
 
+class PackedBatch:
+    """A MORE answer to a stream, whose rows are unpacked only as they are read.
+
+    The agent limits the packed size of what it sends ahead. As objects, nested empty lists take
+    70 times as much.
+    """
+
+    __slots__ = ("_call", "_frame", "_rows_left", "_unpacker", "number")
+
+    def __init__(self, number: int, call: Call[Any], frame: bytes) -> None:
+        self.number = number
+        self._call = call
+        self._frame = frame
+        self._unpacker: msgpack.Unpacker | None = None  # it takes 40 KiB itself
+        self._rows_left = 0
+
+    def take(self) -> Reply:
+        """Return the next rows. Call it again as long as the reply is `continued`.
+
+        Raises DiscoError (kind `protocol`) if they are malformed.
+        """
+        rows = []
+        try:
+            if self._unpacker is None:
+                self._unpacker, _, self._rows_left = _open_batch(self._frame)
+                self._frame = b""
+            unpacker = self._unpacker
+            end = unpacker.tell() + PART_BYTES
+            for _ in range(self._rows_left):
+                rows.append(unpacker.unpack())
+                if unpacker.tell() >= end:
+                    break
+        except Exception as error:  # a malformed frame may raise anything
+            raise protocol_error("it sent a frame that is not an answer") from error
+        self._rows_left -= len(rows)
+        return Reply(self.number, self._call, Status.MORE, [rows], None, self._rows_left > 0)
+
+
 class _OpenRequest(NamedTuple):
     call: Call[Any]
     stream: bool
@@ -167,6 +212,7 @@ class Session:
         self._number = 0
         self._packer = msgpack.Packer()
         self._open: dict[int, _OpenRequest] = {}
+        self._had_stream = False
 
     def ask(self, call: Call[Any], *, stream: bool = False) -> tuple[int, bytes]:
         """Return the number of a new request, and the frame that you must send.
@@ -177,6 +223,7 @@ class Session:
         self._number += 1
         frame = self._pack(self._number, call)
         self._open[self._number] = _OpenRequest(call, stream, [])
+        self._had_stream |= stream
         return self._number, frame
 
     def notify(self, call: Call[None]) -> bytes:
@@ -188,12 +235,14 @@ class Session:
         """Drop further answers to a request."""
         self._open.pop(number, None)
 
-    def receive(self, frame: bytes) -> Reply | None:
+    def receive(self, frame: bytes) -> Reply | PackedBatch | None:
         """Process a frame. Return a reply if it completes a request or belongs to a stream.
 
         Raises DiscoError (kind `protocol`) if the frame is malformed; the connection cannot be used
         any more.
         """
+        if self._had_stream and len(frame) > SMALL_FRAME_BYTES and (batch := self._batch(frame)):
+            return batch
         number, status, body = _unpack(frame)
         request = self._open.get(number)
         if request is None:
@@ -207,6 +256,17 @@ class Session:
             return Reply(number, request.call, status, [body], None)
         request.bodies.append(body)
         return None
+
+    def _batch(self, frame: bytes) -> PackedBatch | None:
+        """Return a frame as a batch, if it has rows for a stream."""
+        try:
+            _, number, rows = _open_batch(frame[:_HEAD_BYTES])
+            request = self._open.get(number)
+        except (TypeError, ValueError, msgpack.UnpackException):
+            return None
+        if request is None or not request.stream or not rows:
+            return None
+        return PackedBatch(number, request.call, frame)
 
     def _pack(self, number: int, call: Call[Any]) -> bytes:
         try:
@@ -271,6 +331,19 @@ def _unpack(frame: bytes) -> tuple[int, Status, Any]:
     except Exception as error:  # a malformed frame may raise anything
         raise protocol_error("it sent a frame that is not an answer") from error
     raise error_of(body)  # for the whole connection, or for a request without a readable number
+
+
+def _open_batch(frame: bytes) -> tuple[msgpack.Unpacker, int, int]:
+    """Return an unpacker at the first row of a MORE answer, its number, and the count of its rows.
+
+    Raises ValueError or an error of msgpack for any other frame.
+    """
+    unpacker = msgpack.Unpacker(max_buffer_size=len(frame))
+    unpacker.feed(frame)
+    fields, number, status = unpacker.read_array_header(), unpacker.unpack(), unpacker.unpack()
+    if fields < 3 or status != Status.MORE:
+        raise ValueError("not a MORE answer")
+    return unpacker, number, unpacker.read_array_header()
 
 
 def _unpackable(call: Call[Any]) -> str | None:

@@ -275,6 +275,7 @@ class Progress(Generic[E]):
         self.ready: deque[E] = deque()
         self.tries = 0  # to reach an agent that is away
         self.on_link = on_link
+        self.offers: frozenset[str] = frozenset()  # of the agent; set it before `begin`
         self._away = False
         self._consumed = 0
 
@@ -301,7 +302,7 @@ class Progress(Generic[E]):
         if reply.status is Status.DONE:
             return False
         batch = reply.bodies[0]
-        self._consumed += 1 if batch else 0
+        self._consumed += 1 if batch and not reply.continued else 0
         self._take(batch, now)
         return True
 

@@ -34,6 +34,7 @@ from tests.benchmarks import (
     soak,
     tls,
     traffic,
+    unread_streams,
     wan_port,
 )
 from tests.benchmarks.__main__ import main, names
@@ -117,6 +118,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "peers": (partial(peers.main, rounds=1, samples=2), ["discoagent", "redis", "etcd", "serf"]),
     "tls": (partial(tls.main, connections=3), ["a renewal", "silent before", "silent after"]),
     "traffic": (partial(traffic.main, sizes=(3,)), ["3 nodes"]),
+    "unread_streams": (
+        partial(unread_streams.main, streams=1, messages=2, shapes=("escaped text",)),
+        ["a stream, escaped text", "TLS"],
+    ),
     "soak": (
         partial(soak.main, minutes=0.05, seed=1),
         ["registered", "slowest of 1 agreements", "wrong events and lists"],

@@ -133,6 +133,10 @@ LIMITS = {
     "time for which a request waits for the agent": "channels/AGENT_WAIT_SECONDS",
     "unsent replies and diffs of a socket; then it is closed": "channels/UNSENT_BYTES_MAX",
     "unsent messages of a socket; then it gets `missed`": "channels/UNSENT_MESSAGE_BYTES_MAX",
+    "overhead that is added to the size of each unsent message": "channels/UNSENT_OVERHEAD",
+    "time for which a join waits until the agent confirms that it may share a listener": (
+        "channels/PERMISSION_SECONDS"
+    ),
     "time for a client to read enough for the next frame; then its socket is closed": (
         "channels/SEND_SECONDS_MAX"
     ),

@@ -483,7 +483,7 @@ class Watches:
         size = 0
         filters = watch.feed.scope.wanted is not None
         until = self._loop.time() + queries.SIFTING_SECONDS if filters else 0.0
-        while len(batch) < protocol.WATCH_BATCH_EVENTS and size < protocol.PAGE_BYTES_MAX:
+        while len(batch) < protocol.WATCH_BATCH_EVENTS and size < protocol.WATCH_BATCH_BYTES:
             event = next(watch.present, None) if watch.present is not None else None
             if event is None:
                 watch.present = None

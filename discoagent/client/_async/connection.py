@@ -17,7 +17,7 @@ from discoagent.api import socket_path
 from discoagent.client import calls
 from discoagent.client._sync.connection import WINDOW, Connection, Late, forked, this_process
 from discoagent.client.calls import Greeting
-from discoagent.client.session import Call, CallOutcome, Quality, Reply
+from discoagent.client.session import Call, CallOutcome, PackedBatch, Quality, Reply
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 
 T = TypeVar("T")
@@ -32,7 +32,7 @@ class Stream:
     def __init__(self, connection: "AsyncConnection", number: int) -> None:
         self.number = number
         self._connection = connection
-        self._replies: deque[Reply] = deque()
+        self._replies: deque[Reply | PackedBatch] = deque()
         self._woken = asyncio.Event()
 
     @property
@@ -46,7 +46,18 @@ class Stream:
 
     def take(self) -> Reply | None:
         """Return the next reply that has arrived, or None."""
-        return self._replies.popleft() if self._replies else None
+        if not self._replies:
+            return None
+        first = self._replies[0]
+        try:
+            reply = first.take() if isinstance(first, PackedBatch) else first
+        except DiscoError as error:  # a malformed frame
+            self._replies.clear()
+            self._connection.fail(error)
+            return None
+        if not reply.continued:
+            self._replies.popleft()
+        return reply
 
     async def wait(self, seconds: float | None) -> None:
         """Wait until a reply arrives, the connection is lost, or `wake` is called."""
@@ -61,7 +72,7 @@ class Stream:
         """Let `wait` return."""
         self._woken.set()
 
-    def put(self, reply: Reply) -> None:
+    def put(self, reply: Reply | PackedBatch) -> None:
         """Add a reply; used by the connection."""
         self._replies.append(reply)
         self.wake()
@@ -93,6 +104,7 @@ class AsyncConnection:
         self._waiting: dict[int, asyncio.Future[CallOutcome]] = {}
         self._streams: dict[int, Stream] = {}
         self._greeting: Greeting | None = None
+        self.offers: frozenset[str] = frozenset()  # of the agent, known after `greeting`
         self._hello: asyncio.Future[CallOutcome] | None = None
         self._writing = False
         self._drained = asyncio.Event()  # no request waits for the agent to read
@@ -125,14 +137,15 @@ class AsyncConnection:
         """Return the agent's identity. One request is enough: the peer is one incarnation."""
         if self._greeting is None:
             if self._hello is None or self._hello.done():  # thousands of watches may ask at once
-                self._hello = self._send_call(calls.hello())
+                self._hello = self._send_call(calls.hello_with_offers())
             hello = self._hello
             try:
                 async with asyncio.timeout(timeout):
                     outcome = await asyncio.shield(hello)
             except TimeoutError:
                 outcome = self._after_timeout(hello, timeout)
-            found: Greeting = outcome.result()
+            found: Greeting
+            found, self.offers = outcome.result()
             self._greeting = found
         return self._greeting
 
@@ -203,8 +216,12 @@ class AsyncConnection:
 
     def close(self) -> None:
         """Close the connection. Open calls get an error."""
+        self.fail(DiscoError("this AsyncDisco was closed", kind="closed"))
+
+    def fail(self, why: DiscoError) -> None:
+        """End the connection for this reason, unless it has ended."""
         if self.lost is None:
-            self._lose(DiscoError("this AsyncDisco was closed", kind="closed"))
+            self._lose(why)
 
     # -- calls -------------------------------------------------------------------------------------
 
@@ -275,7 +292,7 @@ class AsyncConnection:
         over = self._connection.lost  # read first, so that the last replies are still processed
         try:
             for _ in range(REPLIES_PER_LOOK):
-                reply = self._connection.receive()
+                reply = self._connection.receive_packed()
                 if reply is None:
                     break
                 self._take(reply)
@@ -290,11 +307,12 @@ class AsyncConnection:
         else:
             self._write_when_possible()
 
-    def _take(self, reply: Reply) -> None:
+    def _take(self, reply: Reply | PackedBatch) -> None:
         stream = self._streams.get(reply.number)
         if stream is not None:
             stream.put(reply)
             return
+        assert isinstance(reply, Reply)  # the session forgets a stream when this connection does
         future = self._waiting.get(reply.number)
         late = self._connection.overdue.pop(reply.number, None)
         if future is not None and not future.done():

@@ -25,6 +25,7 @@ from discoagent.client.session import (
     COMPLETE,
     Call,
     CallOutcome,
+    PackedBatch,
     Quality,
     Reply,
     Session,
@@ -77,9 +78,9 @@ def this_process() -> tuple[int, int]:
 class Connection:
     """A connection to one incarnation of the agent, for one thread at a time. It never reconnects.
 
-    `descriptor` is for an event loop: it calls `receive` when that is readable, and while the
-    connection is `congested` also when it is writable. `overdue`: by the number of a request, what
-    wants its outcome even after the timeout.
+    `descriptor` is for an event loop: it calls `receive_packed` when that is readable, and while
+    the connection is `congested` also when it is writable. `overdue`: by the number of a request,
+    what wants its outcome even after the timeout.
     """
 
     def __init__(self, path: str | None, timeout: float = 0.0) -> None:
@@ -95,6 +96,7 @@ class Connection:
         self.overdue: dict[int, Callable[[CallOutcome], None]] = {}
         self._greeting: Greeting | None = None
         self._reader = MessageReader(ANSWER_BYTES_MAX)
+        self._batch: PackedBatch | None = None  # of which `receive` has returned a part
         self._unsent = bytearray()
         # Also true within a read or a write: if a signal handler raises there, bytes may be lost.
         self._ended = False
@@ -137,7 +139,7 @@ class Connection:
 
     def wait(self, seconds: float | None, *, wakers: bool = True) -> bool:
         """Wait for data, the end of the connection or a `wait_on`; return False on timeout."""
-        if self._reader.more or self._ended:
+        if self._reader.more or self._ended or self._batch is not None:
             return True
         poller = select.poll()
         poller.register(self.descriptor, select.POLLIN | select.POLLOUT * self.congested)
@@ -174,6 +176,19 @@ class Connection:
 
     def receive(self) -> Reply | None:
         """Return the next reply that has arrived, or None. Raises DiscoError if it is malformed."""
+        arrived = self._batch or self.receive_packed()
+        if not isinstance(arrived, PackedBatch):
+            return arrived
+        if self._ended:
+            return None
+        self._ended = True
+        reply = arrived.take()
+        self._batch = arrived if reply.continued else None
+        self._ended = False
+        return reply
+
+    def receive_packed(self) -> Reply | PackedBatch | None:
+        """Do as `receive`, but leave a large batch of a stream packed."""
         while not self._ended:
             self._ended = True
             try:
