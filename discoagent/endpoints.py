@@ -142,6 +142,12 @@ def is_loopback(host: str) -> bool:
     return parse_ip(host).is_loopback
 
 
+def is_link_local(host: str) -> bool:
+    """Return whether this is an address that is valid only on one link, such as 169.254.0.1."""
+    address = _literal(host)
+    return address is not None and address.is_link_local
+
+
 def is_wildcard(host: str) -> bool:
     """Return whether a socket bound to this host listens on all addresses."""
     address = _literal(host)

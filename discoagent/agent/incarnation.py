@@ -35,6 +35,7 @@ from discoagent.agent.peers.discovery import Discovery
 from discoagent.agent.peers.drop_log import DropLog
 from discoagent.agent.peers.key_refusals import KeyRefusals
 from discoagent.agent.peers.known_peers import KnownPeers, last_present
+from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
@@ -97,23 +98,22 @@ class Incarnation:
         incarnation: int,
         *,
         bind: Endpoint,
-        host: str,
+        address: OwnAddress,
         store: Store,
         former: Recalled,
         reload: Reloads,
         next_start: Callable[[], Awaitable[Collection[Finding]]],
         keyring: Keyring,
         may_rise: Callable[[], bool],
-        moved_for: Collection[str],
     ) -> None:
-        """Open the local socket and the ports; `host` is the address at which peers reach us.
+        """Open the local socket and the ports; `address` is the one at which peers reach us.
 
         `former` has the data of the previous incarnation. `may_rise` returns whether peers may make
-        this agent begin another one now. `moved_for`: see `Reachability`. `next_start` judges the
-        files for `doctor`. Raises DiscoError if something is not available.
+        this agent begin another one now. `next_start` judges the files for `doctor`. Raises
+        DiscoError if something is not available.
         """
         self._config, self._store, self._former = config, store, former
-        self._keyring, self._may_rise = keyring, may_rise
+        self._keyring, self._may_rise, self._address = keyring, may_rise, address
         self._clock, self.now = clock, clock.now
         self._loop = asyncio.get_running_loop()
         self._workers = Workers(self._loop)
@@ -133,7 +133,7 @@ class Incarnation:
             raise
         self.bound = self._transport.bound
         self._boot = credentials.boot_id()
-        self._driver = Driver(self._new_replica(host), clock)
+        self._driver = Driver(self._new_replica(address.choice.host), clock)
         self._replica = self._driver.replica
         self._messaging = Messaging(self._driver, self._socket, self.privileges)
         self._queries = Queries(
@@ -176,10 +176,8 @@ class Incarnation:
         self._known_peers = KnownPeers(self._driver, self.persistence, self._discovery.awaited)
         self._reachability = Reachability(
             driver=self._driver,
-            bound=self.bound,
-            seeds=lambda: self._config.seeds,
+            address=address,
             former=last_present(former.peers),
-            moved_for=moved_for,
             advertise=config.advertise,
             spawn=self.spawn,
             changed=self._begin_another,
@@ -406,6 +404,8 @@ class Incarnation:
             checker=self.registry.checking,
             spawn=self.spawn,
             choose_address=self._reachability.choose_towards,
+            may_tell_address=self._reachability.may_tell_address,
+            note_found=self._address.note_found,
         )
         return Sources(agent, self._discovery.found)
 
@@ -591,7 +591,7 @@ class Incarnation:
     async def _receive_first_hello(self, envelope: Envelope, hello: Hello) -> None:
         """Choose the address before the answer tells it: a wrong one makes this node `suspect`."""
         if hello.cluster != self._config.cluster or (
-            await self._reachability.choose_towards([hello.endpoint])
+            await self._reachability.may_tell_address([hello.endpoint])
         ):
             self._driver.receive(envelope)
 

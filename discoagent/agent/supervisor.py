@@ -12,7 +12,7 @@ import logging
 import os
 import resource
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from functools import partial
 
@@ -25,7 +25,9 @@ from discoagent.agent.key_files import Keys, read_wan_keys
 from discoagent.agent.keyring import Keyring
 from discoagent.agent.operator.findings import Finding
 from discoagent.agent.peers.known_peers import last_present
+from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.peers.reachability import AddressChanged
+from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
@@ -34,7 +36,7 @@ from discoagent.core.messages import Parting
 from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
-from discoagent.store.rows import Identity, KnownPeer
+from discoagent.store.rows import Identity
 from discoagent.store.store import Store
 from discoagent.system import logs, network
 from discoagent.system.systemd import Manager, host_stops
@@ -93,10 +95,17 @@ class Supervisor:
             store = self._open_store(directory)
             try:
                 self._keyring.load_node_key()
-                look = partial(self._addresses, store.recalled.peers)
-                found = await network.wait_for(look, self._manager, lambda: self._stop is not None)
-                if found is not None:
-                    await self._live(*found, store)
+                peers = last_present(store.recalled.peers)
+                address = OwnAddress(
+                    lambda: self.config,
+                    self._clock.now,
+                    stored=advertised_host(store.recalled.entries),
+                    had_peers=bool(peers),
+                )
+                look = partial(self._addresses, address, peers)
+                bind = await network.wait_for(look, self._manager, lambda: self._stop is not None)
+                if bind is not None:
+                    await self._live(bind, address, store)
             finally:
                 store.close()
         finally:
@@ -120,10 +129,9 @@ class Supervisor:
             on_returned=lambda: tell(self._store_returned, directory),
         )
 
-    async def _live(self, bind: endpoints.Endpoint, host: str, store: Store) -> None:
+    async def _live(self, bind: endpoints.Endpoint, address: OwnAddress, store: Store) -> None:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
-        moved_for: set[str] = set()
         found: tuple[str, ...] = ()
         while True:
             began = self._clock.now()
@@ -134,14 +142,13 @@ class Supervisor:
                 self._clock,
                 number,
                 bind=bind,
-                host=host,
+                address=address,
                 store=store,
                 former=former,
                 reload=self._reload,
                 next_start=self._judge_next_start,
                 keyring=self._keyring,
                 may_rise=self._may_rise,
-                moved_for=moved_for,
             )
             try:
                 incarnation.start(found)
@@ -161,8 +168,7 @@ class Supervisor:
                 incarnation.close()
             bind, found = incarnation.bound, ()
             if isinstance(why, AddressChanged):
-                host, found = why.host, why.found
-                moved_for |= why.peers
+                found = why.found
                 continue
             if self._clock.now() - began > RISES_SECONDS:
                 rivals = 0  # a rival answers within seconds; a restored snapshot looks like one
@@ -338,8 +344,8 @@ class Supervisor:
 
         return await next_start.examine(self._load, next_start.Running(self.config, self._keyring))
 
-    async def _addresses(self, peers: Collection[KnownPeer]) -> tuple[endpoints.Endpoint, str]:
-        """Return where to listen, and the address at which peers reach this host.
+    async def _addresses(self, address: OwnAddress, peers: dict[str, str]) -> endpoints.Endpoint:
+        """Return where to listen, and choose the address at which peers reach this host.
 
         Raises NoAddressError while the network is not ready for either, or for the gateway.
         """
@@ -348,16 +354,8 @@ class Supervisor:
             await network.listenable(listen, "gateway.listen")
         bind = endpoints.parse(self.config.bind, field="bind", any_port=True)
         listening = await network.listenable(bind, "bind")
-        if self.config.advertise is not None:
-            return listening, endpoints.parse(self.config.advertise).host
-        seeds = [endpoints.parse(seed, field="join") for seed in self.config.seeds]
-        known = map(endpoints.parse, last_present(peers).values())
-        try:
-            return listening, (await network.advertised(bind, seeds, known)).host
-        except network.NoAddressError:
-            if not self.config.sources:
-                raise
-        return listening, (await network.advertised(bind, ())).host  # until a source finds a host
+        await address.choose_first(peers)
+        return listening
 
 
 def _log_reload(

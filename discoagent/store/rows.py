@@ -68,6 +68,7 @@ class StoredEntry(NamedTuple):
     boot: int | None = None
     private: Sequence[dict[str, Any]] | None = None  # see `agent/stored/local_state.py`
     address_given: bool | None = None
+    endpoint: str | None = None  # in the row of the member record: the advertised one
 
     @property
     def key(self) -> Key:

@@ -1,17 +1,16 @@
-"""This host's addresses and routes: the address to advertise, and waiting until there is one."""
+"""This host's addresses and routes, and waiting for one that is missing."""
 
 import asyncio
 import contextlib
 import errno
-import ipaddress
 import socket
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TypeVar
 
 from discoagent.endpoints import (
     Endpoint,
+    is_link_local,
     is_literal,
     is_loopback,
     is_wildcard,
@@ -27,10 +26,8 @@ RETRY = 0.5  # seconds between two looks for a missing address
 BOOT_SECONDS = 30.0  # for which a missing address may hold up the boot
 
 # Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
-_ELSEWHERE = (
-    (socket.AF_INET, ("198.51.100.1", 9)),
-    (socket.AF_INET6, ("2001:db8::1", 9)),
-)
+_ELSEWHERE = ("198.51.100.1", "2001:db8::1")
+_DISCARD_PORT = 9
 
 
 class NoAddressError(Exception):
@@ -100,56 +97,35 @@ def lacks(host: str) -> bool:
     return False
 
 
-async def advertised(
-    bind: Endpoint, seeds: Sequence[Endpoint], peers: Iterable[Endpoint] = ()
-) -> Endpoint:
-    """Return the address at which peers reach a ROUTER bound to `bind` (with its real port).
+def source_towards(host: str, *, only_ipv4: bool) -> str | None:
+    """Return this host's address on the route to an address, if that host can use it."""
+    if only_ipv4 and ":" in host:
+        return None
+    source = _source(host)
+    if source is None or is_wildcard(source):
+        return None
+    # In IPv6 a link-local address is only valid together with an interface of the peer's host. In
+    # IPv4 it serves its like; as the source for any other host it shows that DHCP is late.
+    usable = not is_link_local(source) or (":" not in source and is_link_local(host))
+    return source if usable else None
 
-    This is the bound address itself. For 0.0.0.0 and [::] it is the source address of the route to
-    the first seed on another host, else to most `peers` on other hosts, else to a seed on this
-    host, else of the default route; never loopback unless all seeds are. Raises NoAddressError if
-    there are seeds, and no such route.
-    """
-    if not is_wildcard(bind.host):
-        return bind
-    only_ipv4 = ":" not in bind.host
 
-    def sources(targets: Iterable[Endpoint], *, elsewhere: bool) -> list[str]:
-        routes = ((it.host, _route(*_target(it), only_ipv4=only_ipv4)) for it in targets)
-        return [
-            source
-            for host, source in routes
-            if source is not None and elsewhere != (source == host or is_loopback(source))
-        ]
+def is_neighbour(host: str) -> bool:
+    """Return whether an IPv4 address is reached without a router."""
+    return ":" not in host and _source(host, socket.SO_DONTROUTE) is not None
 
-    found = await asyncio.gather(*map(_addresses_or_none, seeds))
-    reached = [address for of_one in found for address in of_one]
-    distant = [address for address in reached if not is_loopback(address.host)]
-    # The names of peers are not looked up: a cluster may have a thousand.
-    to_peers = Counter(sources((it for it in sorted(peers) if is_literal(it.host)), elsewhere=True))
-    choices = (
-        *sources(distant, elsewhere=True),
-        *(source for source, _ in to_peers.most_common(1)),
-        *sources(distant or reached, elsewhere=False),
-        usual_source(only_ipv4=only_ipv4),
-    )
-    if choices[0] is not None:
-        return Endpoint(choices[0], bind.port)
-    if not seeds:
-        return Endpoint("127.0.0.1" if only_ipv4 else "::1", bind.port)
-    missing = "has a route" if reached else "can be looked up"
-    advice = "if that is as intended, set `advertise`"
-    if only_ipv4 and distant and all(":" in it.host for it in distant):
-        advice = f"for IPv6 set `bind` to [::]:{bind.port}"
-    raise NoAddressError(
-        f"bind {bind}: no seed ({', '.join(map(str, seeds))}) {missing}, so the address to "
-        f"advertise is unknown; {advice}"
-    )
+
+def ipv6_advice(bind: Endpoint, hosts: Iterable[str]) -> str | None:
+    """Return the remedy if `bind` has only IPv4, and all these other hosts have only IPv6."""
+    distant = [it for it in hosts if not is_loopback(it)]
+    if ":" not in bind.host and distant and all(":" in it for it in distant):
+        return f"for IPv6 set `bind` to [::]:{bind.port}"
+    return None
 
 
 def usual_source(*, only_ipv4: bool = False) -> str | None:
     """Return this host's address on the default route; None if there is no such route."""
-    sources = (_route(family, target, only_ipv4=only_ipv4) for family, target in _ELSEWHERE)
+    sources = (source_towards(host, only_ipv4=only_ipv4) for host in _ELSEWHERE)
     return next((source for source in sources if source is not None), None)
 
 
@@ -165,13 +141,6 @@ def is_ipv6_only() -> bool:
     return not ipv4_routes and any(it.split()[3] == b"00" for it in ipv6_addresses)  # global scope
 
 
-async def _addresses_or_none(seed: Endpoint) -> list[Endpoint]:
-    try:
-        return await resolve(seed)
-    except OSError:
-        return []  # the route to the next seed will do
-
-
 def _target(address: Endpoint) -> tuple[int, tuple[str | int, ...]]:
     """Return the address family and socket address for looking up the route."""
     host, _, zone = address.host.partition("%")
@@ -184,16 +153,14 @@ def _target(address: Endpoint) -> tuple[int, tuple[str | int, ...]]:
     return socket.AF_INET6, (host, address.port)
 
 
-def _route(family: int, target: tuple[str | int, ...], *, only_ipv4: bool) -> str | None:
-    """Return the source address of the route to `target`, if peers can use it."""
-    if only_ipv4 and family == socket.AF_INET6:
-        return None
+def _source(host: str, *options: int) -> str | None:
+    """Return the source address of the route to an address. Nothing is sent."""
+    family, target = _target(Endpoint(host, _DISCARD_PORT))
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            for option in options:
+                probe.setsockopt(socket.SOL_SOCKET, option, 1)
             probe.connect(target)
-            source = str(probe.getsockname()[0])
+            return str(probe.getsockname()[0])
     except OSError:
         return None
-    # A link-local address is only valid together with an interface of the peer's host.
-    address = ipaddress.ip_address(source.partition("%")[0])
-    return None if address.is_link_local or address.is_unspecified else source

@@ -204,6 +204,10 @@ class NetLab:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), f"cannot enter the network of host {host}")
 
+    def pid(self, host: int) -> int:
+        """Return a process in the host's namespaces, by which `ip` can name them."""
+        return self._holders[host].pid
+
     def path(self, host: int, path: str) -> str:
         """Return where the machine sees a path of the host's private directories."""
         return f"/proc/{self._holders[host].pid}/root{path}"

@@ -42,7 +42,7 @@ FLOOD = f"{UDP}\nwhile True: udp.sendto(os.urandom(os.urandom(1)[0]), ('10.77.0.
 
 
 class Lan(Site):
-    def begin(self, *hosts, key=None, join=None, flags=()):
+    def begin(self, *hosts, key=None, join=None, flags=(), code=None):
         """Start agents that have the same file, and the common key or this text of a key file."""
         self.key = self.key or ClusterKey.new().to_text()
         for host in hosts:
@@ -52,7 +52,7 @@ class Lan(Site):
             entries = json.dumps(join or ["beacon"])
             text = f'bind = "0.0.0.0:7800"\njoin = {entries}\nkey_file = "{KEY}"\n'
             Path(self.lab.path(host, CONFIG)).write_text(text)
-            self[host].start_with("--config", CONFIG, *flags)
+            self[host].start_with("--config", CONFIG, *flags, code=code)
 
     def wait_for_island(self, *hosts):
         nodes = {self[it].node for it in hosts}

@@ -5,6 +5,5 @@ source           what all sources have in common, and what they use of the agent
 beacon           the UDP socket
 beacon_datagram  the format of a beacon, and its signature (pure)
 beacon_schedule  when to send, and when to greet a sender (pure)
-interfaces       the interfaces that can broadcast
 listing          the command that prints addresses
 """

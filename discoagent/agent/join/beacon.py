@@ -23,7 +23,6 @@ from discoagent.agent.join.beacon_schedule import (
     Greeting,
     Sending,
 )
-from discoagent.agent.join.interfaces import Interface, broadcasting
 from discoagent.agent.join.source import SHOWN_MAX, SUBJECT, Surroundings, counted, listed
 from discoagent.agent.operator.findings import Finding, State
 from discoagent.config.join import BeaconEntry
@@ -31,6 +30,7 @@ from discoagent.core.effects import Greeted
 from discoagent.core.limits import NODES_MAX
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.results import SeedSource
+from discoagent.system.interfaces import Interface, broadcasting
 from discoagent.system.troubles import NEVER, UNTIL_ENDED, Troubles
 
 EVERYBODY = "255.255.255.255"
@@ -50,6 +50,8 @@ class Beacon:
         self._entry, self._agent, self._loop = entry, agent, agent.loop
         self._socket: socket.socket | None = None
         self._interfaces: dict[int, Interface] = {}
+        self._numbers: dict[str, int] = {}  # of the interfaces, by each of their addresses
+        self._heard_at: dict[int, float] = {}  # the time of the last beacon on each interface
         self._own: set[str] = set()  # the endpoints that this agent's own beacons name
         self._listed_at = -inf
         self._sending, self._greeting = Sending(random.uniform), Greeting(random.uniform)
@@ -132,9 +134,13 @@ class Beacon:
         self._own = {f"{it.address}:{port}" for it in found}
         usable = [it for it in found if endpoints.is_wildcard(host) or it.address == host]
         former = self._interfaces
-        self._interfaces = {it.number: it for it in reversed(usable)}  # with its first address
+        # Each sends from its first address that is not link-local; the kernel lists those first.
+        usable.sort(key=lambda it: endpoints.is_link_local(it.address))
+        self._interfaces = {it.number: it for it in reversed(usable)}
+        self._numbers = {it.address: it.number for it in found}
         for number in former.keys() - self._interfaces.keys():
             self._failures.end(number)
+            self._heard_at.pop(number, None)
         if usable:
             self._failures.end("interface", f"{self._entry.name}: an interface can broadcast now")
         else:
@@ -161,7 +167,7 @@ class Beacon:
         self._failures.report(kind, f"{self._entry.name}: {text}", remedy)
 
     async def _greet(self, senders: list[str]) -> None:
-        if await self._agent.choose_address(senders[:1]):
+        if await self._agent.may_tell_address(senders):
             self._agent.driver.greet(senders)
 
     def _known(self) -> Callable[[str], bool]:
@@ -212,7 +218,9 @@ class Beacon:
 
     def _hear(self, heard: set[tuple[str, int]]) -> None:
         now, is_known, members = self._loop.time(), self._known(), self._agent.peers() + 1
+        self._agent.note_found([sender for sender, _ in heard])
         for sender, interface in heard:
+            self._heard_at[interface] = now
             self._heard[sender] = self._heard.pop(sender, "")
             if len(self._heard) > NODES_MAX:
                 del self._heard[next(iter(self._heard))]
@@ -253,6 +261,16 @@ class Beacon:
         return Finding(SUBJECT, State.WARNING, text, self._advice())
 
     def _advice(self) -> str:
+        host = endpoints.host_of(self._agent.driver.replica.endpoint)
+        since = self._loop.time() - 2 * JOINED_SECONDS[1]
+        lately = {number for number, at in self._heard_at.items() if at > since}
+        if lately and endpoints.is_loopback(host):
+            return "this host has no route to those agents: give it an address in their network"
+        if lately and host in self._numbers and self._numbers[host] not in lately:
+            return (
+                f"they are not heard in the network of {host}, the advertised address: repair that "
+                "network, or choose another one by `bind` on all hosts"
+            )
         if self._heard:
             return (
                 "check that those agents run, and that the TCP port of `bind` and the next one are "

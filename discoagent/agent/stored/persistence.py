@@ -73,11 +73,14 @@ class Persistence:
         if incomplete_until != self._incomplete_until and not self._over:
             self._incomplete_until = incomplete_until
             self.write_ahead()
-            self._keep({MEMBER_KEY: mark(self._marked)})
+            self._keep({MEMBER_KEY: mark(self._marked, endpoint=self._endpoint())})
 
     def _mark(self) -> StoredEntry:
         self._marked = self._own.clock
-        return mark(self._marked, self._incomplete_until)
+        return mark(self._marked, self._incomplete_until, endpoint=self._endpoint())
+
+    def _endpoint(self) -> str | None:
+        return self._own.record.endpoint if self._own.record else None
 
     def note(self, event: EntryEvent) -> None:
         """Record a change of one of this node's entries."""
@@ -154,7 +157,7 @@ class Persistence:
         self._over = True
         self._changed.clear()
         # The leave is one more step, so an event log that ends before it does not continue.
-        last = mark(self._own.clock + 1)
+        last = mark(self._own.clock + 1, endpoint=self._endpoint())
         self._store.replace_entries([last, *filter(outlasts_leaving, self.rows(entries))])
 
     def write_ahead(self) -> int:

@@ -19,6 +19,7 @@ from discoagent.agent.stored.node_health import NODE_KEY, NodeCheck, StoredNode,
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Entry, Key, Kind
+from discoagent.endpoints import host_of
 from discoagent.model.check import Json, of
 from discoagent.model.instance import HEALTHY, Body, Mode, NodeHealth
 from discoagent.store.rows import StoredEntry
@@ -171,19 +172,33 @@ def node_of(row: StoredEntry) -> tuple[Mode | None, dict[str, NodeCheck]]:
     return maint and Mode.unpacked(maint), by_id
 
 
-def mark(clock: int, incomplete_until: int = 0) -> StoredEntry:
+def mark(clock: int, incomplete_until: int = 0, *, endpoint: str | None = None) -> StoredEntry:
     """Return the row that stands for the member record: the clock that the entries belong to.
 
     `incomplete_until`: the state was lost, and clients may still register again until this time,
     in milliseconds since the epoch. It takes the place of an owner.
     """
     until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
-    return StoredEntry(*MEMBER_KEY, until, clock.to_bytes(8, "big"), address_given=False)
+    body = clock.to_bytes(8, "big")
+    return StoredEntry(*MEMBER_KEY, until, body, address_given=False, endpoint=endpoint)
 
 
 def incomplete_until(rows: Iterable[StoredEntry]) -> int:
     """Return the time that was stored with `mark`; 0 if the entries are complete."""
     return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
+
+
+def advertised_host(rows: Sequence[StoredEntry]) -> str | None:
+    """Return the address that the node advertised when it stored these rows, if they tell it.
+
+    Up to 0.5.0 `mark` lacks it, but each instance that was given no address has it.
+    """
+    if endpoint := next((row.endpoint for row in rows if row.key == MEMBER_KEY), None):
+        return host_of(endpoint)
+    if not _marks_given_addresses(rows):
+        return None
+    following = (row for row in rows if row.kind == Kind.SERVICE and not row.address_given)
+    return next((Body.unpack(row.body).address for row in following), None)
 
 
 def _marks_given_addresses(rows: Iterable[StoredEntry]) -> bool:

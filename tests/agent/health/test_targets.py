@@ -11,9 +11,8 @@ from discoagent.agent.health.state import CheckOutcome
 from discoagent.config import config
 from discoagent.config.config import ConfigError
 from discoagent.config.policy import Policy
-from discoagent.endpoints import parse
 from discoagent.model.check import Check
-from discoagent.system.network import advertised
+from discoagent.system.network import usual_source
 from tests.agent.health.servers import Handler, says, serving
 from tests.agent.health.test_checker import output, until
 from tests.agent.health.test_http_check import asked
@@ -31,7 +30,7 @@ def barred(address: str, *networks: str, uid: int = USER) -> bool:
 
 def test_addresses_of_this_host() -> None:
     """Loopback, and those of its interfaces, in every way in which they can be written."""
-    own = asyncio.run(advertised(parse("0.0.0.0:1"), [])).host
+    own = usual_source(only_ipv4=True) or HERE
     for address in (own, "127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "0.0.0.0", "::"):
         assert not barred(address), address
     for address in ("198.51.100.1", "2001:db8::1", "::ffff:198.51.100.1"):

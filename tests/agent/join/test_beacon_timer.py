@@ -23,7 +23,8 @@ class PortTaken(Beacon):
 async def test_a_closed_beacon_does_not_open_its_port_again():
     """It has heard a sender, which has moved its timer."""
     driver = SimpleNamespace(replica=SimpleNamespace(reached=dict))
-    agent = SimpleNamespace(loop=asyncio.get_running_loop(), driver=driver, peers=lambda: 0)
+    loop = asyncio.get_running_loop()
+    agent = SimpleNamespace(loop=loop, driver=driver, peers=lambda: 0, note_found=lambda _: None)
     beacon = PortTaken(BeaconEntry(), agent)
     await skip(0)
     beacon._hear({("127.0.0.1:1", 1)})

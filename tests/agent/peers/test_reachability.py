@@ -7,15 +7,16 @@ from typing import Any
 import pytest
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.peers.reachability import REPORT_LIFE, AddressChanged, Reachability
+from discoagent.config.config import Config
 from discoagent.core.effects import ReportedDown
-from discoagent.endpoints import Endpoint
 from discoagent.system import network
 from tests.agent.virtual_clock import VirtualClock
 from tests.core import cluster as core
 from tests.core.vocabulary import B, C, record
 
-NEW = [AddressChanged("10.0.0.9", frozenset("bc"))]
+NEW = [AddressChanged()]
 
 
 @pytest.mark.parametrize(
@@ -38,14 +39,17 @@ def test_peers_that_have_this_node_down(
 ) -> None:
     """They are shown for a while; an address that the agent chose by itself is looked up again."""
 
-    async def found(*_: object) -> Endpoint:
-        return Endpoint(address, 7800)
-
-    monkeypatch.setattr(network, "advertised", found)
+    routes = ["10.0.0.5"]
+    monkeypatch.setattr(network, "usual_source", lambda **_: routes[-1])
+    monkeypatch.setattr(network, "lacks", lambda host: host != routes[-1])
+    config = Config(node="a", bind=f"{bind}:7800", advertise=advertise)
 
     async def story() -> None:
         cluster, seen = core.Cluster(), list[AddressChanged]()
         cluster.bare("a", record=record("10.0.0.5:7800"))
+        own = OwnAddress(lambda: config, lambda: cluster.now)
+        await own.choose_first({})
+        routes.append(address)
         async with asyncio.TaskGroup() as tasks:
 
             def spawn(work: Coroutine[Any, Any, None]) -> None:
@@ -53,10 +57,8 @@ def test_peers_that_have_this_node_down(
 
             reachability = Reachability(
                 driver=Driver(cluster.running["a"], VirtualClock(lambda: cluster.now)),
-                bound=Endpoint(bind, 7800),
-                seeds=lambda: (),
+                address=own,
                 former={},
-                moved_for=(),
                 advertise=advertise,
                 spawn=spawn,
                 changed=seen.append,
@@ -65,6 +67,7 @@ def test_peers_that_have_this_node_down(
                 reachability.reported(ReportedDown(peer, "10.0.0.5:7800"))
 
         assert seen == changes
+        assert own.choice.host == (address if changes else "10.0.0.5")
         assert reachability.reported_by == ["b", "c"]
         cluster.now += REPORT_LIFE + 1
         assert reachability.reported_by == []
