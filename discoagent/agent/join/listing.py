@@ -161,7 +161,13 @@ class Listing:
         if not await self._agent.choose_address(seeds):
             return
         if self._has_no_route(seeds):
-            self._fail("this host has no route to the addresses that it printed")
+            advice = network.ipv6_advice(self._agent.bound, map(endpoints.host_of, seeds))
+            if advice:
+                self._fail(
+                    "it printed only IPv6 addresses, but `bind` has only IPv4", f"; {advice}"
+                )
+            else:
+                self._fail("this host has no route to the addresses that it printed")
             return
         if printed.skipped:
             detail = f" ({len(printed.skipped)} in all): {printed.skipped[0]}"
@@ -248,11 +254,15 @@ def read_addresses(words: Iterable[str], port: int) -> Printed:
 
 def _endpoint(word: str, port: int) -> Endpoint:
     """Parse HOST or HOST:PORT; an IPv6 address without a port needs no brackets."""
+    text = word
     if endpoints.is_literal(word):
-        word = str(Endpoint(word, port))
+        text = str(Endpoint(word, port))
     elif ":" not in word or word.endswith("]"):
-        word = f"{word}:{port}"
-    endpoint = endpoints.parse(word, field="")
+        text = f"{word}:{port}"
+    try:
+        endpoint = endpoints.parse(text, field="")
+    except ValueError as error:  # it quotes the text, whose port the command may not have printed
+        raise ValueError(str(error).replace(shorten(text), shorten(word), 1)) from None
     if endpoints.is_wildcard(endpoint.host):
         raise ValueError(f"{shorten(word)} must name one host, not every address")
     return endpoint

@@ -11,6 +11,7 @@ import pytest
 from discoagent.agent.join import listing
 from discoagent.agent.join.listing import read_addresses
 from discoagent.config.join import CommandEntry
+from discoagent.errors import shorten
 from tests.agent.harness import own_loopback, scratch_directory, start_agent, wait_until
 from tests.agent.health.test_exec_check import processes_with
 from tests.cli.ctl import ctl
@@ -110,7 +111,7 @@ TOO_LONG = "it had not ended within 0.2 s"
         ("kill -KILL $$", "it failed (ended by SIGKILL)"),
         (f"{FORKS} yes 127.0.0.1:1", "it printed more than 64 KiB"),
         ("yes >&2", f"{TOO_LONG}: y y"),
-        (r"printf '<html> \033[2J \377\0'", "no usable addresses (3 in all): '<html>:"),
+        (r"printf '<html> \033[2J \377\0'", "no usable addresses (3 in all): '<html>'"),
         ("echo 192.0.2.1", "cannot reach `bind`, which is a loopback address"),
     ],
     ids=["hangs", "fails", "killed", "too much", "too many errors", "garbage", "out of reach"],
@@ -258,6 +259,14 @@ def test_the_forms_of_addresses():
         *("[fd00::1]:7800", "[fd00::2]:7800", "[fd00::3]:7900"),
     ]
     assert len(printed.skipped) == len(bad)
+
+
+@pytest.mark.parametrize("word", ["[", "]", '"10.0.0.1",', "10.0.0.256", "x" * 80 + "!", "a:b"])
+def test_a_complaint_quotes_the_word_as_it_was_printed(word):
+    (complaint,) = read_addresses([word], 7800).skipped
+
+    assert complaint.startswith(shorten(word))
+    assert "7800" not in complaint
 
 
 def test_an_agent_without_sources_loads_none_and_has_no_udp_socket(directory):
