@@ -19,7 +19,7 @@ peers/          the other agents: discovery and replication acknowledgements
 join/           `beacon` and `exec=COMMAND`, the sources of seeds; loaded if `join` has one
 datacenters     passes requests about other datacenters on, and loads `remote/` at the first one
 remote/         other datacenters: the driver of their protocol, views and queries
-messaging       the operations `broadcast` and `listen`; it loads `broadcast/` at the first one
+messaging       the operations `broadcast` and `listen`; it loads `broadcast/` when that is needed
 broadcast/      messages on topics: the driver of their protocol, and the answers to listeners
 operator/       status, diagnosis, and the log as a stream
 host/           processes, credentials and ports, as the kernel reports them

@@ -135,7 +135,7 @@ class Incarnation:
         self._boot = credentials.boot_id()
         self._driver = Driver(self._new_replica(address.choice.host), clock)
         self._replica = self._driver.replica
-        self._messaging = Messaging(self._driver, self._socket, self.privileges)
+        self._messaging = Messaging(self._driver, self._socket, self.privileges, store.directory)
         self._queries = Queries(
             self._driver,
             keyring.node_key,
@@ -169,7 +169,7 @@ class Incarnation:
             driver=self._driver,
             former=former.peers,
             ready_line=f"ready node={config.node} socket={self._socket.path} bind={self.bound}",
-            caught_up=self._events.caught_up,
+            caught_up=self._caught_up,
             accepted=self._transport.accepted,
         )
         self._discovery.readiness.wait(WAIT_MS_MAX, self._events.begin)  # before any query
@@ -242,6 +242,10 @@ class Incarnation:
         driver.on(ReportedDown, self._reachability.reported)
         driver.at_end_of_turn(self._discovery.update_readiness)
         driver.start(self.persistence)
+
+    def _caught_up(self) -> None:
+        self._events.caught_up()
+        self._messaging.caught_up()
 
     def _drop_watches(self, name: bytes) -> None:
         self._watches.drop(name)
@@ -367,6 +371,7 @@ class Incarnation:
         """
         self._loop.set_exception_handler(self._fail)
         self._restore()
+        self._messaging.restore(self._former.incarnation)
         self._transport.start()
         self._datacenters.reconfigure(self._config)
         self._socket.start(
@@ -454,7 +459,8 @@ class Incarnation:
             task.cancel()
         if self._sources is not None:
             self._sources.close()
-        self._messaging.stop()
+        is_sound = self.ended.done() and not (self.ended.cancelled() or self.ended.exception())
+        self._messaging.stop(pause=is_sound)
         self._settling.close()
         self._stalls.close()
         self._datacenters.close()
@@ -483,7 +489,7 @@ class Incarnation:
         self.persistence.release()
         if parting is Parting.LEAVE:
             self.persistence.leave(self._replica.own)
-        self._messaging.stop()
+        self._messaging.stop(pause=True)
         self._driver.depart(parting, cause)
         _log.info("left the cluster" if parting is Parting.LEAVE else "stopped")
         self.ended.set_result(None)

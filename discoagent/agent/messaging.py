@@ -1,7 +1,12 @@
-"""The operations `broadcast` and `listen`. `broadcast/` is loaded when the first is permitted."""
+"""The operations `broadcast` and `listen`.
 
+`broadcast/` is loaded when the first is permitted, or if the previous incarnation had listeners.
+"""
+
+import os
 from collections import Counter
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from discoagent.agent.driver import Driver
@@ -10,6 +15,7 @@ from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.operations import BroadcastCall, ListenCall
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.errors import AgentUnavailable, DiscoError
+from discoagent.store.files import LISTENERS_NAME
 
 if TYPE_CHECKING:
     from discoagent.agent.broadcast.driver import ExchangeDriver
@@ -18,7 +24,11 @@ if TYPE_CHECKING:
 class Messaging:
     """Checks the policy, and passes requests on. `running` is None until one needs it."""
 
-    def __init__(self, driver: Driver, socket: LocalSocket, privileges: Privileges) -> None:
+    def __init__(
+        self, driver: Driver, socket: LocalSocket, privileges: Privileges, directory: Path | None
+    ) -> None:
+        """`directory` is the state directory, if there is one."""
+        self._file = directory and directory / LISTENERS_NAME
         self.counters: Counter[str] = Counter()
         self.running: ExchangeDriver | None = None
         self._driver, self._socket, self._privileges = driver, socket, privileges
@@ -37,14 +47,33 @@ class Messaging:
 
         def listen(caller: Caller, call: ListenCall) -> None:
             self._privileges.check_topics(caller.asker, "listen", call.topics, "topics")
-            self._loaded().listen(caller, frozenset(call.topics))
+            self._loaded().listen(caller, frozenset(call.topics), call.resume)
 
         return {BroadcastCall: broadcast, ListenCall: listen}
 
-    def stop(self) -> None:
-        """Send the last messages, before the farewell, and take no further ones."""
+    def restore(self, predecessor: int) -> None:
+        """Let the listeners of this incarnation resume, if it has paused any."""
+        if self._file is not None and os.path.lexists(self._file):
+            from discoagent.agent.broadcast import pause_file
+
+            pause = pause_file.take(self._file)
+            if pause is not None and pause.incarnation == predecessor:
+                self._loaded().restore(pause)
+
+    def caught_up(self) -> None:
+        """Process that the agent knows its cluster again."""
+        if self.running is not None:
+            self.running.caught_up()
+
+    def stop(self, *, pause: bool) -> None:
+        """Send the last messages, before the farewell, and take no further ones.
+
+        `pause`: the listeners may resume with the next incarnation.
+        """
         if self.running is not None and not self._is_stopped:
             self.running.stop()
+            if pause and self._file is not None:
+                self.running.pause(self._file)
         self._is_stopped = True
 
     def _loaded(self) -> "ExchangeDriver":

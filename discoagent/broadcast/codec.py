@@ -53,6 +53,18 @@ def missed_row(topic: str, node: str | None, cause: str, at_ms: int) -> bytes:
     return packed
 
 
+def paused_row(incarnation: int) -> bytes:
+    """Return the last row of a listener that lacks nothing when its agent stops."""
+    packed: bytes = _pack(("paused", incarnation))
+    return packed
+
+
+def resumed_row() -> bytes:
+    """Return the first row of a listener that goes on after its `paused`."""
+    packed: bytes = _pack(("resumed",))
+    return packed
+
+
 def encode_fetch(it: Fetch) -> bytes:
     """Return the frame of a Fetch."""
     packed: bytes = _pack(it._replace(filter=it.filter.to_bytes(_FILTER_BYTES, "little")))  # type: ignore[arg-type]

@@ -15,13 +15,15 @@ from math import inf
 
 from discoagent.broadcast import codec
 from discoagent.broadcast.allowance import Allowances
-from discoagent.broadcast.fetcher import Fetcher, Sender
-from discoagent.broadcast.limits import CLEAR_INTERVAL
+from discoagent.broadcast.fetcher import REACHABLE, Fetcher, Sender
+from discoagent.broadcast.limits import CHECK_LATEST, CLEAR_INTERVAL, STAND_IN_LIFE
 from discoagent.broadcast.listeners import Listener, Listeners
 from discoagent.broadcast.messages import Batch, Item
+from discoagent.broadcast.pause import Pause
 from discoagent.broadcast.ring import Ring
 from discoagent.broadcast.server import Server
 from discoagent.core.entry import ReplicaId
+from discoagent.core.member_reports import PeerView
 from discoagent.wire.fields import WireError
 
 ITEMS_AT_ONCE = 32
@@ -39,18 +41,26 @@ class Exchange:
         counters: Counter[str],
         wall_ms: Callable[[], int],
         behind: Callable[[str], None],
+        peer: Callable[[str], PeerView | None],
     ) -> None:
-        """`wall_ms` dates a `missed`. `behind` gets each node that has discarded messages."""
+        """`wall_ms` dates a `missed`. `behind` gets each node that has discarded messages.
+
+        `peer` returns what is known of a node.
+        """
         self.listeners = listeners
         self.server = Server(ring)
         self.fetcher = Fetcher(self._lost)
         self._own, self._ring = own, ring
         self._counters, self._wall_ms, self._behind = counters, wall_ms, behind
+        self._peer = peer
         self._allowances = Allowances()
         self._deliveries: deque[Iterator[None]] = deque()  # in the order of their causes
         self._cursor = 0  # of the own listeners in the ring
         self._reads_ring = False
         self._cleared_at = -inf
+        self._unchecked: Pause | None = None
+        self._predecessor: int | None = None  # the incarnation whose listeners can resume
+        self._restored_at = inf
 
     @property
     def is_idle(self) -> bool:
@@ -63,6 +73,12 @@ class Exchange:
         self._allowances.tick(now)
         self.server.tick(now)
         self.fetcher.tick(now)
+        if now - self._restored_at >= CHECK_LATEST:
+            self.check_pause()
+        if now - self._restored_at >= STAND_IN_LIFE:
+            self._predecessor, self._restored_at = None, inf
+            self.listeners.remove_stand_ins()
+            self._want_none_if_unused()
         if now - self._cleared_at >= CLEAR_INTERVAL:  # not at once: topics come and go
             self._cleared_at = now
             self.fetcher.want(self.listeners.bits)
@@ -92,8 +108,55 @@ class Exchange:
     def unlisten(self, listener: Listener) -> None:
         """Remove a listener."""
         self.listeners.close(listener)
+        self._want_none_if_unused()
+
+    def _want_none_if_unused(self) -> None:
         if not self.listeners.bits:
             self.fetcher.want(0)
+
+    # ---- restarts of this agent
+
+    def pause(self, present: Iterable[ReplicaId], now: float) -> Pause | None:
+        """Return what the next incarnation needs, given the peers that are present.
+
+        None: there is no listener, or the queues may lack a row that no successor would add.
+        """
+        feeds, fetcher = self.listeners.paused_feeds(), self.fetcher
+        if not feeds or self.can_deliver or self._unchecked is not None:
+            return None
+        peers = sorted({*present, *fetcher.unsettled})
+        return Pause(self._own.incarnation, now, feeds, fetcher.cursors, peers, fetcher.forgotten)
+
+    def restore(self, pause: Pause, now: float) -> None:
+        """Collect messages for the listeners of the previous incarnation. Call it first."""
+        self._unchecked, self._predecessor, self._restored_at = pause, pause.incarnation, now
+        self.listeners.add_stand_ins(pause.feeds)
+        self.fetcher.restore(pause.cursors, now)
+        for sender in pause.forgotten:
+            self.fetcher.await_return(sender)
+        self.fetcher.want(self.listeners.bits)
+
+    def resume(self, listener: Listener, paused_by: int) -> bool:
+        """Let a new listener go on where an incarnation has paused it; return whether it does."""
+        return paused_by == self._predecessor and self.listeners.resume(listener)
+
+    def check_pause(self) -> None:
+        """Give `missed` to those that resume, unless all former peers still have their rings.
+
+        Call it when the agent knows its cluster again. Further calls do nothing.
+        """
+        pause, self._unchecked = self._unchecked, None
+        if pause is None or all(map(self._is_unchanged, pause.peers)):
+            return
+        for sender in sorted({it.sender for it in pause.cursors}.intersection(pause.peers)):
+            if self._peer(sender.node) is None:
+                self.fetcher.await_return(sender)
+        topics = self.listeners.topics()
+        self._deliveries.append(self._deliver_missed(topics, None, "agent-away", pause.at))
+
+    def _is_unchanged(self, peer: ReplicaId) -> bool:
+        view = self._peer(peer.node)
+        return view is not None and view.replica == peer and view.state in REACHABLE
 
     # ---- other nodes
 
@@ -181,7 +244,7 @@ class Exchange:
         self._deliveries.append(deliver())
 
     def _deliver_missed(
-        self, topics: Iterable[str], node: str, cause: str, at: float
+        self, topics: Iterable[str], node: str | None, cause: str, at: float
     ) -> Iterator[None]:
         for topic in topics:
             row = codec.missed_row(topic, node, cause, self._wall_ms())

@@ -1,6 +1,6 @@
 """The listening side: one long poll at each node that sends, and the verdict that one is lost."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from math import inf
 
@@ -15,6 +15,7 @@ from discoagent.broadcast.limits import (
     SILENCE,
 )
 from discoagent.broadcast.messages import ALL_BITS, Batch, Fetch, Item
+from discoagent.broadcast.pause import Cursor
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import BROADCASTS, ReplicaId
 from discoagent.core.member_reports import PeerView
@@ -76,6 +77,33 @@ class Fetcher:
             self._forgotten.clear()
             for sender in self._current.values():
                 self._ask_anew(sender)
+
+    # ---- restarts of this agent
+
+    @property
+    def cursors(self) -> list[Cursor]:
+        """The progress with each sender that may have further messages."""
+        senders = (it for it in self._senders.values() if not (it.is_finished or it.has_left))
+        return [Cursor(it.replica, it.cursor, it.dated) for it in senders]
+
+    @property
+    def unsettled(self) -> list[ReplicaId]:
+        """The senders from which a message, or a `missed` for it, may still come."""
+        return [
+            it.replica
+            for it in self._current.values()
+            if not it.is_finished and (it.away_since == inf or it.may_go_on or not it.is_lost)
+        ]
+
+    @property
+    def forgotten(self) -> list[ReplicaId]:
+        """The senders whose return is awaited."""
+        return list(self._forgotten.values())
+
+    def restore(self, cursors: Iterable[Cursor], now: float) -> None:
+        """Keep the cursors of the previous incarnation, like those of forgotten nodes."""
+        for replica, number, dated in cursors:
+            self._senders[replica] = Sender(replica, cursor=number, dated=dated, gone_since=now)
 
     # ---- the membership
 
@@ -152,7 +180,7 @@ class Fetcher:
         self._lose(sender, sender.away_since)
 
     def _has_ended(self, sender: Sender, now: float) -> None:
-        """Make a `missed` due, unless there was one after the last message that it can have sent."""
+        """Make a `missed` due, unless there was one after the last message that it can send."""
         if sender.may_go_on:
             sender.away_since, sender.may_go_on = inf, False
         self._goes_away(sender, now)

@@ -28,3 +28,7 @@ DRIFT = 0.001  # the part by which the clock of another host may run faster
 LISTENERS_MAX, LISTENERS_PER_USER_MAX = 40_000, 10_000
 TOPICS_MAX = 200_000  # in all listeners; equal listeners of a user count once
 QUEUE_BYTES, QUEUES_BYTES = 8 * MIB, 64 * MIB
+
+REST_BYTES, RESTS_BYTES = MIB, 16 * MIB  # the last rows at a stop: of one listener, and of all
+STAND_IN_LIFE = 30.0  # the time from a start in which listeners can resume
+CHECK_LATEST = 10.0  # the time from a start after which the peers are compared with the pause

@@ -3,10 +3,13 @@
 As with watches, equal listeners of a user share a *feed*, and each has only its place in it. So a
 message costs the same for one of them as for thousands, until they read it. A row that several
 feeds of a user have counts once against that user's quota.
+
+After a restart, each former feed has a *stand-in* for a while: a listener that never reads, and so
+keeps the rows for those that resume.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from discoagent.broadcast import codec
@@ -16,9 +19,12 @@ from discoagent.broadcast.limits import (
     LISTENERS_PER_USER_MAX,
     QUEUE_BYTES,
     QUEUES_BYTES,
+    REST_BYTES,
+    RESTS_BYTES,
     TOPICS_MAX,
 )
 from discoagent.broadcast.messages import bit_of
+from discoagent.broadcast.pause import PausedFeed
 from discoagent.errors import InvalidRequest
 from discoagent.quota import Quota
 
@@ -79,11 +85,17 @@ class Listener:
         self.feed, self.began = feed, began
         self.place = feed.end
         self.slow: dict[str, None] = {}
+        feed.listeners[self] = feed.idle[self] = None
 
     @property
     def has_rows(self) -> bool:
         """True if `Listeners.read` may return some."""
         return self.place < self.feed.end or bool(self.slow)
+
+    @property
+    def unread_bytes(self) -> int:
+        """The size of the rows that wait for it."""
+        return self.feed.bytes_from(self.place)
 
 
 class Listeners:
@@ -105,6 +117,7 @@ class Listeners:
         self._feeds: dict[int, dict[frozenset[str], _Feed]] = {}  # by user
         self._of_topic: dict[str, dict[_Feed, None]] = {}
         self._of_bit: dict[int, dict[str, None]] = {}
+        self._stand_ins: dict[_Feed, Listener] = {}
         self._places = Quota[int](LISTENERS_MAX, LISTENERS_PER_USER_MAX)
         self._names = Quota[int](TOPICS_MAX)
         self._waiting = Quota[int](queues_bytes)
@@ -128,16 +141,20 @@ class Listeners:
         """Add a listener. Raises InvalidRequest beyond the user's quota."""
         if not self._places.allows(uid):
             raise _over_quota(uid, f"has {self._places.held(uid)} listeners")
-        feed = self._feeds.get(uid, {}).get(topics) or self._new_feed(uid, topics)
+        if (feed := self._feeds.get(uid, {}).get(topics)) is None:
+            if not self._names.allows(uid, len(topics)):
+                raise _over_quota(uid, f"listens to {self._names.held(uid)} topics")
+            feed = self._new_feed(uid, topics)
         self._places.add(uid)
-        listener = Listener(feed, now)
-        feed.listeners[listener] = feed.idle[listener] = None
-        return listener
+        return Listener(feed, now)
 
     def close(self, listener: Listener) -> None:
         """Remove a listener."""
+        self._places.give_back(listener.feed.uid)
+        self._remove(listener)
+
+    def _remove(self, listener: Listener) -> None:
         feed = listener.feed
-        self._places.give_back(feed.uid)
         del feed.listeners[listener]
         feed.idle.pop(listener, None)
         self._release_if_read(feed)
@@ -145,8 +162,7 @@ class Listeners:
             self._remove_feed(feed)
 
     def _new_feed(self, uid: int, topics: frozenset[str]) -> _Feed:
-        if not self._names.take(uid, len(topics)):
-            raise _over_quota(uid, f"listens to {self._names.held(uid)} topics")
+        self._names.add(uid, len(topics))
         feed = self._feeds.setdefault(uid, {})[topics] = _Feed(uid, topics)
         for topic in topics:
             self._of_topic.setdefault(topic, {})[feed] = None
@@ -166,6 +182,50 @@ class Listeners:
                 if not self._of_bit[bit]:
                     del self._of_bit[bit]
                     self.bits &= ~(1 << bit)
+
+    # ---- restarts of the agent
+
+    def paused_feeds(self) -> list[PausedFeed]:
+        """Return the feeds that have other listeners than a stand-in."""
+        found = []
+        for feed in (it for feeds in self._feeds.values() for it in feeds.values()):
+            stand_in = self._stand_ins.get(feed)
+            if began := [it.began for it in feed.listeners if it is not stand_in]:
+                found.append(PausedFeed(feed.uid, feed.topics, min(began)))
+        return found
+
+    def pausable(self, listeners: Iterable[Listener]) -> Iterator[Listener]:
+        """Yield the listeners whose unread rows are few enough to be sent at once."""
+        room = RESTS_BYTES
+        for listener in sorted(listeners, key=lambda it: it.unread_bytes):
+            room -= listener.unread_bytes
+            if listener.unread_bytes > REST_BYTES or room < 0:
+                return
+            yield listener
+
+    def add_stand_ins(self, feeds: Iterable[PausedFeed]) -> None:
+        """Begin with these feeds. A stand-in takes no place, or its listeners might find none."""
+        for uid, topics, began in feeds:
+            feed = self._new_feed(uid, topics)
+            self._stand_ins[feed] = Listener(feed, began)
+
+    def resume(self, listener: Listener) -> bool:
+        """Move a new listener back to the place of its stand-in; return whether there is one."""
+        if (stand_in := self._stand_ins.get(listener.feed)) is None:
+            return False
+        listener.began, listener.place = stand_in.began, stand_in.place
+        listener.slow = dict(stand_in.slow)
+        if listener.has_rows:
+            del listener.feed.idle[listener]
+        return True
+
+    def remove_stand_ins(self) -> None:
+        """End the time in which listeners can resume."""
+        for feed, stand_in in self._stand_ins.items():
+            self._remove(stand_in)
+            # The oldest must be first, and one that has resumed may have come after a new one.
+            feed.listeners = dict.fromkeys(sorted(feed.listeners, key=lambda it: it.began))
+        self._stand_ins = {}
 
     # ---- rows in
 
@@ -194,7 +254,7 @@ class Listeners:
         if feed.ends[-1] - feed.start > self._queue_bytes:
             # With a margin, so that not each further row means a look at all listeners.
             most = self._queue_bytes * 7 // 8
-            self._empty(feed, [it for it in feed.listeners if feed.bytes_from(it.place) > most])
+            self._empty(feed, [it for it in feed.listeners if it.unread_bytes > most])
 
     def _make_room(self, uid: int) -> Iterator[None]:
         """Empty the queues that have waited longest, until the user has some room again."""
@@ -220,7 +280,8 @@ class Listeners:
             if lost := [topic for topic, place in feed.latest.items() if place >= listener.place]:
                 listener.slow |= dict.fromkeys(lost)
                 listener.place = feed.end
-                self._overflowed(feed.uid)
+                if listener is not self._stand_ins.get(feed):
+                    self._overflowed(feed.uid)
         self._trim(feed)
 
     def _trim(self, feed: _Feed) -> None:

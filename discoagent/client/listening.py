@@ -1,7 +1,8 @@
 """The part of a listener that threads and tasks share. It has no socket."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from discoagent.client.session import Call, protocol_error
@@ -19,6 +20,7 @@ class ListenProgress(Progress[Message]):
         super().__init__(on_link)
         self._call = call
         self._is_in_place = False
+        self._paused_by: int | None = None  # the incarnation that has sent this listener everything
         self._latest: dict[str, tuple[int, int]] = {}  # by node: an incarnation and a number
 
     @property
@@ -29,7 +31,9 @@ class ListenProgress(Progress[Message]):
     def begin(self) -> Call[None]:
         """Return the request."""
         self._consumed, self._is_in_place = 0, False
-        return self._call
+        if self._paused_by is None or "resume" not in self.offers:
+            return self._call
+        return self._call._replace(arguments={**self._call.arguments, "resume": self._paused_by})
 
     def report_link(self, *, up: bool) -> None:
         """Call `on_link`; the agent is back only when the listener is in place again."""
@@ -40,17 +44,21 @@ class ListenProgress(Progress[Message]):
 
     def _take(self, batch: Iterable[Any], now: float) -> None:
         if not self._is_in_place:
-            self._is_in_place, self.tries = True, 0
+            with _parsing():
+                has_resumed = any(row[0] == "resumed" for row in batch)
+            self._is_in_place, self.tries, self._paused_by = True, 0, None
             # Not before: a program that reacts, for example by a flush, must miss nothing later.
-            if self._away:
+            if self._away and not has_resumed:
                 at = rfc3339(time.time_ns() // 1_000_000)
                 for topic in self._call.arguments["topics"]:
                     self.ready.append(Message("missed", topic, at=at, cause="agent-away"))
             self.report_link(up=True)
-        try:
-            self.ready.extend(Message.from_row(row) for row in batch if self._is_new(row))
-        except (TypeError, ValueError, IndexError, OverflowError) as error:
-            raise protocol_error("it sent a malformed message") from error
+        with _parsing():
+            for row in batch:
+                if row[0] == "paused":
+                    self._paused_by = int(row[1])
+                elif self._is_new(row):
+                    self.ready.append(Message.from_row(row))
 
     def _is_new(self, row: list[Any]) -> bool:
         """Return whether to show a row.
@@ -66,3 +74,11 @@ class ListenProgress(Progress[Message]):
             return False
         self._latest[node] = incarnation, number
         return True
+
+
+@contextmanager
+def _parsing() -> Iterator[None]:
+    try:
+        yield
+    except (TypeError, ValueError, LookupError, OverflowError) as error:
+        raise protocol_error("it sent a malformed message") from error

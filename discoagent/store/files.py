@@ -7,6 +7,7 @@ agent.db.behind    a marker: the database lacks further changes
                    directory it was given by mistake; they are used again when that name returns
 node.key           the node key, which belongs to the name of the database
 @CLUSTER/NODE.key  the node key of another name
+listeners          between a stop and the next start: what listeners need to resume
 
 The default locations:
 
@@ -42,6 +43,7 @@ from discoagent.system.troubles import Troubles
 FILE_NAME = "agent.db"
 LEDGER_NAME = "agent.ledger"
 NODE_KEY = "node.key"
+LISTENERS_NAME = "listeners"
 BROKEN_KEPT = 3
 OTHERS_KEPT = 8  # other node names whose state is preserved
 

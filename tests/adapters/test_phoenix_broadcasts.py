@@ -189,15 +189,15 @@ async def test_unsent_replies_still_end_a_socket_with_messages(app, disco, monke
         await until(lambda: not disco.presence("replies"))
 
 
-@pytest.mark.parametrize(("ending", "require"), [(signal.SIGTERM, True), (signal.SIGKILL, False)])
+@pytest.mark.parametrize("require", [True, False])
 @in_loop
-async def test_a_restart_of_the_agent_is_missed_and_requests_wait(ending, require):
+async def test_a_crash_of_the_agent_is_missed_and_requests_wait(require):
     with scratch_directory() as directory, start_agent(directory) as agent, ExitStack() as later:
         async with AsyncDisco(agent.socket, require=require) as disco:
             app = chat(disco=disco)
             async with connected(app) as early, connected(app) as late:
                 await early.join("room", key="early")
-                agent.stop(ending)
+                agent.stop(signal.SIGKILL)
                 (shared,) = app._hubs.values()
                 await until(lambda: shared.relays._by_name["room"]._is_away)
                 push = await early.send("room", "meanwhile", {"verdict": ["meanwhile", {}]})

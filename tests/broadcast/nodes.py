@@ -19,7 +19,7 @@ class Node:
     def __init__(self, name, incarnation=1, *, ring=None, **queues):
         self.name, self.id = name, ReplicaId(name, incarnation)
         self.counters = Counter()
-        self.overflowed, self.behind = [], []
+        self.overflowed, self.behind, self.views = [], [], {}
         self.listeners = Listeners(self.counters, self.overflowed.append, **queues)
         self.exchange = Exchange(
             self.id,
@@ -28,6 +28,7 @@ class Node:
             counters=self.counters,
             wall_ms=self.wall_ms,
             behind=self.behind.append,
+            peer=self.views.get,
         )
 
     def wall_ms(self):
@@ -44,6 +45,7 @@ class Node:
         return self.exchange.listen(uid, frozenset(topics), now)
 
     def sees(self, other, now, state=NodeState.ALIVE):
+        self.views[other.name] = other.view(state)
         self.exchange.fetcher.follow(other.name, other.view(state), now)
 
     def fetches(self, now):

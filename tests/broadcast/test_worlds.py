@@ -1,7 +1,10 @@
 """Seeded worlds: three nodes send and listen under loss, restarts, splits and forgetting.
 
 Each listener's rows are compared with all that was sent. One kind of gap is excused, as in the
-manual: since the listener began, its agent has never known that incarnation as a sender.
+manual: since the listener began, its agent has never known that incarnation as a sender. That is no
+excuse if the node was present at a pause of the listener, and has ended before the check.
+
+A listener that cannot resume ends here: its client would give it `agent-away`.
 """
 
 import heapq
@@ -13,14 +16,16 @@ from typing import NamedTuple
 
 import pytest
 
-from discoagent.broadcast import fetcher, ring, server
+from discoagent.broadcast import exchange, fetcher, pause, ring, server
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import ReplicaId
+from discoagent.core.peer import PRESENT
 from tests.broadcast.nodes import Node
 from tests.soak import in_soak
 
 NAMES = ("a", "b", "c")
 TOPICS = ("t0", "t1", "t2", "t3", "t4", "t5")
+CAUSES = ("slow", "behind", "node-lost", "agent-away")
 DELAY_MAX, STORM, CALM = 2.0, 150.0, 25.0  # seconds
 
 
@@ -43,23 +48,29 @@ class Ear:
     rows: list = field(default_factory=list)
     known: set = field(default_factory=set)
     is_open: bool = True
+    resumed: int = 0
+
+    def awaits_check(self, lost):
+        """Is it for the check of its last agent to report this, which never knew the sender?"""
+        return self.resumed and lost.sender not in self.host.followed | {self.host.id}
 
 
 class Host(Node):
     """An incarnation with its own clock, and its views of the others."""
 
-    def __init__(self, world, name, incarnation):
+    def __init__(self, world, name, incarnation, clock=None):
         super().__init__(name, incarnation, ring=6_000, queue_bytes=1_500, queues_bytes=20_000)
         self.world = world
-        self.offset, self.rate = world.rng.uniform(0, 1e6), world.rng.uniform(0.9996, 1.0004)
-        self.views = {}
+        self.clock = clock or (world.rng.uniform(0, 1e6), world.rng.uniform(0.9996, 1.0004))
         self.ears = []
+        self.followed = set()  # the senders that it has known
+        self.ended = set()  # the incarnations for which its check must give `missed`
         self.state = NodeState.ALIVE
         self.is_planned = False
 
     @property
     def now(self):
-        return self.offset + self.world.now * self.rate
+        return self.clock[0] + self.world.now * self.clock[1]
 
     def wall_ms(self):
         return self.world.now  # exact, so that the check can tell when a `missed` was made
@@ -68,6 +79,7 @@ class Host(Node):
         view = self.views.get(name)
         self.exchange.fetcher.follow(name, view, self.now)
         if view is not None and view.features:
+            self.followed.add(view.replica)
             for ear in self.ears:
                 ear.known.add(view.replica)
 
@@ -79,7 +91,7 @@ class World:
         self.loss = self.rng.choice((0, 0.05, 0.3))
         self.hosts = {name: Host(self, name, 1) for name in NAMES}
         self.cut = {}  # nodes without a network, and what the others make of that
-        self.sent, self.ears = [], []
+        self.sent, self.ears, self.ends = [], [], []
         self._agenda, self._order = [], itertools.count()
 
     def later(self, seconds, work, *arguments):
@@ -128,7 +140,7 @@ class World:
             self.post(host, topic)
 
     def listen(self, host):
-        if not host.ears:
+        if not host.listeners.bits:
             self.follow_all(host)
         topics = self.rng.sample(TOPICS, self.rng.randint(1, 2))
         listener = host.listen(host.now + 1e-7, *topics, uid=self.rng.randrange(2))
@@ -158,18 +170,62 @@ class World:
             self.listen(other)  # whose Fetch comes too late for the last messages
             self.post(host, other.ears[-1].topics[0])
             self.work_soon(other)
+        file, paused = b"", []
         if self.rng.random() < 0.6:
             for asker, frame in host.exchange.stop(host.now):
                 self.send(host, asker.node, "answered", frame)
+            file, paused = self.pause(host)
         host.state = NodeState.RESTARTING
+        self.ends.append((host.id, self.now))
         for ear in host.ears:
             ear.is_open = False
         self.spread(host.name)
-        self.later(self.rng.choice((0.1, 1, 8)), self.start, host.name, host.id.incarnation + 1)
+        self.later(self.rng.choice((0.1, 1, 8)), self.start, host, file, paused)
 
-    def start(self, name, incarnation):
-        self.hosts[name] = Host(self, name, incarnation)
-        self.spread(name)
+    def pause(self, host):
+        """Return the file, and the listeners that have got all their rows."""
+        self.follow_all(host)
+        if self.rng.random() < 0.8:  # else the time for the last deliveries is over
+            host.deliver()
+        views = (it for it in host.views.values() if it and it.state is not NodeState.DOWN)
+        if (left := host.exchange.pause([it.replica for it in views], host.now)) is None:
+            return b"", []
+        for ear in host.ears:
+            ear.rows += host.rows(ear.listener)
+        return pause.encode(left, "boot"), host.ears
+
+    def start(self, former, file, paused):
+        host = Host(self, former.name, former.id.incarnation + 1, former.clock)
+        self.hosts[host.name] = host
+        self.spread(host.name)
+        if (left := pause.decode(file, "boot")) is not None:
+            host.exchange.restore(left, host.now)
+            present = [it.replica for it in former.views.values() if it and it.state in PRESENT]
+            self.later(self.rng.choice((0.6, 3, 9)), self.catch_up, host, present)
+        for ear in paused:
+            self.later(self.rng.choice((0, 0.05, 1, 5, 20, 31)), self.resume, host, ear)
+
+    def catch_up(self, host, present):
+        if host.state is NodeState.ALIVE:
+            host.exchange.check_pause()
+            self.work_soon(host)
+            ended = [it for it, at in self.ends if at < self.now - 0.6]  # later ends are unknown
+            host.ended = {
+                it for it in ended for peer in present if it.node == peer.node and it >= peer
+            }
+            for ear in host.ears:
+                ear.known |= host.ended if ear.resumed else set()
+
+    def resume(self, host, ear):
+        if host.state is NodeState.ALIVE:
+            listener = host.listen(host.now, *ear.topics, uid=ear.listener.feed.uid)
+            if not host.exchange.resume(listener, ear.host.id.incarnation):
+                host.exchange.unlisten(listener)
+                return
+            ear.host, ear.listener, ear.is_open = host, listener, True
+            ear.known |= {host.id, *host.followed, *host.ended}
+            ear.resumed += 1
+            host.ears.append(ear)
 
     def split(self, host):
         """The others see the node as down, or forget it, or reach it by witnesses alone."""
@@ -193,7 +249,7 @@ class World:
             former = host.views.get(name)
             view = former and state and former._replace(state=state)
         host.views[name] = view
-        if host.ears:
+        if host.listeners.bits:
             host.follow(name)
             self.work_soon(host)
 
@@ -255,6 +311,7 @@ def check(world):
     seen = Counter()
     sent = {(it.sender, it.number): it for it in world.sent}
     for ear in world.ears:
+        seen["resumed"] += ear.resumed
         places, latest = {}, defaultdict(tuple)
         for place, row in enumerate(ear.rows):
             assert row[1] in ear.topics
@@ -263,7 +320,7 @@ def check(world):
                 message = sent[ReplicaId(*row[2:4]), row[4]]
                 assert tuple(row[3:5]) > latest[row[2]], "out of order, or repeated"
                 assert message.topic == row[1]
-                assert message.at > ear.began - DELAY_MAX - 0.1, "replayed"
+                assert message.at > oldest(world, ear) - DELAY_MAX - 0.1, "replayed"
                 latest[row[2]], places[message] = tuple(row[3:5]), place
         for node, topic in itertools.product(NAMES, ear.topics):
             of_node = [it for it in world.sent if it.sender.node == node]
@@ -275,18 +332,32 @@ def check(world):
     return seen
 
 
+def oldest(world, ear):
+    """Return when a listener began; if it has resumed, the first that it may share a feed with."""
+    if not ear.resumed:
+        return ear.began
+    equal = (it for it in world.ears if it.host.name == ear.host.name)
+    return min(it.began for it in equal if set(it.topics) == set(ear.topics))
+
+
 def check_gaps(ear, due, places, seen):
-    """Between the messages around each gap, there must be a `missed` that is newer than all of it."""
+    """Between the messages around each gap, there must be a `missed` that is newer than it.
+
+    After a restart of the listener's agent, the `missed` of its check may come later.
+    """
     before, gap = -1, []
     for message in (*due, None):
         if message is not None and message not in places:
             gap.append(message)
             continue
         after = places.get(message, len(ear.rows))
-        gap = gap if message is not None or ear.is_open else []  # else it ended too early
+        if not ear.is_open:  # it may have ended before a `missed`
+            gap = [it for it in gap if message is not None and not ear.awaits_check(it)]
         owed = [it for it in gap if it.sender in ear.known]
         if owed:
-            assert any(reports(it, owed[-1]) for it in ear.rows[before + 1 : after]), "a gap"
+            later = [it for it in ear.rows[after:] if ear.resumed and it[2] is None]
+            rows = ear.rows[before + 1 : after] + later
+            assert any(reports(it, owed[-1]) for it in rows), "a gap"
             seen["gap"] += 1
         seen["excused"] += len(gap) - len(owed)
         before, gap = after, []
@@ -309,7 +380,8 @@ def test_in_order_at_most_once_and_every_gap_is_reported(seeds):
         except AssertionError as error:
             raise AssertionError(f"in the world of seed {seed}") from error
 
-    assert seen.keys() == {"message", "slow", "behind", "node-lost", "gap", "excused"}
+    assert seen.keys() == {"message", *CAUSES, "gap", "excused", "resumed"}
+    assert all(seen.values())
     assert seen["message"] > 10 * seen["excused"]
 
 
@@ -318,6 +390,20 @@ MUTANTS = {
     "losses are not named": (ring.Ring, "_lost", lambda *_: []),
     "a lost node is not reported": (fetcher.Fetcher, "_lose", lambda *_: None),
     "a forgotten cursor is dropped": (fetcher, "CURSOR_LIFE", 0),
+    "a replaced node that was down is not reported again": (
+        fetcher.Fetcher,
+        "_has_ended",
+        lambda it, *away: it._goes_away(*away),
+    ),
+    "a forgotten node is not awaited": (fetcher, "FORGOTTEN_MAX", 0),
+    "cursors are not restored": (fetcher.Fetcher, "restore", lambda *_: None),
+    "a pause is not checked": (exchange.Exchange, "_is_unchanged", lambda *_: True),
+    "senders that are down are not checked": (fetcher.Fetcher, "unsettled", ()),
+    "a pause does not wait for deliveries": (
+        exchange.Exchange,
+        "pause",
+        lambda it, *at, pause=exchange.Exchange.pause: it._deliveries.clear() or pause(it, *at),
+    ),
     "a last batch names nothing": (ring.Ring, "read_last", lambda it, _, *at: it.read(*at)[0]),
     "a held fetch skips a message": (
         server.Server,

@@ -78,7 +78,7 @@ def test_bad_input_names_its_field_and_sends_nothing(agent, connect):
         assert next(messages).event == "good"
 
 
-def test_a_restart_of_the_agent_is_missed_once_the_listener_is_in_place_again(connect):
+def test_a_crash_of_the_agent_is_missed_once_the_listener_is_in_place_again(connect):
     links = []
     with (
         scratch_directory() as directory,
@@ -87,8 +87,8 @@ def test_a_restart_of_the_agent_is_missed_once_the_listener_is_in_place_again(co
         disco.listen("t", "u", on_link=links.append) as messages,
     ):
         disco.broadcast("t", "before")
-        agent.stop()
         assert next(messages).event == "before"
+        agent.stop(signal.SIGKILL)
         with pytest.raises(AgentUnavailable):
             disco.broadcast("t", "never repeated")
         assert (messages.poll(SHORT), links) == (None, [False])
@@ -159,7 +159,7 @@ def test_a_listener_that_is_polled_rarely_comes_back():
         Disco(agent.socket) as disco,
         disco.listen("t") as messages,
     ):
-        agent.stop()
+        agent.stop(signal.SIGKILL)
         with start_agent(directory) as successor:
 
             def polled():

@@ -172,7 +172,7 @@ def test_a_privileged_door_that_accepts_no_changes(host):
         assert refusal(door.ask(LISTEN + "cache")) == (403, "read-only")
 
 
-def test_a_restart_of_the_agent_and_the_end_of_the_door():
+def test_a_crash_of_the_agent_and_the_end_of_the_door():
     with (
         scratch_directory() as directory,
         start_agent(directory) as agent,
@@ -180,7 +180,7 @@ def test_a_restart_of_the_agent_and_the_end_of_the_door():
         closing(Stream(door, LISTEN + "one&topic=two")) as stream,
         ThreadPoolExecutor() as pool,
     ):
-        assert agent.stop() == 0
+        agent.stop(signal.SIGKILL)
         wait_until(lambda: "X-Disco-Stale-Ms" in door.ask("/v1/services").headers)
         sending = pool.submit(send, door, "other")
         opening = pool.submit(Stream, door, LISTEN + "one")

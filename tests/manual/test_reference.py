@@ -48,6 +48,10 @@ LIMITS = {
     "messages that wait for all listeners; one user may have half of what the others leave": (
         "QUEUES_BYTES"
     ),
+    "unread messages with which a listener can go on over a restart": "REST_BYTES",
+    "the same for all listeners; those with the fewest come first": "RESTS_BYTES",
+    "time after a start in which a listener can go on": "STAND_IN_LIFE",
+    "forgotten senders whose return is still reported": "broadcast/FORGOTTEN_MAX",
     "a file": "system/BYTES_MAX",
     "TOML: parts of a dotted key, and levels of brackets": "system/DEPTH_MAX",
     "TOML: characters of a number, or of a key without quotes": "system/WORD_MAX",

@@ -5,7 +5,9 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
+from pathlib import Path
 
+from discoagent.agent.broadcast import pause_file
 from discoagent.agent.broadcast.streams import ListenerStreams
 from discoagent.agent.driver import Driver, PushPace
 from discoagent.agent.local_api.connections import LocalSocket
@@ -14,10 +16,12 @@ from discoagent.agent.local_api.replies import Caller
 from discoagent.broadcast import codec
 from discoagent.broadcast.exchange import Exchange
 from discoagent.broadcast.listeners import Listeners
+from discoagent.broadcast.pause import Pause
 from discoagent.broadcast.ring import Ring
 from discoagent.core.effects import Answer, Greeted, Send, StateChanged, TopicPollReceived
 from discoagent.core.entry import BROADCASTS, Cause, CauseWord
 from discoagent.core.messages import PackedBatch, PackedFetch
+from discoagent.core.peer import PRESENT
 from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
 
@@ -46,6 +50,7 @@ class ExchangeDriver:
             counters=counters,
             wall_ms=driver.wall_ms,
             behind=self._report_behind,
+            peer=self._replica.peer,
         )
         self.streams = ListenerStreams(self._exchange, socket, driver.wall_ms)
         self._pace, self._fetch_pace = PushPace(SHARE, BURST), PushPace(SHARE, BURST)
@@ -71,10 +76,37 @@ class ExchangeDriver:
             # may be of an earlier release.
             if (peer := self._replica.peer(asker.node)) is not None and peer.replica == asker:
                 self._driver.run([Send((peer.endpoint,), PackedBatch(frame))])
+        self._deliver_rest()
+        self._troubles.clear()
+
+    def _deliver_rest(self) -> None:
         until = self._loop.time() + STOP_SECONDS
         while self._deliver() and self._loop.time() < until:
             pass
-        self._troubles.clear()
+
+    # ---- restarts
+
+    def pause(self, file: Path) -> None:
+        """After `stop`, prepare the listeners and the file for the next incarnation."""
+        if not self._exchange.listeners.bits:
+            return
+        self._follow_all()
+        self._deliver_rest()
+        peers = (self._replica.peer(it.replica.node) for it in self._driver.members())
+        present = [it.replica for it in peers if it is not None and it.state in PRESENT]
+        if (pause := self._exchange.pause(present, self._now())) is not None:
+            pause_file.put(file, pause)
+            self.streams.pause(pause.incarnation)
+
+    def restore(self, pause: Pause) -> None:
+        """Collect messages for the listeners of the previous incarnation."""
+        self._exchange.restore(pause, self._now())
+        self._work_soon()
+
+    def caught_up(self) -> None:
+        """Process that the agent knows its cluster again."""
+        self._exchange.check_pause()
+        self._work_soon()
 
     # ---- local users
 
@@ -103,11 +135,11 @@ class ExchangeDriver:
                 replace(record, features=(*record.features, BROADCASTS)), cause
             )
 
-    def listen(self, caller: Caller, topics: frozenset[str]) -> None:
-        """Add a listener. Raises InvalidRequest."""
+    def listen(self, caller: Caller, topics: frozenset[str], resume: int | None) -> None:
+        """Add a listener, which the incarnation `resume` may have paused. Raises InvalidRequest."""
         if not self._exchange.listeners.bits:  # first, so that what was lost before is no news
             self._follow_all()
-        self.streams.open(caller, topics, self._now())
+        self.streams.open(caller, topics, resume, self._now())
         self._work_soon()
 
     # ---- other nodes

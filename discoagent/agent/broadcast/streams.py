@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.replies import Caller
 from discoagent.api import protocol
+from discoagent.broadcast import codec
 from discoagent.broadcast.exchange import Exchange
 from discoagent.broadcast.listeners import Listener
 from discoagent.errors import InvalidRequest
@@ -28,16 +29,35 @@ class ListenerStreams:
         self._streams: dict[Listener, _Stream] = {}
         self._of: dict[bytes, dict[int, _Stream]] = {}
 
-    def open(self, caller: Caller, topics: frozenset[str], now: float) -> None:
-        """Add a listener, and confirm that with an empty batch. Raises InvalidRequest."""
+    def open(self, caller: Caller, topics: frozenset[str], resume: int | None, now: float) -> None:
+        """Add a listener, and confirm that with a batch. Raises InvalidRequest.
+
+        `resume` is the incarnation that has paused it. The batch is empty unless it goes on there.
+        """
         name, number = caller.name, caller.number
         if number in self._of.get(name, ()):
             raise InvalidRequest(f"number: {number} is already an open listener", field="number")
         listener = self._exchange.listen(caller.asker.uid, topics, now)
         stream = self._streams[listener] = _Stream(name, number, listener)
         self._of.setdefault(name, {})[number] = stream
-        if not self._socket.send(name, protocol.more(number, [])):
+        resumes = resume is not None and self._exchange.resume(listener, resume)
+        rows = [codec.resumed_row()] if resumes else []
+        stream.credit -= len(rows)
+        if not self._socket.send(name, protocol.batch(number, rows)):
             self.drop(name)  # it was closed while the request waited for its user's groups
+        self.wake(listener)
+
+    def pause(self, incarnation: int) -> None:
+        """Send the listeners their remaining rows, whatever their credit, and then `paused`."""
+        listeners, paused = self._exchange.listeners, codec.paused_row(incarnation)
+        for listener in listeners.pausable(self._streams):
+            # Sending may close a connection, and with it other listeners.
+            while (stream := self._streams.get(listener)) is not None:
+                rows = listeners.read(listener, self._wall_ms)
+                last = [] if listener.has_rows else [paused]
+                self._socket.send(stream.name, protocol.batch(stream.number, rows + last))
+                if last:
+                    break
 
     def more(self, name: bytes, number: int, batches: int) -> None:
         """Add credit for more batches, if there is such a listener."""

@@ -616,12 +616,19 @@ class LocalSocket:
         self._listener.close()
 
     def _send_rest(self) -> None:
+        """Write to all connections in turn, so that one that is full costs the others nothing."""
         until = self._now() + LAST_WORDS
-        for connection in self._connections.values():
-            while connection.streams and connection.unsent is None and self._now() < until:
+        left = list(self._connections.values())
+        while (left := [it for it in left if self._send_some(it)]) and self._now() < until:
+            if all(it.unsent is not None for it in left):
+                time.sleep(SLICE)
+
+    def _send_some(self, connection: LocalConnection) -> bool:
+        """Send a connection's next answers without waiting; return whether it has more."""
+        if connection.open and connection.unsent is not None:
+            self._write(connection)
+        if connection.open and connection.unsent is None:
+            if connection.streams:
                 self._pull(connection)
-            with contextlib.suppress(OSError):  # the client is gone, or too slow
-                if connection.unsent is not None:
-                    connection.socket.settimeout(max(until - self._now(), 0.001))
-                    connection.socket.sendall(memoryview(connection.unsent)[connection.sent :])
-                connection.socket.sendall(b"".join(connection.out))
+            self._flush(connection)
+        return connection.open and (connection.unsent is not None or bool(connection.streams))

@@ -391,9 +391,10 @@ class BroadcastCall(NamedTuple):
 
 
 class ListenCall(NamedTuple):
-    """Get the messages of these topics from now on."""
+    """Get the messages of these topics from now on, or from the pause by an incarnation."""
 
     topics: tuple[str, ...]
+    resume: int | None = None
 
 
 def _filter(value: Any, field: str) -> Filter:
@@ -594,7 +595,9 @@ OPERATIONS: Mapping[str, Operation] = {
             "via": rules.or_none(rules.topic),
         },
     ),
-    "listen": Operation(ListenCall, {"topics": rules.some_topics}),
+    "listen": Operation(
+        ListenCall, {"topics": rules.some_topics, "resume": rules.or_none(rules.number)}
+    ),
     "seen": Operation(SeenCall, {"nodes": rules.or_none(_nodes), **_WAIT}),
     "converged": Operation(ConvergedCall, _WAIT),
     "cancel": Operation(CancelCall, {"watch": rules.number}),

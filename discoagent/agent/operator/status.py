@@ -73,6 +73,7 @@ class AgentStatus:
             "api": API_VERSION,
             "wire": WIRE_VERSION,
             "pid": os.getpid(),
+            "offers": ["resume"],
         }
 
     def report(self) -> dict[str, Any]:

@@ -59,7 +59,8 @@ class BroadcastMethods:
         """Get the messages that are broadcast on these topics from now on.
 
         Those of each node come in order and at most once. Where some may be lacking, the listener
-        gets `missed`. A restart of the agent does not end it. It ends when it is closed.
+        gets `missed`. A restart of the agent does not end it, and after a clean one it usually
+        lacks nothing. It ends when it is closed.
 
         Args:
             topics: the topics; at least one.
