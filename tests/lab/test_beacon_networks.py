@@ -7,8 +7,8 @@ import pytest
 from discoagent.errors import AgentUnavailable
 from tests.lab.netlab import SWITCH
 from tests.lab.test_addresses import CONFIG
-from tests.lab.test_beacon import JOINED, Lan
-from tests.lab.waiting import until, watched
+from tests.lab.test_beacon import Lan
+from tests.lab.waiting import DEADLINE, until, watched
 from tests.releases.known import RELEASES, checkout
 from tests.releases.running import Code
 from tests.soak import in_soak
@@ -45,7 +45,7 @@ class Networks(Lan):
         except AgentUnavailable:
             return None
 
-    def wait_until_on(self, *networks, within=JOINED):
+    def wait_until_on(self, *networks, within=DEADLINE):
         """Wait until the running hosts know each other on this network, or each on its own."""
         hosts = self.running()
         wanted = [f"{networks[n % len(networks)]}.{it.number}" for n, it in enumerate(hosts)]
@@ -178,15 +178,15 @@ def test_a_host_whose_dhcp_is_late_at_a_reboot_returns_to_the_lan(size, dhcp):
         lan.ip(2, "address flush dev eth0")
         lan.begin(2)
         lan[2].agent.line("^ready ")
-        assert lan[1].states()["h2"] == "left"  # it has told nobody a loopback address
+        assert not [it for it in lan[1].disco.members() if it.address.startswith("127.")]
         if dhcp == "later":
             until(lambda: lan.changes_of(2) == [f"{STORAGE}.2"], "the address in the meantime")
         if size == 2:  # its only peer follows it, once it is no longer heard on the LAN
-            lan.wait_until_on(STORAGE, within=90)
+            lan.wait_until_on(STORAGE)
         lan.renumber(2, f"{LAN}.2")
         lan.add_gateway(2, LAN)
 
-        lan.wait_until_on(LAN, within=MET_AGAIN if size > 2 else 90)
+        lan.wait_until_on(LAN, within=MET_AGAIN if size > 2 else DEADLINE)
         assert size == 2 or lan.changes_of(1) == lan.changes_of(3) == []
 
 
@@ -225,7 +225,7 @@ def test_an_upgrade_moves_no_node_and_the_releases_form_one_cluster(old):
         assert lan.changes_of(1) == []
 
         lan.restart(1, code=old)
-        lan.wait_until_known(JOINED)
+        lan.wait_until_known()
         assert [it for it in lan.warnings() if "agent.db" in it] == []
 
 

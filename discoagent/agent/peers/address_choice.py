@@ -147,6 +147,10 @@ def _towards_found_hosts(facts: Facts) -> Choice | Undecided | None:
     held, sources = facts.held, {it.source for it in routes}
     if held and facts.has_joined and held.host in sources:
         return held
+    if held and facts.has_joined and not (held.stand_in or facts.is_long_alone):
+        # Its peers may still answer. Until then, the found hosts must not learn a doubtful address.
+        are_peers = any(it.route in direct for it in facts.peers)
+        return Undecided.LISTEN if facts.has_beacon and not are_peers else None
     routable = [it for it in routes if not is_link_local(it.source)] or routes
     on_default = facts.default is not None and Route(facts.default) in routes
     best = facts.default if on_default else _commonest(routable, held and held.host)
@@ -163,9 +167,9 @@ def _is_searching(facts: Facts) -> bool:
     held = facts.held
     if held is None or not facts.has_joined:
         return True
-    is_due = facts.is_long_alone or (held.stand_in and facts.alone_for is not None)
     # If the peers were in this very network, it is only split. Services must not leave it for that.
-    return is_due and all(it.route != Route(held.host) for it in facts.peers)
+    is_split = any(it.route == Route(held.host) for it in facts.peers)
+    return facts.alone_for is not None and not is_split
 
 
 def _towards_reporting_peers(facts: Facts) -> Choice | None:

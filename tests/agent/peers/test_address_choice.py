@@ -105,7 +105,8 @@ CASES = [
     ("a seed before a beacon", NEW, [seeds(ROUTED), hears(ON_STORAGE), LISTENED], LAN),
     ("but not for ever", NEW, [seeds(ROUTED), hears(ON_STORAGE), LONG_ALONE], STORAGE),
     # A node that has had peers.
-    ("a restart", BEACON, [at(STORAGE), remembers(ON_LAN, ON_LAN), hears(ON_LAN)], STORAGE),
+    ("a restart", BEACON, [at(STORAGE), remembers(ON_LAN, ON_LAN)], STORAGE),
+    ("it hears its peers", BEACON, [at(STORAGE), remembers(ON_LAN), hears(ON_LAN)], STORAGE),
     ("the same without a source", PLAIN, [at(STORAGE), remembers(ON_LAN)], STORAGE),
     ("an unknown address", BEACON, [{"has_joined": True}, remembers(ON_STORAGE)], STORAGE),
     ("it has peers", BEACON, [at(STORAGE), sees(ON_STORAGE), hears(ON_LAN)], STORAGE),
@@ -134,7 +135,12 @@ CASES = [
         [at(LAN, stand_in=True), remembers(ROUTED), hears(ROUTED, ROUTED, ON_STORAGE), LISTENED],
         stand_in(STORAGE),
     ),
-    ("a restart after it", BEACON, [at(LAN), remembers(ROUTED), hears(ON_STORAGE), LISTENED], LAN),
+    (
+        "a restart after it",
+        BEACON,
+        [at(LAN), remembers(ROUTED), hears(ON_STORAGE), LISTENED],
+        LISTEN,
+    ),
     (
         "later",
         BEACON,
