@@ -10,12 +10,14 @@ from importlib.util import find_spec
 
 OPTIONAL = {
     "aiohttp": "aiohttp>=3.12",
+    "channels": "channels>=4.3",
     "dns": "dnspython>=2.6",
     "grpclib": "grpclib>=0.4.8,<0.5",
     "httpx": "httpx>=0.28",
     "jinja2": "jinja2>=3.1",
     "re2": "google-re2>=1.1.20240702",
     "requests": "requests>=2.32.3",
+    "socketio": "python-socketio>=5.16.1",
 }
 """The requirements of the extras, by the module that is imported."""
 OF_DOORS = {"containers": "aiohttp", "dns": "dns", "http": "aiohttp"}
@@ -23,6 +25,7 @@ OF_DOORS = {"containers": "aiohttp", "dns": "dns", "http": "aiohttp"}
 
 OLDEST = {
     "aiohttp": "3.9",  # before it, the doors accept a connection and drop it
+    "channels": "4.2.2",  # before it, the checks of names are called differently
     "dns": "2.0",
     "grpclib": "0.4.1",
     "requests": "2.32.3",  # before it, the hooks of the adapter are never called

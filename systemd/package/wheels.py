@@ -16,7 +16,12 @@ REQUIREMENTS, BUILD_REQUIREMENTS = HERE / "requirements.txt", HERE / "build-requ
 PYTHONS = ("3.11", "3.12", "3.13", "3.14")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # by Debian's name of the architecture
 GLIBC_MINOR = 36  # that of Debian 12, the first release with Python 3.11
-UNUSED_EXTRAS = ("httpx", "requests")  # for applications; no program imports them
+UNUSED_EXTRAS = (
+    "channels",
+    "socketio",
+    "httpx",
+    "requests",
+)  # for applications; no program imports them
 OF_ONE_WHEEL = (".dist-info/RECORD", ".dist-info/WHEEL")  # they differ for each Python
 
 

@@ -1,0 +1,8 @@
+"""Messages of bytes over broadcasts, for the adapters of Django Channels and Socket.IO.
+
+pieces      splits a message into payloads, and joins them again; pure
+sending     sends one message after another, and waits for an agent that is away
+receiving   makes messages of what a listener gets, and logs what is lost or malformed
+names       the rule for the name of an application
+forks       gives each process its own state
+"""
