@@ -3,6 +3,7 @@
 import os
 import select
 import socket
+import sys
 import threading
 import time
 from abc import abstractmethod
@@ -75,6 +76,16 @@ def this_process() -> tuple[int, int]:
     return os.getpid(), _forks.depth
 
 
+def _kernel_poll() -> "select.poll":
+    """Return a poll object that knows POLLRDHUP, which gevent's ignores.
+
+    A wait with it would block all greenlets, so use it only with the timeout 0.
+    """
+    monkey = sys.modules.get("gevent.monkey")
+    poll = select.poll if monkey is None else monkey.get_original("select", "poll")
+    return poll()
+
+
 class Connection:
     """A connection to one incarnation of the agent, for one thread at a time. It never reconnects.
 
@@ -101,7 +112,7 @@ class Connection:
         # Also true within a read or a write: if a signal handler raises there, bytes may be lost.
         self._ended = False
         self._wakers: list[int] = []
-        self._hang_up = select.poll()
+        self._hang_up = _kernel_poll()
         self._hang_up.register(self.descriptor, select.POLLRDHUP)
         with suppress(OSError):  # the end of the connection shows when it is read
             self._socket.send(CLIENT_OPENING, socket.MSG_NOSIGNAL)
