@@ -2,7 +2,8 @@
 
 Each function takes a value of any type and the name of its field, and returns the value in its
 proper form. An invalid value raises `InvalidRequest` with a sentence that names the field and the
-rule; nothing has been changed by then.
+rule; nothing has been changed by then. A subclass of `str` or `int`, such as a member of an enum,
+counts as its value: the client validates what msgpack has not yet made plain.
 """
 
 import json
@@ -11,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 from math import isfinite
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn, TypeGuard
 
 from discoagent.core.limits import (
     ENDPOINT_BYTES_MAX,
@@ -37,6 +38,7 @@ WAIT_MS_MAX = 2**31  # about 25 days, as good as no limit
 NAMES_MAX = 1_000
 PID_MAX = 2**22
 
+_plain_text = str.__str__  # `str()` of an enum's member may be its name
 _is_number = re.compile(r"[0-9]{1,19}").fullmatch
 _is_exit_cause = re.compile(r"exit:([0-9]{1,3}|SIG[A-Z0-9+-]{2,16})").fullmatch
 assert NAME_BYTES_MAX == 128
@@ -55,11 +57,16 @@ def refuse(field: str, rule: str, value: object) -> NoReturn:
     raise InvalidRequest(f"{field}: must be {rule}, not {shorten(value)}", field=field)
 
 
+def is_integer(value: object) -> TypeGuard[int]:
+    """Return whether this is an integer; a boolean is none."""
+    return isinstance(value, int) and not isinstance(value, bool)
+
+
 def name(value: object, field: str) -> str:
     """Validate the name of a service, instance, node, cluster or meta key."""
-    if type(value) is not str or is_name(value) is None:
+    if not isinstance(value, str) or is_name(value) is None:
         refuse(field, NAME_RULE, value)
-    return value
+    return _plain_text(value)
 
 
 def several(value: object, field: str, what: str) -> Sequence[Any]:
@@ -102,7 +109,7 @@ TARGET_RULE = f"SERVICE/INSTANCE@NODE, SERVICE/INSTANCE or INSTANCE, each {NAME_
 
 def target(value: object, field: str) -> Target:
     """Parse `SERVICE/INSTANCE@NODE`, `SERVICE/INSTANCE` or `INSTANCE` (also `INSTANCE@NODE`)."""
-    if type(value) is not str:
+    if not isinstance(value, str):
         refuse(field, TARGET_RULE, value)
     rest, at, node = value.partition("@")
     service, slash, instance = rest.partition("/")
@@ -116,9 +123,9 @@ def target(value: object, field: str) -> Target:
 
 def integer(value: object, field: str, low: int, high: int, what: str = "an integer") -> int:
     """Validate an integer from `low` to `high`, both included."""
-    if type(value) is not int or not low <= value <= high:
+    if not is_integer(value) or not low <= value <= high:
         refuse(field, f"{what} from {low} to {high}", value)
-    return value
+    return int(value)
 
 
 def port(value: object, field: str) -> int | None:
@@ -133,7 +140,7 @@ def pid(value: object, field: str) -> int:
 
 def ttl_ms(value: object, field: str) -> int:
     """Validate the duration of a lease, in milliseconds."""
-    if type(value) is int and not TTL_MS_MIN <= value <= TTL_MS_MAX:
+    if is_integer(value) and not TTL_MS_MIN <= value <= TTL_MS_MAX:
         bounds = f"{TTL_MS_MIN} ms to {TTL_MS_MAX // DAY_MS} days"
         raise InvalidRequest(f"{field}: a ttl must be from {bounds}, not {value} ms", field=field)
     return integer(value, field, TTL_MS_MIN, TTL_MS_MAX, "a ttl in milliseconds")
@@ -153,7 +160,7 @@ def one_of(words: Collection[str]) -> Callable[[object, str], str]:
     """Return the validation of a value that is one of a few words."""
 
     def checked(value: object, field: str) -> str:
-        if type(value) is not str or value not in words:
+        if not isinstance(value, str) or value not in words:
             refuse(field, f"one of {', '.join(words)}", value)
         return value
 
@@ -181,10 +188,11 @@ def utf8_length(value: str, field: str) -> int:
 
 def address(value: object, field: str) -> str:
     """Validate a host name or an IP address without brackets."""
-    if type(value) is not str or len(value) > HOST_BYTES_MAX or not is_address(value):
+    host = _plain_text(value) if isinstance(value, str) else None
+    if host is None or len(host) > HOST_BYTES_MAX or not is_address(host):
         rule = "a host name or an IP address without brackets and port"
         refuse(field, f"{rule}, at most {HOST_BYTES_MAX} bytes", value)
-    return value
+    return host
 
 
 @lru_cache(maxsize=256)  # many instances have the same address
@@ -216,11 +224,11 @@ def text(value: object, field: str, most: int) -> str:
         if not 1 <= len(value) <= most:
             refuse(field, TEXT_RULE.format(most), value)
         return value  # the usual case, without encoding
-    if type(value) is not str or not value or has_control(value):
+    if not isinstance(value, str) or not value or has_control(value):
         refuse(field, TEXT_RULE.format(most), value)
     if utf8_length(value, field) > most:
         refuse(field, TEXT_RULE.format(most), value)
-    return value
+    return _plain_text(value)
 
 
 def fold_tags(value: Iterable[str], field: str) -> tuple[str, ...]:
@@ -256,12 +264,12 @@ def meta(value: object, field: str) -> dict[str, str]:
         refuse(field, "a map of strings", value)
     count_meta(value, field)
     for key, held in value.items():
-        if type(key) is not str or is_name(key) is None:
+        if not isinstance(key, str) or is_name(key) is None:
             message = f"{field}: keys must be {NAME_RULE}, not {shorten(key)}"
             raise InvalidRequest(message, field=field)
         if type(held) is str and len(held) <= META_VALUE_BYTES_MAX and held.isascii():
             continue
-        if type(held) is not str or utf8_length(held, field) > META_VALUE_BYTES_MAX:
+        if not isinstance(held, str) or utf8_length(held, field) > META_VALUE_BYTES_MAX:
             rule = f"a map with string values of at most {META_VALUE_BYTES_MAX} bytes"
             refuse(field, f"{rule} (key {key!r})", held)
     return dict(value)
@@ -328,7 +336,7 @@ def lifetime(value: object, field: str) -> LifetimeRequest:
 def exit_cause(value: object, field: str) -> str:
     """Validate the exit status of a process as a cause: `exit:CODE` or `exit:SIGNAL`."""
     rule = "exit:CODE (0 to 255) or exit:SIGNAL (such as SIGTERM)"
-    if type(value) is not str or (found := _is_exit_cause(value)) is None:
+    if not isinstance(value, str) or (found := _is_exit_cause(value)) is None:
         refuse(field, rule, value)
     if found[1].isdigit() and int(found[1]) > 255:
         refuse(field, rule, value)
@@ -338,7 +346,7 @@ def exit_cause(value: object, field: str) -> str:
 def ref(value: object, field: str) -> tuple[int, int]:
     """Parse the ref of an earlier answer: `[incarnation, clock]` or `NODE.INCARNATION.CLOCK`."""
     parts: object = value
-    if type(value) is str:
+    if isinstance(value, str):
         parts = [int(part) for part in value.rsplit(".", 2)[1:] if _is_number(part)]
     match parts:
         case [int(incarnation), int(clock)] if (
@@ -357,7 +365,8 @@ def addresses(value: object, field: str) -> tuple[str, ...]:
     if not found:
         refuse(field, "a list of at least one HOST:PORT", value)
     for each in found:
-        if type(each) is not str or not each or len(each) > ENDPOINT_BYTES_MAX or has_control(each):
+        fits = isinstance(each, str) and 0 < len(each) <= ENDPOINT_BYTES_MAX
+        if not fits or has_control(each):
             refuse(field, f"HOST:PORT of at most {ENDPOINT_BYTES_MAX} bytes", each)
     return tuple(found)
 
@@ -407,7 +416,7 @@ def check_json(value: object, field: str, most: int) -> None:
         inner: list[object] = []
         for each in level:
             if isinstance(each, dict):
-                if not all(type(key) is str for key in each):
+                if not all(isinstance(key, str) for key in each):
                     refuse(field, "a JSON object, whose keys are strings", each)
                 inner += each.values()
             elif isinstance(each, (list, tuple)):
@@ -441,7 +450,7 @@ class MetaName(NamedTuple):
 
 def meta_name(value: object, field: str) -> MetaName:
     """Parse the ref of a meta, `NODE.INCARNATION.CLOCK`, or its id, `INCARNATION.CLOCK`."""
-    found = _is_meta_name(value) if type(value) is str else None
+    found = _is_meta_name(value) if isinstance(value, str) else None
     if found is None:
         refuse(field, "the ref of a meta, NODE.INCARNATION.CLOCK", value)
     return MetaName(found[0], found[1], ref([int(found[2]), int(found[3])], field))

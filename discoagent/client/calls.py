@@ -423,7 +423,9 @@ def drain(name: str | None, *, on: bool = True) -> Call[list[Instance]]:
 
 def seen(nodes: str | int, timeout: str | float | None) -> "Call[results.SeenResult]":
     """Ask which nodes have acknowledged what this node has changed, when enough of them have."""
-    if nodes != "all" and (type(nodes) is not int or nodes < 1):
+    from discoagent.api.rules import is_integer
+
+    if nodes != "all" and (not is_integer(nodes) or nodes < 1):
         raise InvalidRequest(
             f'wait_seen: must be "all" or a number of nodes, not {shorten(nodes)}',
             field="wait_seen",

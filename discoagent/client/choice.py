@@ -154,7 +154,9 @@ def enough(count: int, *, gone: bool = False) -> Callable[[list[Instance]], bool
 
     Raises InvalidRequest if `count` is less than 1, or given together with `gone`.
     """
-    if type(count) is not int or count < 1 or (gone and count != 1):
+    from discoagent.api.rules import is_integer
+
+    if not is_integer(count) or count < 1 or (gone and count != 1):
         raise InvalidRequest(
             "count: must be a whole number of at least 1, and cannot be combined with `gone`, "
             f"got {count!r}",

@@ -53,6 +53,17 @@ def amend(held: HeldRegistration, call: Call[Row]) -> None:
     held.spec, held.row = _drafted(spec)
 
 
+def _as_sent(value: object) -> object:
+    """Return a value with plain texts and integers in place of subclasses, as the agent gets it."""
+    if isinstance(value, dict):
+        return {key: _as_sent(it) for key, it in value.items()}
+    if isinstance(value, list | tuple):
+        return [_as_sent(it) for it in value]
+    if isinstance(value, str):
+        return str.__str__(value)
+    return int(value) if rules.is_integer(value) else value
+
+
 def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
     """Return a copy that later changes of the caller's values do not reach, and its row."""
     said = spec.register_call().arguments
@@ -75,7 +86,7 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
     name = rules.name(default if spec.id is None else spec.id, "id")
     address = "" if spec.address is None else rules.address(spec.address, "address")
     tags, meta = rules.tags(said["tags"], "tags"), rules.meta(said["meta"], "meta")
-    check_rules.read(said.get("checks", []), "checks")
+    check_rules.read(_as_sent(said.get("checks", [])), "checks")
     body = Body(address, port, tags, meta, "pending", lifetime, now, now, NO_REF)
     checks = list(spec.checks) if isinstance(spec.checks, list) else spec.checks
     spec = replace(spec, tags=tags, meta=meta, checks=checks, **spec.extras())
