@@ -181,7 +181,8 @@ class ExchangeDriver:
 
     def _report_behind(self, node: str) -> None:
         text = f"node {node} discarded messages before this agent had read them for its listeners"
-        self._troubles.report(node, text, "send less there, and check the network and the load")
+        advice = "unless this agent was stopped, send less there, and check network and load"
+        self._troubles.report(node, text, advice)
 
     # ---- rounds
 
