@@ -18,6 +18,9 @@ DEAR = {
         "test_each_request_chooses_and_sees_own_changes",
         "test_without_an_instance_the_error_names_the_service",
     ),
+    "adapters/test_layer.py": ("test_a_group_and_a_channel_across_hosts",),
+    "adapters/test_layer_jobs.py": (),
+    "adapters/test_layer_outages.py": (),
     "adapters/test_phoenix.py": (
         "test_a_join_gets_its_reply_then_the_state_then_diffs",
         "test_an_update_is_one_diff",

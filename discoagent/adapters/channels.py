@@ -124,7 +124,9 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     async def close(self) -> None:
         """Forget the messages and groups of this process, and end its threads and connections."""
-        _close(self._stations)
+        if (station := self._stations.pop()) is not None:
+            station.close()
+            await station.closed()
 
     async def _change_group(self, change: str, group: str, channel: str) -> None:
         self.require_valid_group_name(group)

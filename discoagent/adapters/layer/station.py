@@ -87,6 +87,10 @@ class Station:
         self._jobs.close()
         self._sender.close()  # its client closes the listener and the tracks
 
+    async def closed(self) -> None:
+        """Wait until `close` has taken effect."""
+        await self._sender.closed()
+
     # ---- the sender's thread
 
     def _open(self) -> None:

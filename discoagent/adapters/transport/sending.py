@@ -42,6 +42,7 @@ class Sender:
         self._away_since = inf
         self._gave_up_at = -inf
         self._work: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
+        self._closing: Future[None] = running_future()
         self._thread = threading.Lock()  # taken for good by the call that starts the thread
 
     # ---- for threads
@@ -83,11 +84,16 @@ class Sender:
         else:
             self.disco.close()
 
+    async def closed(self) -> None:
+        """Wait until `close` has taken effect."""
+        if self._thread.locked():
+            await outcome_of(self._closing)
+
     def _run(self) -> None:
         while (task := self._work.get()) is not None:
             _fulfil(*task)
             del task  # or the last message would stay in memory
-        self.disco.close()
+        _fulfil(self.disco.close, self._closing)
 
     # ---- attempts
 

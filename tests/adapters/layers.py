@@ -1,0 +1,60 @@
+"""Channel layers at real agents. Each layer acts as a process of its own."""
+
+import asyncio
+import secrets
+
+import pytest
+
+from discoagent.adapters.channels import ChannelLayer
+from tests.agent.harness import Cluster
+
+LAST = {"type": "last"}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster("a", "b") as running:
+        yield running
+
+
+@pytest.fixture
+def layer_at():
+    """Return a function that makes a layer at an agent. All of a test have the same prefix."""
+    made, prefix = [], secrets.token_hex(4)
+
+    def make(agent, **options):
+        made.append(ChannelLayer(**{"prefix": prefix, "socket": agent.socket, **options}))
+        return made[-1]
+
+    yield make
+    for layer in made:
+        asyncio.run(layer.close())
+
+
+@pytest.fixture
+def a(cluster, layer_at):
+    return layer_at(cluster["a"])
+
+
+@pytest.fixture
+def b(cluster, layer_at):
+    return layer_at(cluster["b"])
+
+
+def numbered(number):
+    return {"type": "number", "n": number}
+
+
+async def member(layer, group="room"):
+    channel = await layer.new_channel()
+    await layer.group_add(group, channel)
+    return channel
+
+
+async def rest(layer, channel, sender=None):
+    """Return the messages of a channel up to a last one, which `sender` sends now."""
+    await (sender or layer).send(channel, LAST)
+    found = []
+    while (message := await layer.receive(channel)) != LAST:
+        found.append(message)
+    return found

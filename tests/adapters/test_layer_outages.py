@@ -1,0 +1,104 @@
+"""The channel layer while an agent restarts, hangs or stays away."""
+
+import asyncio
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from discoagent import AgentUnavailable, Refused
+from discoagent.adapters.transport import sending
+from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
+from tests.agent.harness import Cluster
+from tests.channels.sockets import in_loop, until
+
+# ruff: noqa: F811 - fixtures
+
+
+@pytest.fixture
+def cluster():
+    with Cluster("a", "b") as running:
+        yield running
+
+
+async def restart(cluster, node, ending=signal.SIGTERM):
+    await asyncio.to_thread(cluster[node].stop, ending)
+    with ThreadPoolExecutor(1) as pool:
+        await asyncio.wrap_future(pool.submit(cluster.start, node))
+
+
+@pytest.mark.parametrize("node", ["a", "b"], ids=["sending", "listening"])
+@in_loop
+async def test_a_clean_restart_loses_and_repeats_nothing(cluster, layer_at, node, caplog):
+    a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
+    channel = await member(b)
+    assert await rest(b, channel, a) == []
+    restarting, count = asyncio.create_task(restart(cluster, node)), 0
+    while not restarting.done():
+        await a.group_send("room", {**numbered(count), "pieces": bytes(30_000)})
+        count += 1
+        await asyncio.sleep(0.02)
+
+    assert [it["n"] for it in await rest(b, channel, a)] == list(range(count))
+    assert caplog.text == ""
+
+
+@in_loop
+async def test_a_crash_is_logged(cluster, layer_at, caplog):
+    a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
+    channel = await member(b)
+    await restart(cluster, "b", signal.SIGKILL)
+    await until(lambda: "may be lost: agent-away" in caplog.text)
+
+    await a.group_send("room", numbered(1))
+    assert await b.receive(channel) == numbered(1)
+
+
+@in_loop
+async def test_a_piece_that_a_hanging_agent_takes_twice_arrives_once(
+    cluster, layer_at, monkeypatch
+):
+    a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
+    channel, disco = await member(b), a._stations.get()._sender.disco
+    assert await rest(b, channel, a) == []
+    ping = disco.ping
+    monkeypatch.setattr(disco, "ping", lambda: cluster["a"].signal(signal.SIGCONT) or ping())
+
+    cluster["a"].signal(signal.SIGSTOP)
+    await a.group_send("room", numbered(1))
+    assert await rest(b, channel, a) == [numbered(1)]
+    assert cluster["a"].status()["counters"]["broadcast.sent"] == 4
+
+
+@in_loop
+async def test_an_agent_that_stays_away_fails_all_calls_together(cluster, layer_at, monkeypatch):
+    monkeypatch.setattr(sending, "PATIENCE", 0.5)
+    a = layer_at(cluster["a"])
+    cluster["a"].stop()
+    calls = [a.group_send("room", numbered(it)) for it in range(200)]
+    errors = await asyncio.gather(a.new_channel(), *calls, return_exceptions=True)
+    assert {type(it) for it in errors} == {AgentUnavailable}
+    assert sum("behind one that failed" in str(it) for it in errors) == 200
+
+    await asyncio.to_thread(cluster.start, "a")
+    assert await rest(a, await a.new_channel()) == []
+
+
+@in_loop
+async def test_a_listener_that_is_refused_later_ends_its_readers(cluster, layer_at, monkeypatch):
+    b = layer_at(cluster["b"])
+    receiving = asyncio.create_task(b.receive("jobs"))
+    station = b._stations.get()
+    await until(lambda: station._tracks and station.mailboxes._boxes["jobs"].waiters)
+
+    def refuse(_):
+        raise Refused("the policy has changed")
+
+    monkeypatch.setattr(station._listener, "_step", refuse)
+    await b.group_send("room", numbered(1))
+    with pytest.raises(Refused):
+        await receiving
+    await until(lambda: not station._sender.disco.tracked(f"channels:{b.prefix}:readers"))
+
+    await b.send("jobs", numbered(2))
+    assert await b.receive("jobs") == numbered(2)
