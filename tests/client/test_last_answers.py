@@ -14,6 +14,7 @@ from discoagent.client import answers
 from discoagent.client._async import resolver as async_resolver
 from discoagent.client._sync import resolver
 from tests.agent.harness import Cluster, wait_until
+from tests.processes import DEADLINE
 
 
 @pytest.fixture
@@ -152,3 +153,21 @@ def test_under_load_one_task_renews_the_answer_for_a_host(cluster, monkeypatch):
 
     asked = []
     assert asyncio.run(main()) == [5, 0, 1, 5]
+
+
+def test_the_default_client_keeps_unchanged_instances_but_never_falls_back(cluster, connect):
+    """To unpack them is most of the work."""
+    with connect(cluster["a"].socket, timeout=DEADLINE) as disco:
+        first = disco.resolve("db", tag="primary")
+        disco.update("db-2", tag="new")
+
+        assert disco.resolve("db", tag="new").port == 2
+        assert disco.resolve("db", tag="primary") is first
+        cluster["a"].stop()
+        with pytest.raises(AgentUnavailable):
+            disco.resolve("db")
+
+
+def test_a_broadcast_needs_the_agent(path, connect):
+    with connect(path, require=False) as disco, pytest.raises(AgentUnavailable):
+        disco.broadcast("t", "e")

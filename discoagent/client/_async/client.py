@@ -224,16 +224,7 @@ class AsyncDisco(
         Example:
             db = await disco.resolve("db", prefer={"zone": "a"})
         """
-        from discoagent.client import choice
-
         pairs = tuple(calls.text_map(prefer, "prefer").items())
-        if self._pool.require:
-            members = await self.members() if pairs or near else ()
-            asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
-            found = await self._pool.ask(asked)
-            return choice.resolved(
-                service, found, pairs, members, near=near, unreachable=self.unreachable
-            )
         return await self._resolver.resolve(
             service, tag, pairs, near=near, dc=dc, failover=failover
         )

@@ -1,4 +1,4 @@
-"""Queries for a choice of instances that go on while the agent is away, not ready, or hangs."""
+"""Queries for a choice of instances. They can go on while the agent gives no answer."""
 
 import time
 from collections.abc import Iterable, Sequence, Sized
@@ -32,12 +32,29 @@ class _Host(NamedTuple):
     change: object
 
 
+def _question(names: Names, dc: str | None = None) -> tuple[Key, Call[list[Instance]]]:
+    """Return the query for all instances of some services, after the key of its answer."""
+    key = names if dc is None else (names, "dc", str(dc))
+    return key, calls.instances(names, all=True, dc=dc)
+
+
+def _for_listing(asked: Call[list[Instance]], before: Listing | None) -> Call[Listing]:
+    """Return the query with a listing as its result, which reuses what is as `before`."""
+
+    def read(pages: list[Any], _: object) -> Listing:
+        rows = [row for page in pages for row in page]
+        return before if before is not None and before.rows == rows else Listing(rows, before)
+
+    return Call(asked.operation, asked.arguments, read, asked.waits, asked.extra_seconds)
+
+
 class AsyncResolver:
     """Asks the agent, and falls back on its last answer; the pool's `quality` then has its age."""
 
     def __init__(self, pool: AsyncConnectionPool) -> None:
         self.pool = pool
         self._answers: Recent[Key, Answer[Any]] = Recent()
+        self._listings: Recent[Key, Listing] = Recent()  # not to fall back on: they save unpacking
         self._hosts: Recent[Names, _Host] = Recent()
         self._paused_until: float | None = None  # None: the agent answered in time
         self._outage = reports.Outage(
@@ -54,39 +71,37 @@ class AsyncResolver:
         dc: str | None = None,
         failover: bool = False,
     ) -> Instance:
-        """Choose an instance; see `Disco.resolve`."""
+        """Choose an instance; see `Disco.resolve`. If the agent is required, without a fallback."""
         tags = rules.tags(calls.words(tag or (), "tag"), "tags")
         members = await self._members() if prefer or near else ()
         names = (rules.name(service, "services"),)
+        ask = self._present_listing if self.pool.require else self._listing
         if failover:  # the tags decide which datacenter answers
             asked = calls.candidates(service, tag=tags, dc=dc, failover=True)
-            listing = await self._listing((names, "failover", *tags), asked)
+            listing = await ask((names, "failover", *tags), asked)
         else:  # the last answer serves all tags, so the agent does not see them
-            listing = await self._instances(names, dc)
+            listing = await ask(*_question(names, dc))
         usable, best = listing.choices(service, tags)
         if best and not prefer and not near:
             return choice.any_of(best)
         unasked = self.pool.quality.unreachable
         return choice.resolved(service, usable, prefer, members, near=near, unreachable=unasked)
 
-    async def _instances(self, names: Names, dc: str | None = None) -> Listing:
-        key = names if dc is None else (names, "dc", str(dc))
-        return await self._listing(key, calls.instances(names, all=True, dc=dc))
+    async def _present_listing(self, key: Key, asked: Call[list[Instance]]) -> Listing:
+        """Return the instances as the agent has them now. Raises as any query."""
+        listing = await self.pool.ask(_for_listing(asked, self._listings.get(key)))
+        self._listings.put(key, listing)
+        return listing
 
     async def _listing(self, key: Key, asked: Call[list[Instance]]) -> Listing:
         """Return the instances. Raises AgentUnavailable without a last answer."""
         last: Answer[Listing] | None = self._last(key)
-
-        def read(pages: list[Any], _: object) -> Listing:
-            rows = [row for page in pages for row in page]
-            before = None if last is None else last.value
-            return before if before is not None and before.rows == rows else Listing(rows, before)
-
-        call = Call(asked.operation, asked.arguments, read, asked.waits, asked.extra_seconds)
-        return await self._ask(key, call)
+        return await self._ask(key, _for_listing(asked, None if last is None else last.value))
 
     async def _members(self) -> Sequence[Member]:
-        """Return the nodes, or none if they are unknown: they only serve preferences."""
+        """Return the nodes. They only serve preferences, so one may do without them."""
+        if self.pool.require:
+            return await self.pool.ask(calls.members())
         with suppress(AgentUnavailable):
             if self._paused_until is None or self._last(MEMBERS) is not None:
                 return await self._ask(MEMBERS, calls.members())
@@ -106,14 +121,14 @@ class AsyncResolver:
             if now < known.until + REUSE_SECONDS:  # under load one caller asks, and others go on
                 self._hosts.put(names, known._replace(until=now + PATIENCE_SECONDS))
         asked = known.spellings if known else names
-        found = await self._instances(asked)
+        found = await self._listing(*_question(asked))
         if not found and self._paused_until is None:
             with suppress(AgentUnavailable, TimeoutExpired):
                 services = await self.pool.ask(self._hurried(calls.services()))
                 others = {it["service"] for it in services if it["service"].lower() in names}
                 if others - set(asked):
                     asked = tuple(sorted(others.union(names)))
-                    found = await self._instances(asked)
+                    found = await self._listing(*_question(asked))
         self._hosts.put(names, _Host(asked, found, time.monotonic() + REUSE_SECONDS, change))
         return found
 

@@ -220,16 +220,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         Example:
             db = disco.resolve("db", prefer={"zone": "a"})
         """
-        from discoagent.client import choice
-
         pairs = tuple(calls.text_map(prefer, "prefer").items())
-        if self._pool.require:
-            members = self.members() if pairs or near else ()
-            asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
-            found = self._pool.ask(asked)
-            return choice.resolved(
-                service, found, pairs, members, near=near, unreachable=self.unreachable
-            )
         return self._resolver.resolve(service, tag, pairs, near=near, dc=dc, failover=failover)
 
     @property
