@@ -184,6 +184,7 @@ DEAR = {
     "sim/test_stories.py": (),
     "sim/test_versions.py": (),
     "store/test_broken_disks.py": (),
+    "test_choice_by_key.py": ("test_every_way_gives_the_same_instance[b]",),
     "test_crashes.py": (),
     "test_tiers.py": ("test_the_table_names_tests_that_exist",),
     "test_typed_values.py": (),

@@ -7,11 +7,12 @@ from typing import NamedTuple, NoReturn
 
 from discoagent.client import choice
 from discoagent.client.answers import Listing
-from discoagent.errors import DiscoError, NoInstance
+from discoagent.errors import DiscoError, InvalidRequest, NoInstance
 from discoagent.model.instance import Instance
 from discoagent.system.troubles import Troubles
 
 SUFFIX = ".service.disco.internal"
+KEY_HEADER = "X-Disco-Key"
 INSTANCES_MAX = 3  # that one request tries
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
 
@@ -58,25 +59,34 @@ def service_host(host: str) -> ServiceHost | None:
 class Attempts:
     """The attempts of one request. `failure`: the error of the last one, or None."""
 
-    def __init__(self, host: ServiceHost, method: str) -> None:
+    def __init__(self, host: ServiceHost, method: str, key: bytes | None) -> None:
+        """`key`: the value of the request's `KEY_HEADER`. Raises InvalidRequest if it is empty."""
+        if key == b"":
+            raise InvalidRequest(f"key: the header {KEY_HEADER} must not be empty", field="key")
         self.failure: Exception | None = None
         self._host = host
         self._method = method
+        self._key = key
         self._tried: list[Instance] = []
 
     def choose(self, listing: Listing) -> Instance:
-        """Return one of the best instances whose address was not tried. Raises NoInstance."""
+        """Return an instance whose address was not tried: one of the best, or the key's next.
+
+        Raises NoInstance.
+        """
         meant = self._host.meaning(listing.services)
         usable, best = ([], []) if meant is None else listing.choices(*meant, any_case=True)
         if self._tried:
             failed = {(it.address, it.port) for it in self._tried}
-            best = choice.best(it for it in usable if (it.address, it.port) not in failed)
+            usable = [it for it in usable if (it.address, it.port) not in failed]
+            best = choice.best(usable)
         if not best:
             raise NoInstance("no usable instance with a port")
         if self.failure is not None:
             self._report(self._tried[-1], self.failure)
-        self._tried.append(choice.any_of(best))
-        return self._tried[-1]
+        chosen = choice.any_of(best) if self._key is None else choice.by_key(usable, self._key)[0]
+        self._tried.append(chosen)
+        return chosen
 
     def _report(self, failed: Instance, error: Exception) -> None:
         """Warn of a failed attempt, for the caller will not see it if the next one succeeds."""

@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 import httpcore
 import httpx
 
-from discoagent.adapters.attempts import Attempts, Failure, ServiceHost, service_host
+from discoagent.adapters.attempts import KEY_HEADER, Attempts, Failure, ServiceHost, service_host
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from discoagent.errors import DiscoError
@@ -47,7 +47,7 @@ class Transport(httpx.BaseTransport):
         host = service_host(request.url.host)
         if host is None:
             return self._pools.for_others(request.url).handle_request(request)
-        attempts = Attempts(host, request.method)
+        attempts = Attempts(host, request.method, _key(request))
         resolver = self._disco._resolver  # noqa: SLF001 - not for users
         while True:
             try:
@@ -92,7 +92,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
         host = service_host(request.url.host)
         if host is None:
             return await self._pools.for_others(request.url).handle_async_request(request)
-        attempts = Attempts(host, request.method)
+        attempts = Attempts(host, request.method, _key(request))
         resolver = self._disco._resolver  # noqa: SLF001 - not for users
         while True:
             try:
@@ -117,6 +117,13 @@ class AsyncTransport(httpx.AsyncBaseTransport):
 
 def _process_and_loop() -> object:
     return os.getpid(), asyncio.get_running_loop()
+
+
+def _key(request: httpx.Request) -> bytes | None:
+    """Return the key as it is sent; httpx would decode it by a guess."""
+    wanted = KEY_HEADER.lower().encode()
+    values = [value for name, value in request.headers.raw if name.lower() == wanted]
+    return b", ".join(values) if values else None
 
 
 def _may_retry(attempts: Attempts, request: httpx.Request, error: httpx.TransportError) -> bool:

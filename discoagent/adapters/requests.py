@@ -12,8 +12,9 @@ from requests.exceptions import UnrewindableBodyError
 from requests.utils import rewind_body
 from urllib3.exceptions import ConnectTimeoutError, NewConnectionError, ProtocolError
 
-from discoagent.adapters.attempts import Attempts, Failure, ServiceHost, service_host
+from discoagent.adapters.attempts import KEY_HEADER, Attempts, Failure, ServiceHost, service_host
 from discoagent.client import Disco
+from discoagent.client.choice import checked_key
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance
 from discoagent.system.extras import too_old
@@ -76,7 +77,7 @@ class Adapter(HTTPAdapter):
         host = service_host(urlsplit(request.url or "").hostname or "")
         if host is None:
             return super().send(request, stream, timeout, verify, cert, proxies)
-        attempts = Attempts(host, request.method or "")
+        attempts = Attempts(host, request.method or "", _key(request))
         resolver = self._disco._resolver  # noqa: SLF001 - not for users
         while True:
             try:
@@ -137,6 +138,8 @@ class _Routed(requests.PreparedRequest):
         self.headers = request.headers.copy()
         self.headers.setdefault("Host", urlsplit(request.url or "").netloc.rpartition("@")[2])
         self.headers.pop("Proxy-Authorization", None)  # a redirect adds it for the skipped proxy
+        if key := _key(request):  # the instance gets the bytes that were hashed
+            self.headers[KEY_HEADER] = key
 
 
 class _TlsConnection(urllib3.connection.HTTPSConnection):
@@ -146,6 +149,12 @@ class _TlsConnection(urllib3.connection.HTTPSConnection):
         _handshake.failed = True
         super().connect()
         _handshake.failed = False
+
+
+def _key(request: requests.PreparedRequest) -> bytes | None:
+    """Return the key. A text counts in UTF-8, as for `resolve`; requests would send Latin-1."""
+    value = request.headers.get(KEY_HEADER)
+    return value if isinstance(value, bytes) else checked_key(value)
 
 
 def _failure(error: requests.RequestException) -> Failure:

@@ -1,6 +1,6 @@
 """The queries `list services resolve get`, which the agent answers from its own memory."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -26,7 +26,7 @@ from discoagent.cli.command import (
 from discoagent.cli.output import Printer
 from discoagent.cli.views import INSTANCES, SERVICES
 from discoagent.errors import DatacenterUnreachable, DiscoError, NoInstance
-from discoagent.model.instance import Instance
+from discoagent.model.instance import Instance, Member
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -154,7 +154,7 @@ def services(options: GlobalOptions, dc: str | None) -> int:
 @subcommand(
     "resolve",
     example="discoctl resolve db\ndiscoctl resolve db --near --prefer zone=a\n"
-    "discoctl resolve db --failover\n"
+    "discoctl resolve db --failover\ndiscoctl resolve cache --key user:7 --one\n"
     "curl $(discoctl resolve web --one --wait 10s -o url)\n"
     'eval "$(discoctl resolve db -o env)"; psql -h "$DB_HOST" -p "$DB_PORT"',
     exits={
@@ -168,7 +168,8 @@ def services(options: GlobalOptions, dc: str | None) -> int:
 @click.option(
     "--one",
     is_flag=True,
-    help="Print one address, chosen at random among the best; -o json prints no array.",
+    help="Print one address, at random among the best or the first for --key; -o json prints no "
+    "array.",
 )
 @click.option("--wait", type=DURATION, help="Wait up to DURATION for a usable instance.")
 @click.option(
@@ -182,6 +183,7 @@ def services(options: GlobalOptions, dc: str | None) -> int:
     is_flag=True,
     help="Nearest nodes first, this one before all, by the round trip that `members` shows.",
 )
+@click.option("--key", metavar="K", help="Sort in the order of this key, the same on every host.")
 @click.option("--stale-ok", is_flag=True, help="Exit with 0 even if the answer may be outdated.")
 @dc_option
 @click.option(
@@ -197,6 +199,7 @@ def resolve(
     wait: float | None,
     prefer: tuple[tuple[str, str], ...],
     near: bool,
+    key: str | None,
     stale_ok: bool,
     dc: str | None,
     failover: bool,
@@ -204,7 +207,8 @@ def resolve(
     """Print the addresses of a service, one HOST:PORT per line.
 
     Only usable instances with a port are printed. --prefer and --near sort them by state first,
-    then by the number of matches, then by distance.
+    then by the number of matches, then by distance. --key sorts them by the number of matches, then
+    by a hash of the key and the instance, whatever their state.
 
     While most other nodes are silent, the agent itself may be cut off from the network. The command
     then prints the last known addresses, and on stderr their possible age, and exits with 5. So
@@ -214,10 +218,11 @@ def resolve(
     the three nearest.
     """
     from discoagent.client import calls
-    from discoagent.client.choice import choose, in_order, resolvable
+    from discoagent.client.choice import resolvable
 
     if failover and dc is not None:
         usage("--dc and --failover exclude each other: give one of them", "failover")
+    hashed = _key(key, near=near)
     printer = options.printer()
     with options.disco(waits=wait is not None) as disco:
         if wait is not None:
@@ -234,16 +239,43 @@ def resolve(
             printer.info(
                 f"{service} has no usable instance here; datacenter {disco.remote} answers"
             )
+        found = _arranged(found, prefer, members, near=near, key=hashed, one=one)
         if one and found:
-            printer.one(choose(found, prefer, members, near=near), INSTANCES)
+            printer.one(found[0], INSTANCES)
         elif found or (printer.format == "json" and not one):
-            if prefer or near:
-                found = in_order(found, prefer, members, near=near)
             printer.many(found, INSTANCES)
         if not found and not disco.partial and (disco.stale is None or stale_ok):
             raise _none(service, dc, disco.unreachable)
         code = _staleness(printer, disco, stale_ok=stale_ok)
         return finish(printer, disco, code) if disco.remote is None else code
+
+
+def _key(key: str | None, *, near: bool) -> bytes | None:
+    """Return the value of `--key` as it is hashed. Raises InvalidRequest."""
+    from discoagent.client.choice import checked_key
+
+    if near and key is not None:
+        usage("--key and --near exclude each other: give one of them", "key")
+    return checked_key(key)
+
+
+def _arranged(
+    found: list[Instance],
+    prefer: Sequence[tuple[str, str]],
+    members: Sequence[Member],
+    *,
+    near: bool,
+    key: bytes | None,
+    one: bool,
+) -> list[Instance]:
+    """Return the instances in the order to print; with `one`, only the first of them counts."""
+    from discoagent.client.choice import by_key, choose, in_order
+
+    if key is not None:
+        return by_key(found, key, prefer, members)
+    if one and found:
+        return [choose(found, prefer, members, near=near)]
+    return in_order(found, prefer, members, near=near) if prefer or near else found
 
 
 def _none(service: str, dc: str | None, unreachable: tuple[str, ...]) -> DiscoError:

@@ -1,4 +1,4 @@
-"""The choice of an instance to connect to: by its state, preferences and distance. Pure.
+"""The choice of an instance to connect to: by state, preferences and distance, or by a key. Pure.
 
 Also the condition for which a caller waits: a service has enough instances.
 """
@@ -66,6 +66,45 @@ def any_of(instances: Sequence[Instance]) -> Instance:
     return random.choice(instances)  # noqa: S311 - no secret
 
 
+def checked_key(key: object, *, near: bool = False) -> bytes | None:
+    """Return a caller's key in UTF-8, or None for None. Raises InvalidRequest."""
+    if key is None:
+        return None
+    from discoagent.api import rules
+
+    if not isinstance(key, str) or not key:
+        rules.refuse("key", "a text that is not empty", key)
+    if near:
+        raise InvalidRequest(
+            "key: cannot be combined with `near`, whose order differs from host to host",
+            field="key",
+        )
+    rules.utf8_length(key, "key")
+    return key.encode()
+
+
+def by_key(
+    instances: Iterable[Instance], key: bytes, prefer: Pairs = (), members: Sequence[Member] = ()
+) -> list[Instance]:
+    """Sort instances by the number of matches with `prefer`, then by rendezvous hashing.
+
+    This order must never change: hosts with different releases have to agree on it. It ignores
+    states and addresses, or the restart of an agent would move keys.
+    """
+    from hashlib import sha256
+
+    matches = _matches(prefer, members)
+
+    def place(it: Instance) -> tuple[int, float, str, str]:
+        digest = sha256(f"{it.id}@{it.node}\n".encode() + key).digest()
+        first_52_bits = int.from_bytes(digest[:7]) >> 4
+        weight = max(it.weights["passing"], 1) if it.weights else 1
+        score = -math.log((first_52_bits + 0.5) / 2**52) / weight
+        return -matches(it) if prefer else 0, score, it.id, it.node
+
+    return sorted(instances, key=place)
+
+
 def resolved(
     service: str,
     instances: Iterable[Instance],
@@ -73,12 +112,15 @@ def resolved(
     members: Sequence[Member],
     *,
     near: bool = False,
+    key: bytes | None = None,
     unreachable: Sequence[str] = (),
 ) -> Instance:
     """Choose an instance to connect to. Raises NoInstance, which names what was `unreachable`."""
     found = resolvable(instances)
     if not found:
         raise none_usable(service, unreachable)
+    if key is not None:
+        return by_key(found, key, prefer, members)[0]
     return choose(found, prefer, members, near=near)
 
 
@@ -102,13 +144,19 @@ def _worth(
 ) -> Callable[[Instance], tuple[int, int, float]]:
     """Return a sort key for instances, the best first."""
     far = distance(members if near else ())
+    matches = _matches(prefer, members)
+    return lambda it: (_rank(it.state), -matches(it), far(it))
+
+
+def _matches(prefer: Pairs, members: Sequence[Member]) -> Callable[[Instance], int]:
+    """Return the function that counts the pairs which an instance or its node has."""
     labels = {member.node: member.labels for member in members}
 
     def fitting(it: Instance) -> int:
         of_node = it.node_labels if it.node_address else labels.get(it.node, NO_META)
         return sum(value in (it.meta.get(key), of_node.get(key)) for key, value in prefer)
 
-    return lambda it: (_rank(it.state), -fitting(it), far(it))
+    return fitting
 
 
 def _rank(state: str) -> int:

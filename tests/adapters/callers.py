@@ -23,12 +23,12 @@ def _verify(authority):
 
 @contextmanager
 def with_httpx(socket=None, authority=None):
-    """Yield `call(method, url, body, timeout)`. With a `socket` the adapter is given a client."""
+    """Yield `call(method, url, body, timeout, headers)`. A `socket` gives the adapter a client."""
     with Disco(socket) as disco:
         transport = Transport(disco if socket else None, verify=_verify(authority))
         with httpx.Client(transport=transport, follow_redirects=True) as client:
-            yield lambda method, url, body=None, timeout=30: client.request(
-                method, url, content=body, timeout=timeout
+            yield lambda method, url, body=None, timeout=30, headers=None: client.request(
+                method, url, content=body, timeout=timeout, headers=headers
             )
 
 
@@ -42,9 +42,11 @@ def with_async_httpx(socket=None, authority=None):
         for part in parts:
             yield part
 
-    def call(method, url, body=None, timeout=30):
+    def call(method, url, body=None, timeout=30, headers=None):
         content = body if isinstance(body, bytes | None) else streamed(body)
-        return runner.run(client.request(method, url, content=content, timeout=timeout))
+        return runner.run(
+            client.request(method, url, content=content, timeout=timeout, headers=headers)
+        )
 
     with asyncio.Runner() as runner:
         try:
@@ -59,8 +61,8 @@ def with_requests(socket=None, authority=None):
     with Disco(socket) as disco, requests.Session() as session:
         for scheme in ("http://", "https://"):
             session.mount(scheme, Adapter(disco if socket else None))
-        yield lambda method, url, body=None, timeout=30: session.request(
-            method, url, data=body, timeout=timeout, verify=authority or True
+        yield lambda method, url, body=None, timeout=30, headers=None: session.request(
+            method, url, data=body, timeout=timeout, headers=headers, verify=authority or True
         )
 
 

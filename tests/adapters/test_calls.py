@@ -19,7 +19,7 @@ import httpx
 import pytest
 import requests
 
-from discoagent import Disco, DiscoError
+from discoagent import Disco, DiscoError, InvalidRequest
 from discoagent.adapters import attempts
 from discoagent.adapters import httpx as httpx_adapter
 from discoagent.adapters.requests import Adapter
@@ -431,3 +431,34 @@ def test_an_async_transport_works_in_the_next_event_loop(serve):
     assert asyncio.run(client.get(API)).status_code == 200
     assert asyncio.run(last()).status_code == 200
     gc.collect()
+
+
+def test_a_retry_goes_to_the_next_instance_of_the_key(call, serve, disco):
+    servers = {it.port: it for it in [serve("break") for _ in range(6)]}
+    order = [servers[it.port] for it in choice.by_key(disco.list("api"), b"\xff\xe9")]
+    order[2].does = 200
+
+    for _ in range(3):
+        assert call("GET", API, headers={"x-disco-KEY": b"\xff\xe9"}).status_code == 200
+
+    assert [len(it.seen) for it in order] == [3, 3, 3, 0, 0, 0]
+    assert order[2].seen[0].headers["X-Disco-Key"].encode("latin-1") == b"\xff\xe9"
+
+
+@pytest.mark.parametrize("key", ["zoë", "键"])
+def test_requests_takes_a_text_as_resolve_does(serve, disco, key):
+    servers = {it.port: it for it in [serve() for _ in range(6)]}
+
+    with with_requests() as call:
+        call("GET", API, headers={"X-Disco-Key": key})
+
+    (seen,) = servers[disco.resolve("api", key=key).port].seen
+    assert seen.headers["X-Disco-Key"].encode("latin-1") == key.encode()
+
+
+@pytest.mark.parametrize("key", ["", b""], ids=ascii)
+def test_an_empty_key_is_refused(call, key):
+    with pytest.raises(InvalidRequest) as raised:
+        call("GET", API, headers={"X-Disco-Key": key})
+
+    assert raised.value.field == "key"

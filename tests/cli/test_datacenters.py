@@ -12,6 +12,7 @@ from discoagent import DatacenterUnreachable, Disco, InvalidRequest, NoInstance,
 from discoagent.cli import completion, main
 from discoagent.cli.command import COMPLETE_VARIABLE, GlobalOptions
 from discoagent.cli.schema import schema_of
+from discoagent.client import Spec
 from tests.agent.harness import wait_until
 from tests.agent.sites import Sites
 from tests.cli.ctl import ANSWER_SECONDS, line, remark, started
@@ -167,6 +168,17 @@ def test_the_library(sites, connect, require):  # noqa: F811 - the fixture
             disco.wait("db", 2, dc="west", timeout=0.3)
         with pytest.raises(InvalidRequest, match="from_token"):
             disco.watch(dc="west", from_token="1")
+
+
+def test_a_key_orders_the_instances_of_the_datacenter_that_answers(sites):
+    with client(sites, "west") as west, Disco(timeout=ANSWER_SECONDS) as disco:
+        west.register_many([Spec("new-keyed", port) for port in range(1, 6)])
+        disco.wait("new-keyed", 5, dc="west", timeout=ANSWER_SECONDS)
+
+        for key in "abcdefgh":
+            there = west.resolve("new-keyed", key=key).name
+            assert disco.resolve("new-keyed", key=key, dc="west").name == there
+            assert disco.resolve("new-keyed", key=key, failover=True).name == there
 
 
 def test_render_follows_west(sites, tmp_path):

@@ -2,12 +2,13 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.client.answers import Listing
-from discoagent.client.choice import choose, in_order, resolvable
-from discoagent.model.instance import Body, Instance, Lifetime, Member, Owner
+from discoagent.client.choice import by_key, choose, in_order, resolvable
+from discoagent.model.instance import Body, Instance, InstanceState, Lifetime, Member, Owner
 from tests.client.specimens import row
 
 WEB = Instance(
@@ -108,3 +109,60 @@ def test_a_listing_keeps_its_choices_for_many_narrow_tags_within_a_bound() -> No
     for tag in tags:
         small.choices("web", [tag])
     assert len(small._choices) < len(tags)
+
+
+# -- by key ----------------------------------------------------------------------------------------
+# The expected orders were computed with sha256sum and perl, from the formula in the reference.
+# They must never change: hosts with different releases would disagree.
+
+
+def caches(*weights: int | None) -> list[Instance]:
+    """Return cache-1@a, cache-1@b, cache-2@a and cache-2@b with these weights."""
+    names = [(name, node) for name in ("cache-1", "cache-2") for node in "ab"]
+    return [
+        replace(WEB, id=name, node=node, weights={"passing": it, "warning": 7} if it else None)
+        for (name, node), it in zip(names, weights, strict=True)
+    ]
+
+
+def order(instances: list[Instance], key: str, *prefer: tuple[str, str]) -> str:
+    """Return the order of a key, such as `1@b 2@a`."""
+    found = by_key(instances, key.encode(), prefer, MEMBERS)
+    return " ".join(f"{it.id[-1]}@{it.node}" for it in found)
+
+
+@pytest.mark.parametrize(
+    ("key", "plain", "weighted"),
+    [
+        ("user:7", "1@b 2@a 1@a 2@b", "1@b 2@b 2@a 1@a"),
+        ("user:8", "1@a 2@b 2@a 1@b", "2@b 1@a 1@b 2@a"),
+        ("zoë", "1@b 2@b 2@a 1@a", "2@b 1@b 2@a 1@a"),
+        ("键 +&", "1@a 2@b 1@b 2@a", "2@b 1@a 1@b 2@a"),
+    ],
+)
+def test_the_order_of_a_key_is_fixed(key: str, plain: str, weighted: str) -> None:
+    assert order(caches(None, None, None, None), key) == plain
+    assert order(caches(None, 5, 1, 20), key) == weighted
+
+
+def test_the_first_instances_of_many_keys_are_fixed() -> None:
+    instances = caches(1, 2, 3, 4)
+
+    first = [instances.index(by_key(instances, b"k%d" % it)[0]) for it in range(64)]
+
+    assert "".join(map(str, first)) == (
+        "3323231222202112133331113321122333332331332321230333322233112333"
+    )
+
+
+@pytest.mark.parametrize("state", ["warning", "suspect", "restarting"])
+def test_neither_state_nor_address_moves_a_key(state: InstanceState) -> None:
+    instances = caches(None, 5, 1, 20)
+    instances[1] = replace(instances[1], state=state, address="other", port=1)
+
+    assert order(instances[::-1], "user:7") == "1@b 2@b 2@a 1@a"
+
+
+def test_what_is_preferred_comes_before_the_key() -> None:
+    """Node a has the label."""
+    assert order(caches(1, 1, 1, 1), "user:7", ("x", "1")) == "2@a 1@a 1@b 2@b"

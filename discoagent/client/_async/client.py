@@ -199,10 +199,11 @@ class AsyncDisco(
         tag: str | Iterable[str] | None = None,
         prefer: Mapping[str, str] = NO_META,
         near: bool = False,
+        key: str | None = None,
         dc: str | None = None,
         failover: bool = False,
     ) -> Instance:
-        """Return one usable instance to connect to, at random among the best.
+        """Return one usable instance to connect to, at random among the best, or by a key.
 
         With `require=False`, while the agent is away, not ready or hangs, it chooses from the last
         answer for this service, for up to 5 minutes; `stale` then has the age of that answer.
@@ -213,11 +214,15 @@ class AsyncDisco(
             prefer: values such as {"zone": "a"}; of the instances in the best state, those that
                 have most of them, in their meta or as labels of their node, are the best.
             near: of these, prefer the nearest node; this node is the nearest.
+            key: a text such as "user:7", for which every host chooses the same instance. All
+                usable instances then count, whatever their state, by their `passing` weight;
+                `prefer` still comes first. Without a key, weights are ignored.
             dc: the datacenter to ask; None: the own.
             failover: if the own datacenter has none, take one of another; see `list`.
 
         Raises:
             NoInstance: the service has no usable instance with a port.
+            InvalidRequest: a value breaks its rule, or `key` is combined with `near`.
             DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
@@ -226,7 +231,7 @@ class AsyncDisco(
         """
         pairs = tuple(calls.text_map(prefer, "prefer").items())
         return await self._resolver.resolve(
-            service, tag, pairs, near=near, dc=dc, failover=failover
+            service, tag, pairs, near=near, key=key, dc=dc, failover=failover
         )
 
     @property

@@ -126,7 +126,7 @@ class AsyncRegistrationMethods:
                 those of `check` are added, or replace the ones with their ids.
             display_name: what Consul's clients call the service, such as "Order API". It counts
                 only if `name` is what that becomes in our alphabet.
-            weights: {"passing": 10, "warning": 1}, for SRV records and Consul's clients.
+            weights: {"passing": 10, "warning": 1}, for keys, SRV records and Consul's clients.
             tagged_addresses: further addresses, such as {"wan": ["192.0.2.1", 80]}.
             tag_override: shown to Consul's clients as `EnableTagOverride`; it has no effect.
 

@@ -68,10 +68,12 @@ class AsyncResolver:
         prefer: choice.Pairs,
         *,
         near: bool,
+        key: str | None = None,
         dc: str | None = None,
         failover: bool = False,
     ) -> Instance:
         """Choose an instance; see `Disco.resolve`. If the agent is required, without a fallback."""
+        hashed = choice.checked_key(key, near=near)
         tags = rules.tags(calls.words(tag or (), "tag"), "tags")
         members = await self._members() if prefer or near else ()
         names = (rules.name(service, "services"),)
@@ -82,10 +84,12 @@ class AsyncResolver:
         else:  # the last answer serves all tags, so the agent does not see them
             listing = await ask(*_question(names, dc))
         usable, best = listing.choices(service, tags)
-        if best and not prefer and not near:
+        if best and not prefer and not near and hashed is None:
             return choice.any_of(best)
         unasked = self.pool.quality.unreachable
-        return choice.resolved(service, usable, prefer, members, near=near, unreachable=unasked)
+        return choice.resolved(
+            service, usable, prefer, members, near=near, key=hashed, unreachable=unasked
+        )
 
     async def _present_listing(self, key: Key, asked: Call[list[Instance]]) -> Listing:
         """Return the instances as the agent has them now. Raises as any query."""

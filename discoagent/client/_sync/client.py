@@ -195,10 +195,11 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         tag: str | Iterable[str] | None = None,
         prefer: Mapping[str, str] = NO_META,
         near: bool = False,
+        key: str | None = None,
         dc: str | None = None,
         failover: bool = False,
     ) -> Instance:
-        """Return one usable instance to connect to, at random among the best.
+        """Return one usable instance to connect to, at random among the best, or by a key.
 
         With `require=False`, while the agent is away, not ready or hangs, it chooses from the last
         answer for this service, for up to 5 minutes; `stale` then has the age of that answer.
@@ -209,11 +210,15 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             prefer: values such as {"zone": "a"}; of the instances in the best state, those that
                 have most of them, in their meta or as labels of their node, are the best.
             near: of these, prefer the nearest node; this node is the nearest.
+            key: a text such as "user:7", for which every host chooses the same instance. All
+                usable instances then count, whatever their state, by their `passing` weight;
+                `prefer` still comes first. Without a key, weights are ignored.
             dc: the datacenter to ask; None: the own.
             failover: if the own datacenter has none, take one of another; see `list`.
 
         Raises:
             NoInstance: the service has no usable instance with a port.
+            InvalidRequest: a value breaks its rule, or `key` is combined with `near`.
             DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
@@ -221,7 +226,9 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             db = disco.resolve("db", prefer={"zone": "a"})
         """
         pairs = tuple(calls.text_map(prefer, "prefer").items())
-        return self._resolver.resolve(service, tag, pairs, near=near, dc=dc, failover=failover)
+        return self._resolver.resolve(
+            service, tag, pairs, near=near, key=key, dc=dc, failover=failover
+        )
 
     @property
     def _resolver(self) -> "Resolver":

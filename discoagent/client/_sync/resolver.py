@@ -69,10 +69,12 @@ class Resolver:
         prefer: choice.Pairs,
         *,
         near: bool,
+        key: str | None = None,
         dc: str | None = None,
         failover: bool = False,
     ) -> Instance:
         """Choose an instance; see `Disco.resolve`. If the agent is required, without a fallback."""
+        hashed = choice.checked_key(key, near=near)
         tags = rules.tags(calls.words(tag or (), "tag"), "tags")
         members = self._members() if prefer or near else ()
         names = (rules.name(service, "services"),)
@@ -83,10 +85,12 @@ class Resolver:
         else:  # the last answer serves all tags, so the agent does not see them
             listing = ask(*_question(names, dc))
         usable, best = listing.choices(service, tags)
-        if best and not prefer and not near:
+        if best and not prefer and not near and hashed is None:
             return choice.any_of(best)
         unasked = self.pool.quality.unreachable
-        return choice.resolved(service, usable, prefer, members, near=near, unreachable=unasked)
+        return choice.resolved(
+            service, usable, prefer, members, near=near, key=hashed, unreachable=unasked
+        )
 
     def _present_listing(self, key: Key, asked: Call[list[Instance]]) -> Listing:
         """Return the instances as the agent has them now. Raises as any query."""

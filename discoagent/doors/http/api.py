@@ -178,8 +178,9 @@ class Api:
         return answer(self._follower.status)
 
     async def resolve(self, request: web.Request) -> web.Response:
-        """Return the instances to connect to, the best first, equal ones in random order."""
-        query = Query(request).only("tag", "prefer", "dc", "failover")
+        """Return the instances to connect to: the best first, or in the order of a key."""
+        query = Query(request).only("tag", "prefer", "key", "dc", "failover")
+        key = choice.checked_key(query.one("key"))
         service, tags = request.match_info["service"], set(query.all("tag"))
         pairs = [_pair(text) for text in query.all("prefer")]
         dc, failover = self._where(query)
@@ -190,8 +191,11 @@ class Api:
             found = await self._remote_list([service], dc, tag=tags, filter="port > 0")
         if not found:
             raise choice.none_usable(service, self._remote.unreachable if remote else ())
-        random.shuffle(found)
-        found = choice.in_order(found, pairs, self._follower.members)
+        if key is None:
+            random.shuffle(found)
+            found = choice.in_order(found, pairs, self._follower.members)
+        else:
+            found = choice.by_key(found, key, pairs, self._follower.members)
         response = answer([it.to_json() for it in found])
         return marked(self._remote, response) if remote else response
 
