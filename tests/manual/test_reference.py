@@ -80,7 +80,7 @@ LIMITS = {
     "labels of a node": "LABELS_MAX",
     "a label's value": "config/LABEL_VALUE_BYTES_MAX",
     "connections from one address; each peer needs two": "PEER_CONNECTIONS_PER_ADDRESS_MAX",
-    "a message between agents": "MESSAGE_BYTES_MAX",
+    "a message between agents": "core/MESSAGE_BYTES_MAX",
     "patterns of `export`, or of `export_topics`": "config/PATTERNS_MAX",
     "messages a second on one connection; each KiB counts as one more message": (
         "mesh/FRAMES_PER_SECOND"
