@@ -1,0 +1,73 @@
+"""`examples/django_chat` in Chromium, started by the command that it names."""
+
+import os
+import shlex
+import signal
+import sys
+from importlib.util import find_spec
+from urllib.parse import quote
+
+import pytest
+
+from tests.agent.harness import scratch_directory
+from tests.doors import test_browser
+from tests.doors.test_browser import expect
+from tests.examples.test_room import lists, logs, say
+from tests.house.project import ROOT
+from tests.processes import Running
+
+pytestmark = pytest.mark.doors
+browser = test_browser.browser  # the fixture
+
+NAME, TEXT = "<img src=x>", test_browser.MARKUP
+
+
+def its_command() -> list[str]:
+    line = (ROOT / "examples/django_chat/two_hosts.py").read_text().splitlines()[2]
+    programs = {"discoctl": [sys.executable, "-m", "discoagent.cli"], "python": [sys.executable]}
+    return [word for it in shlex.split(line) for word in programs.get(it, [it])]
+
+
+def test_a_chat_across_two_hosts(browser) -> None:
+    """Users' text stays text. They leave with a closed tab, an exception and a killed server."""
+    for module in ("channels", "uvicorn", "websockets"):
+        if find_spec(module) is None:
+            pytest.skip(f"needs {module}: pip install --group dev --group doors")
+    with (
+        scratch_directory() as directory,
+        Running(its_command(), {"TMPDIR": str(directory)}) as command,
+        browser.new_context() as context,
+    ):
+        try:
+            one, two = (command.line(rf"^dev-{it}: (\S+)  \(pid (\d+)") for it in "12")
+            alice, bob, third = pages = [context.new_page() for _ in range(3)]
+            urls = one[1], two[1], two[1].replace("bob", quote(NAME))
+            for page, url in zip(pages, urls, strict=True):
+                page.goto(url)
+            for page in pages:
+                lists(page, f"{NAME}\non dev-2", "alice\non dev-1", "bob\non dev-2")
+
+            say(third, TEXT)
+            logs(alice, f"{NAME} on dev-2 {TEXT}")
+            say(alice, "hello")
+            logs(bob, f"{NAME} on dev-2 {TEXT}", "alice on dev-1 hello")
+            assert (alice.locator("img").count(), alice.title()) == (0, "Lobby")
+
+            third.close()
+            lists(alice, "alice\non dev-1", "bob\non dev-2")
+            command.judge()
+
+            command.expect_traceback()
+            bob.evaluate("() => { window.other = new WebSocket(`ws://${location.host}/socket`) }")
+            lists(alice, "alice\non dev-1", "bob\non dev-2", "guest\non dev-2")
+            bob.evaluate("other.send('no JSON')")
+            command.line("JSONDecodeError")
+            lists(alice, "alice\non dev-1", "bob\non dev-2")
+
+            os.kill(int(two[2]), signal.SIGKILL)
+            lists(alice, "alice\non dev-1")
+            expect(bob.get_by_role("status")).to_contain_text("The server is away")
+        finally:
+            command.signal(signal.SIGTERM)  # SIGKILL would leave its servers behind
+            code = command.code()
+        assert code == 0
