@@ -29,6 +29,7 @@ OLDEST = {
     "dns": "2.0",
     "grpclib": "0.4.1",
     "requests": "2.32.3",  # before it, the hooks of the adapter are never called
+    "socketio": "5.16.1",  # before it, managers have no `json`, and early ones use pickle
 }
 """The oldest versions that work. They matter where a library was not installed by its extra."""
 
@@ -80,7 +81,8 @@ def _installed(name: str, origin: str) -> str | None:
     `importlib.metadata` would cost the agent and the doors megabytes. An interrupted upgrade can
     leave the metadata of the former version behind, so the highest one counts.
     """
-    pattern = re.compile(rf"{name}-(\d[\d.]*\d).*[.](dist|egg)-info", re.IGNORECASE)
+    spelled = name.replace("-", "[-_]")  # installers write python_socketio
+    pattern = re.compile(rf"{spelled}-(\d[\d.]*\d).*[.](dist|egg)-info", re.IGNORECASE)
     with suppress(OSError):
         found = map(pattern.fullmatch, os.listdir(os.path.dirname(os.path.dirname(origin))))
         return max((it[1] for it in found if it), key=numbers, default=None)
