@@ -133,6 +133,33 @@ def test_a_link_local_address_yields_to_dhcp_while_there_is_no_peer():
         lan.wait_until_on(LAN)
 
 
+def test_a_cluster_leaves_its_link_local_addresses_for_a_host_that_has_none():
+    with Networks(3) as lan:
+        for host in (1, 2):
+            lan.ip(host, "address flush dev eth0")
+            lan.add_link_local(host)
+        lan.begin(1, 2)
+        lan.wait_until_on(LINK_LOCAL)
+
+        for host in (1, 2):
+            lan.ip(host, f"address add {LAN}.{host}/24 dev eth0")
+        lan.begin(3)
+        lan.wait_until_on(LAN)
+
+
+def test_a_host_outside_the_network_of_the_others_is_told_so():
+    with Networks(3) as lan:
+        lan.add_storage()
+        lan.begin(1, 2)
+        lan.wait_until_on(LAN)
+        lan.ip(3, "address flush dev eth0")
+        lan.begin(3)
+
+        until(lambda: lan.advertised() == [f"{LAN}.1", f"{LAN}.2", f"{STORAGE}.3"], "its address")
+        until(lambda: "in the network of the other" in (lan.finding(3).advice or ""), "the advice")
+        assert [lan.changes_of(it) for it in (1, 2)] == [[], []]
+
+
 @pytest.mark.parametrize(
     ("default_route", "agents"),
     [

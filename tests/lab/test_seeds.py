@@ -96,4 +96,4 @@ def test_a_host_that_reaches_no_peer_gets_another_address() -> None:
         cluster.lab.run(2, ["ip", "address", "flush", "dev", "eth0"])
         cluster.lab.run(2, ["ip", "address", "add", "10.77.0.22/24", "dev", "eth0"])
 
-        assert cluster[2].agent.line("address has changed from .* to (.*)")[1] == "10.77.0.22"
+        assert cluster[2].agent.line("address has changed from .* to ([0-9.]+)")[1] == "10.77.0.22"

@@ -26,10 +26,12 @@ from discoagent.agent.join.beacon_schedule import (
 from discoagent.agent.join.source import SHOWN_MAX, SUBJECT, Surroundings, counted, listed
 from discoagent.agent.operator.findings import Finding, State
 from discoagent.config.join import BeaconEntry
+from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.effects import Greeted
 from discoagent.core.limits import NODES_MAX
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.results import SeedSource
+from discoagent.system import network
 from discoagent.system.interfaces import Interface, broadcasting
 from discoagent.system.troubles import NEVER, UNTIL_ENDED, Troubles
 
@@ -260,12 +262,26 @@ class Beacon:
             return Finding(SUBJECT, State.OK, text)
         return Finding(SUBJECT, State.WARNING, text, self._advice())
 
+    def _is_outside(self) -> bool:
+        """Return whether other nodes are known, and all advertise another network than ours."""
+        driver = self._agent.driver
+        others = [it for it in driver.members() if it.replica != driver.replica.id]
+        hosts = [endpoints.host_of(it.endpoint) for it in others if it.endpoint != PLACE_UNKNOWN]
+        return bool(hosts) and all(
+            endpoints.is_literal(it) and not network.is_neighbour(it) for it in hosts
+        )
+
     def _advice(self) -> str:
         host = endpoints.host_of(self._agent.driver.replica.endpoint)
         since = self._loop.time() - 2 * JOINED_SECONDS[1]
         lately = {number for number, at in self._heard_at.items() if at > since}
         if lately and endpoints.is_loopback(host):
             return "this host has no route to those agents: give it an address in their network"
+        if self._is_outside():
+            return (
+                "this host has no address in the network of the other nodes: give it one, or "
+                "choose a network that all hosts share by `bind`"
+            )
         if lately and host in self._numbers and self._numbers[host] not in lately:
             return (
                 f"they are not heard in the network of {host}, the advertised address: repair that "

@@ -116,7 +116,7 @@ def _advertise(facts: Facts) -> Finding:
             State.PROBLEM,
             f"{_names(facts.reported_down_by)} cannot reach {facts.advertise}, the address that "
             "this agent advertises, and considered this node down within the last minute",
-            f"open that port and the next one for them, or {advice}",
+            f"open that port and the next one for them, give them a route to it, or {advice}",
         )
     here = f"{facts.advertise}, the advertised address"
     if facts.advertised is DialOutcome.OPEN and facts.publisher is DialOutcome.OPEN:

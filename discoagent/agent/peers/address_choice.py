@@ -177,7 +177,9 @@ def _towards_reporting_peers(facts: Facts) -> Choice | None:
     reporting, held = [it for it in facts.peers if it.reports], facts.held
     if not reporting:
         return None
-    if held and facts.has_beacon:
+    # A link-local address was only the last choice, and a newcomer may have none.
+    has_better = not all(is_link_local(it.route.source) for it in reporting)
+    if held and facts.has_beacon and not (is_link_local(held.host) and has_better):
         # One host that lacks its usual network must not draw the others into a spare one.
         content = any(it.present and not it.reports for it in facts.peers)
         if content or Route(held.host) in facts.found:

@@ -25,6 +25,12 @@ VERIFY_INTERVAL = 10.0  # seconds between two Hellos to an endpoint that may be 
 STAND_IN_INTERVAL = 10.0  # seconds between two looks for the network that a stand-in replaces
 LISTEN_INTERVAL = 0.25  # seconds between two looks while a better network may be heard
 REPORT_LIFE = 60.0  # seconds; a peer repeats its report within half of it
+_WHY = {
+    Reason.SEED: "it is on the route to a seed",
+    Reason.PEERS: "it is in the network of its peers",
+    Reason.FOUND: "it is on the route to hosts that it has found",
+    Reason.REPORT: "a peer could not reach the former one",
+}
 
 
 class AddressChanged(NamedTuple):
@@ -164,7 +170,8 @@ class Reachability:
         if was_new and reason is Reason.FOUND:
             _log.info("this host's address is %s, on the route to hosts that it has found", host)
         else:
-            _log.warning("this host's address has changed from %s to %s", self._host, host)
+            why = _WHY.get(reason, "there is no better one")
+            _log.warning("this host's address has changed from %s to %s: %s", self._host, host, why)
 
     def _peers(self) -> Peers:
         peers = dict(self._former)

@@ -164,6 +164,13 @@ CASES = [
     ("then most peers", PLAIN, [at(STORAGE), sees(ON_STORAGE, obeyed=[ON_LAN, ON_LAN])], LAN),
     ("a firewall", PLAIN, [at(LAN), sees(reporting=[ON_LAN])], LAN),
     ("a content peer", BEACON, [at(LAN), sees(ON_LAN, reporting=[ON_STORAGE])], LAN),
+    (
+        "beyond link-local",
+        BEACON,
+        [at(LINK), sees(ON_LINK, reporting=[ON_LAN]), hears(ON_LINK)],
+        LAN,
+    ),
+    ("within link-local", BEACON, [at(LINK), sees(ON_LINK, reporting=[ON_LINK])], LINK),
     ("after a split", BEACON, [at(LAN), sees(reporting=[ON_STORAGE]), hears(ON_LAN)], LAN),
     ("all peers", BEACON, [at(LAN), sees(reporting=[ON_STORAGE])], stand_in(STORAGE)),
     (
