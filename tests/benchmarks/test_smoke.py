@@ -11,6 +11,7 @@ from tests.benchmarks import (
     broadcasts,
     browsers,
     cells,
+    channel_layers,
     checks,
     consul,
     containers,
@@ -72,6 +73,14 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "broadcasts": (
         partial(broadcasts.main, rounds=1, samples=2, loop=5, listeners=3, sizes=(100,)),
         ["register at the sender", "register at the receiver", "3 listeners"],
+    ),
+    "channel_layers": (
+        partial(
+            channel_layers.main,
+            rounds=1,
+            cases=[it._replace(count=2, seconds=0.001) for it in channel_layers.CASES[:3]],
+        ),
+        ["a channel, processor", "a group of 1, latency", "a group of 500, by process; ours"],
     ),
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),
