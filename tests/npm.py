@@ -30,3 +30,12 @@ def node_environment() -> dict[str, str]:
     _package("phoenix")
     _package("ws")
     return {"NODE_PATH": str(MODULES)}
+
+
+@pytest.fixture(scope="session")
+def socketio_environment() -> dict[str, str]:
+    """Return the variables with which `node` finds the package socket.io-client."""
+    if shutil.which("node") is None:
+        pytest.skip("needs node")
+    _package("socket.io-client")
+    return {"NODE_PATH": str(MODULES)}

@@ -270,7 +270,8 @@ def test_the_next_loop_gets_a_listener(new_site):
     assert client.event() == ["again"]
 
 
-def test_a_loop_ends_while_a_callback_waits(new_site):
+def test_a_loop_ends_while_a_callback_waits(new_site, monkeypatch):
+    monkeypatch.setattr(link, "SWEEP_SECONDS", 3_600)  # the end of a poll would end the task too
     site, client, called = new_site(kind=LoopSite), Client(new_site()), threading.Event()
 
     async def wait():
