@@ -55,7 +55,7 @@ class Link:
             yield
         except Exception as error:  # noqa: BLE001 - of the application's callbacks, for example
             text = f"could not handle `{message['method']}` from {self._topic}"
-            self._bugs.report((message["method"], type(error)), text, bug=error)
+            self._bugs.report((message["method"], type(error).__name__), text, bug=error)
 
     def _read(self, message: Message | None, unpack: Unpack) -> Fields | None:
         """Return the message for this process that a result of `poll` completes, if any."""
