@@ -178,17 +178,25 @@ class AgentProcess(Running):
     deadline = DEADLINE
 
     def __init__(
-        self, directory: Path, node: str, arguments: Sequence[str], program: str = DAEMON
+        self,
+        directory: Path,
+        node: str,
+        arguments: Sequence[str],
+        program: str = DAEMON,
+        tree: Path | None = None,
     ) -> None:
+        """With a `tree` of the project, that code runs in a new interpreter."""
+        self._tree = tree
         self.node = node
         self.socket = str(directory / f"{node}.sock")
         self.state = directory / f"{node}.state"
         flags = ["--node", node, "--state-dir", str(self.state), "--socket", self.socket]
         argv = [sys.executable, "-m", program, *flags, *arguments]
-        super().__init__(argv, {"PYTHONPATH": str(ROOT)})
+        variables = {"PYTHONPATH": str(tree or ROOT)}
+        super().__init__(argv, variables | ({"PYTHONSAFEPATH": "1"} if tree else {}))
 
     def _may_fork(self, argv: Sequence[str], environ: Mapping[str, str]) -> bool:
-        return argv[2] != FRESH
+        return argv[2] != FRESH and self._tree is None
 
     @property
     def pid(self) -> int:
@@ -259,6 +267,7 @@ def start_agent(
     arguments: Sequence[str] = (),
     ready: bool = True,
     program: str = DAEMON,
+    tree: Path | None = None,
 ) -> AgentProcess:
     """Start an agent and wait until it is ready, unless `ready` is False.
 
@@ -271,7 +280,7 @@ def start_agent(
         settings = {**NO_DOORS, **(settings or {})}
     for key, value in (settings or {}).items():
         options += ["--set", f"{key}={value}"]
-    agent = AgentProcess(directory, node, [*options, *arguments], program)
+    agent = AgentProcess(directory, node, [*options, *arguments], program, tree)
     if ready:
         try:
             agent.logged("ready ")
