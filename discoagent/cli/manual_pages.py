@@ -9,7 +9,7 @@ CONFIGURATION, OUTPUTS = "agent.toml", "outputs"  # made from the file of `init`
 KINDS = {
     "intro": ("start", "concepts", "glossary"),
     "guide": (
-        *("services", "checks", "python", "presence", "broadcast"),
+        *("services", "checks", "python", "presence", "broadcast", "frameworks"),
         *("integrations", "containers", "consul"),
         *("operating", "joining", "security", "production", "monitoring", "runbooks"),
         "datacenters",
