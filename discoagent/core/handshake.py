@@ -22,6 +22,7 @@ from discoagent.core.effects import (
     Send,
 )
 from discoagent.core.entry import ReplicaId
+from discoagent.core.first_hellos import FirstHellos
 from discoagent.core.limits import GREETINGS_IN_FLIGHT
 from discoagent.core.member_reports import (
     ReportBudget,
@@ -77,6 +78,9 @@ class Handshake:
         self._next_forgotten = NEVER
         self._turn = 0
         self._lists_read, self._lists_sent = ReportBudget(), ReportBudget()
+        self._list_length = 0  # of the longest list of members that has arrived
+        self._first = FirstHellos(self._queue, self._said)
+        self._first_number = 0  # of the last Hello before the first Welcome
         self.welcomed = False  # a peer has sent us the members of the cluster
         self._name_refused: tuple[ReplicaId, str, float] | None = None  # by, reason, since
         self._clone_stays: dict[ReplicaId, bool] = {}  # the last clone that greeted us
@@ -151,6 +155,8 @@ class Handshake:
     def tick(self, now: float) -> list[Effect]:
         """Repeat Hellos that got no answer. Until a peer has welcomed us, try any present peer."""
         effects = self._end_hellos(now)
+        if not self.welcomed:
+            self._first.tick(now)
         for peer in self._members.peers.values():
             if not peer.welcomed and peer.state in PRESENT:
                 effects += self.greet([peer.endpoint], now)
@@ -225,9 +231,38 @@ class Handshake:
 
     def _pump(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        while self._queue and len(self._said) < GREETINGS_IN_FLIGHT:
-            effects += self._say(self._queue.popitem(last=False)[0], now)
+        if self.welcomed:
+            while self._queue and len(self._said) < GREETINGS_IN_FLIGHT:
+                effects += self._say(self._queue.popitem(last=False)[0], now)
+        elif self._queue:
+            while (endpoint := self._first.next()) is not None:
+                del self._queue[endpoint]
+                effects += self._say(endpoint, now)
+            effects += map(Connect, self._first.to_connect())
         return effects
+
+    def link_up(self, endpoint: str, now: float) -> list[Effect]:
+        """Process a new connection. Before the first Welcome, its Hello may be waiting for it."""
+        if self.welcomed:
+            return []
+        self._first.link_up(endpoint)
+        return self._pump(now)
+
+    def link_down(self, endpoint: str) -> None:
+        """Process the end of a connection."""
+        self._first.link_down(endpoint)
+
+    def _wants_list(self, now: float) -> bool:
+        """Return whether the next Hello asks for the members, and count that list at once.
+
+        If it counted on its arrival, all Hellos until then would ask.
+        """
+        if not self.welcomed:
+            self._first_number = self._number
+            return True
+        if allowed := self._lists_read.allows(now):
+            self._lists_read.spend(max(self._list_length, len(self._members.peers)), now)
+        return allowed
 
     def _say(self, endpoint: str, now: float) -> list[Effect]:
         self._number += 1
@@ -240,7 +275,7 @@ class Handshake:
             members.cluster,
             members.endpoint,
             WIRE,
-            (NO_MEMBERS,) if self.welcomed and not self._lists_read.allows(now) else (),
+            () if self._wants_list(now) else (NO_MEMBERS,),
             members.own.clock,
             members.digests.set if self.welcomed else 0,
         )
@@ -374,7 +409,9 @@ class Handshake:
         if welcome.cluster != members.cluster or sender.node == members.id.node:
             members.counters["welcome-unasked"] += 1
             return None, []
-        self._lists_read.spend(len(welcome.members), now)
+        self._list_length = max(self._list_length, len(welcome.members))
+        if asked.number <= self._first_number:
+            self._lists_read.spend(len(welcome.members), now)
         peer, elsewhere = members.peers.get(sender.node), asked.target != welcome.endpoint
         effects: list[Effect] = []
         if peer is None or peer.replica != sender or not elsewhere:

@@ -262,13 +262,15 @@ class Replica:
         return self._removal.forget(node, cause, self._clock.now)
 
     def link_up(self, endpoint: str, now: float) -> list[Effect]:
-        """Process a new connection to this endpoint. It may cause a `Probe`."""
+        """Process a new connection to this endpoint. It may cause a `Probe`, or a `Hello`."""
         self._witness(now)
-        return self._detector.link_up(endpoint, self._clock.now)
+        at = self._clock.now
+        return self._detector.link_up(endpoint, at) + self._handshake.link_up(endpoint, at)
 
     def link_down(self, endpoint: str, now: float) -> list[Effect]:
         """Process the end of the connection to this endpoint. It may cause a `Dial`."""
         self._witness(now)
+        self._handshake.link_down(endpoint)
         return self._detector.link_down(endpoint, self._clock.now)
 
     def dialled(self, endpoint: str, outcome: DialOutcome, now: float) -> list[Effect]:

@@ -81,15 +81,22 @@ class KeyRefusal(NamedTuple):
 def serve(socket: "zmq.Socket[bytes]", key: ClusterKey | None) -> None:
     """Let only agents with this key connect to what the socket binds from now on.
 
-    Wherever there is a ZAP domain, libzmq refuses ZMTP 1 and 2. It does not report the connection
-    on which their messages arrive, so a flood could not be ended. (A socket that connects must not
-    have a domain without a key: after short outages some of its connections would never end.)
+    Wherever there is a ZAP domain or a key, libzmq refuses ZMTP 1 and 2. It does not report the
+    connection on which their messages arrive, so a flood could not be ended. (A socket that
+    connects must not have a domain without a key: after short outages some of its connections would
+    never end.)
+
+    A PUB with a key needs no domain, because nothing reads the node key of a subscriber. That saves
+    two queues to the handler for each connection. A domain cannot be removed again, so an agent
+    that began without a key keeps them until its restart.
     """
-    socket.set(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
+    if key is None or socket.type != zmq.PUB:
+        socket.set(zmq.ZAP_DOMAIN, ZAP_DOMAIN)
     socket.set(zmq.CURVE_SERVER, int(key is not None))
     if key is not None:
         socket.set(zmq.CURVE_SECRETKEY, z85.encode(_server_secret(key)))
-        socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # else an agent without a handler admits every peer
+        # With a domain the handler must answer, and without one it is not asked.
+        socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)
 
 
 def dial(socket: "zmq.Socket[bytes]", key: ClusterKey | None, node: NodeKey) -> None:

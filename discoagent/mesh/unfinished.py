@@ -5,7 +5,8 @@ WAN (`inflow.py`), the kernel's count of a connection is compared with what the 
 real messages may wait here for a busy agent. So the difference is judged only when the socket has
 run empty, or has served the other connections in turn: then no complete message explains it.
 
-A large mesh has many connections, so the kernel is asked only after the agent's memory has grown.
+A large mesh has many connections, so the kernel is asked only after the agent's memory has grown:
+by 2 MiB, and by 16 KiB more for each connection, up to 32 MiB. A start grows all the time.
 
 The agent looks twice a second, and less often while it is overloaded. So it may also hold what the
 network delivers in between, about 60 MiB for each Gbit/s. Small parts take more memory than their
@@ -23,6 +24,7 @@ from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection
 
 SLACK_BYTES = 64 * 1024  # libzmq decodes 8 KiB at a time
 GROWTH_BYTES = 2 * 1024 * 1024  # of the agent's memory, from one count to the next
+GROWTH_BYTES_EACH, GROWTH_BYTES_MAX = 16 * 1024, 32 * 1024 * 1024  # for each connection; in all
 SHORT_FRAME_BYTES_MAX, SHORT_HEADER_BYTES = 255, 2
 BYTES_MAX = {
     "router": MESSAGE_BYTES_MAX + SLACK_BYTES,
@@ -76,6 +78,7 @@ class Unfinished:
         self._cases: dict[str, _Case] = {}  # by socket
         self._held: dict[Source, int] = {}  # within their own limit, since the last count
         self._memory = _memory() or 0  # the least since the last count
+        self._connections = 0  # at the last count
 
     def read(self, socket: str, descriptor: int, size: int) -> None:
         """Count a frame that the agent has read."""
@@ -100,12 +103,15 @@ class Unfinished:
         """Ask the kernel if the memory has grown; return the sockets that must be read now."""
         memory = _memory()
         if memory is not None:
-            if memory < self._memory + GROWTH_BYTES:
+            growth = min(GROWTH_BYTES + self._connections * GROWTH_BYTES_EACH, GROWTH_BYTES_MAX)
+            if memory < self._memory + growth:
                 self._memory = min(self._memory, memory)
                 return []
             self._memory = memory
         cases: dict[str, _Case] = {}
-        for source in self._sources():
+        sources = list(self._sources())
+        self._connections = len(sources)
+        for source in sources:
             case = cases.setdefault(source.socket, _Case())
             case.turns += 2
             account = self._account(source.connection.descriptor)

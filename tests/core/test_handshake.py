@@ -90,6 +90,7 @@ class TestSaying:
 
     def test_few_connections_wait_for_long(self, handshake: Handshake) -> None:
         """Hundreds of former peers may be gone for good."""
+        handshake.welcomed = True
         endpoints = [f"n{number}:1" for number in range(GREETINGS_IN_FLIGHT + 2)]
         handshake.greet(endpoints, 1.0)
         assert greeted_at(handshake.tick(1.0 + GREETING_TIMEOUT)) == endpoints[-2:]
@@ -160,6 +161,7 @@ class TestSaying:
 
     def test_paced(self, handshake: Handshake) -> None:
         """No more than so many wait for their answers; each answer lets the next one go."""
+        handshake.welcomed = True
         endpoints = [f"n{number}:1" for number in range(GREETINGS_IN_FLIGHT + 2)]
 
         assert greeted_at(handshake.greet(endpoints, 1.0)) == endpoints[:GREETINGS_IN_FLIGHT]

@@ -6,8 +6,9 @@ import os
 import socket
 
 import pytest
+import zmq
 
-from discoagent.mesh.curve import Keys, NodeKey
+from discoagent.mesh.curve import Keys, NodeKey, dial
 from discoagent.mesh.publisher import SUBSCRIBER_BYTES_MAX
 from discoagent.model.cluster_key import ClusterKey
 from tests.mesh.peers import (
@@ -83,6 +84,56 @@ async def test_subscribers_leave_no_descriptor(key):
 
         await until(lambda: descriptors() <= before)
         await until(lambda: a.transport._connections._quotas["pub"].taken == 0)
+
+
+OTHER = ClusterKey(b"o" * 32)
+OLD_GREETINGS = (b"\1\0", b"\xff" + bytes(8) + b"\x7f\1\2\0\0")  # ZMTP 1, and a SUB of ZMTP 2
+
+
+@pytest.mark.parametrize(
+    "before", [KEY, None, OTHER], ids=["always keyed", "began insecure", "a removed key"]
+)
+@run
+async def test_only_a_subscriber_with_the_key_gets_heartbeats(before):
+    node = NodeKey.new()
+    with (
+        peers(Peer("a", keys=Keys((before,), node))) as (a,),
+        zmq.Context() as context,
+        contextlib.ExitStack() as stack,
+    ):
+
+        def subscriber(key):
+            end = stack.enter_context(context.socket(zmq.SUB))
+            end.linger = 0
+            end.subscribe(b"")
+            dial(end, key, NodeKey.new())
+            end.connect(f"tcp://{a.transport.bound.host}:{a.transport.bound.port + 1}")
+            return end
+
+        def beat():
+            a.transport.broadcast(heartbeat(a, 1))
+
+        former = subscriber(before)
+        await until(lambda: beat() or former.poll(0))
+        a.transport.use_keys(Keys((KEY,), node))
+        a.counters.clear()
+        admitted, strangers = subscriber(KEY), [subscriber(OTHER), subscriber(None)]
+        await until(lambda: beat() or (admitted.poll(0) and a.counters["pub", "handshake"] >= 3))
+        while former.poll(0):
+            former.recv()
+        strangers += [former] * (before != KEY)
+        for _ in range(3):
+            await until(lambda: beat() or admitted.poll(0))
+            admitted.recv()
+        assert [it.poll(0) for it in strangers] == [0] * len(strangers)
+
+        for greeting in OLD_GREETINGS:
+            with connect(a) as end:
+                end.sendall(greeting)
+                await asyncio.to_thread(read_to_the_end, end)
+        assert a.transport._publisher._socket.zap_domain.rstrip(b"\0") == (
+            b"discoagent" if before is None else b""
+        )
 
 
 @pytest.mark.usefixtures("impatient")

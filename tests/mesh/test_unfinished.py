@@ -5,6 +5,7 @@ import contextlib
 import socket
 import time
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -202,3 +203,18 @@ async def test_the_kernel_is_not_asked_while_the_memory_stays(monkeypatch):
         guard.look()
 
     assert asked == [102, 52]
+
+
+@pytest.mark.parametrize(("connections", "expected"), [(512, [2, 12, 22, 32]), (9_000, [2, 34])])
+def test_a_large_mesh_is_counted_less_often_but_within_a_bound(monkeypatch, connections, expected):
+    asked, memory = [], [0]
+    idle = unfinished.Source("sub", "sub", SimpleNamespace(descriptor=-1, bytes_taken=lambda: 0))
+    monkeypatch.setattr(unfinished, "_memory", lambda: memory[0])
+    guard = unfinished.Unfinished(
+        lambda: asked.append(memory[0] // MIB) or [idle] * connections, print
+    )
+    for mebibytes in range(40):
+        memory[0] = mebibytes * MIB
+        guard.look()
+
+    assert asked == expected

@@ -1,0 +1,75 @@
+"""A start among many former peers reads few lists of all members, and dead peers delay nothing."""
+
+import pytest
+
+from discoagent.core.effects import Connect, Send
+from discoagent.core.entry import ReplicaId
+from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
+from discoagent.core.messages import MemberReport, Standing, Welcome
+from discoagent.core.timing import TICK
+from tests.core.vocabulary import greeted_at
+
+FORMER = [f"n{number}:1" for number in range(300)]
+LIST = tuple(MemberReport(ReplicaId(it[:-2], 1), it, 1, Standing.ALIVE, 100, 1) for it in FORMER)
+
+
+@pytest.fixture
+def handshake(members):
+    return Handshake(members)
+
+
+def test_it_connects_to_many_and_asks_few(handshake):
+    effects = handshake.greet(FORMER, 0.0)
+
+    assert greeted_at(effects) == FORMER[:3]
+    assert [it.endpoint for it in effects if isinstance(it, Connect)] == FORMER[:50]
+
+
+def test_a_small_cluster_is_asked_at_once(handshake):
+    assert greeted_at(handshake.greet(FORMER[:50], 0.0)) == FORMER[:50]
+
+
+def test_those_that_accept_a_connection_are_asked_at_once_but_only_three(handshake):
+    handshake.greet(FORMER, 0.0)
+    effects = [it for endpoint in FORMER[40:50] for it in handshake.link_up(endpoint, 0.01)]
+    assert greeted_at(effects) == FORMER[40:43]
+
+    handshake.link_down(FORMER[40])
+    assert greeted_at(handshake.tick(0.25)) == [FORMER[43]]
+
+
+@pytest.mark.parametrize(("connected", "asked"), [(0, 24), (3, 3)])
+def test_more_are_asked_unless_an_answer_is_near(handshake, connected, asked):
+    effects = handshake.greet(FORMER, 0.0)
+    for endpoint in FORMER[:connected]:
+        effects += handshake.link_up(endpoint, 0.01)
+    for tick in range(1, 8):
+        effects += handshake.tick(tick * TICK)
+
+    assert greeted_at(effects) == FORMER[:asked]
+
+
+def test_peers_that_accept_and_never_answer_do_not_hold_up_the_rest(handshake):
+    effects = handshake.greet(FORMER, 0.0)
+    for endpoint in FORMER[:3]:
+        handshake.link_up(endpoint, 0.01)
+    for tick in range(1, 100):
+        effects += handshake.tick(tick * TICK)
+
+    assert greeted_at(effects) == FORMER
+
+
+def test_a_restart_reads_few_lists(handshake):
+    """Each Hello is answered 10 ms after the one before."""
+    pending, lists, now = handshake.greet(FORMER, 0.0), 0, 0.0
+    while pending:
+        if isinstance(effect := pending.pop(0), Send):
+            (endpoint,), hello, now = effect.endpoints, effect.message, now + 0.01
+            members = () if NO_MEMBERS in hello.features else LIST
+            lists += bool(members)
+            welcome = Welcome(hello.number, "home", endpoint, WIRE, (), 0, members)
+            asked = handshake.answered(hello.number)
+            pending += handshake.welcome(welcome, ReplicaId(endpoint[:-2], 1), asked, now)[1]
+
+    assert now == pytest.approx(3.0)
+    assert 3 < lists < 20
