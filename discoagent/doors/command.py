@@ -1,4 +1,12 @@
-"""The command line and the configuration of the doors. It imports no asyncio: see `main`."""
+"""The command line and the configuration of the doors. It imports no asyncio: see `main`.
+
+Only the programs may import it, because that hides modules from the whole process.
+"""
+
+# ruff: noqa: E402
+from discoagent.doors.lean import hide, leave_out_libraries
+
+leave_out_libraries()  # before the imports below load them
 
 import os
 import sys
@@ -49,8 +57,7 @@ def command(
             _end(name, error.problems)
         logs.set_up(loaded.log_level, loaded.log_format)
         if not (isinstance(loaded.door, HttpSettings) and loaded.door.tls_listen):
-            # asyncio and aiohttp work without `ssl`, and take megabytes less.
-            sys.modules.setdefault("ssl", None)  # type: ignore[arg-type]
+            hide("ssl")  # asyncio and aiohttp work without it, and take megabytes less
         sys.exit(run(loaded) if run else _run(table, loaded))
 
     main.__doc__ = text

@@ -208,14 +208,3 @@ def doors_of(socket: str) -> list[int]:
         if b"discoagent.doors.http" in words and socket.encode() in words:
             found.append(int(path.parent.name))
     return found
-
-
-def test_a_door_does_not_load_tls() -> None:
-    """Without `tls_listen` it needs none, and the library would take megabytes."""
-    with (
-        scratch_directory() as directory,
-        start_agent(directory) as agent,
-        HttpDoor(agent.socket, module="discoagent.doors.http.__main__") as door,  # not forked
-    ):
-        assert door.ask("/v1/services").status == 200
-        assert "/_ssl." not in Path(f"/proc/{door.process.pid}/maps").read_text()

@@ -4,8 +4,7 @@ import struct
 from functools import lru_cache
 from typing import NamedTuple
 
-import dns.exception
-import dns.message
+from dns.exception import DNSException
 from dns.opcode import Opcode
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
@@ -96,9 +95,11 @@ def _usual(query: bytes, more: int) -> _Parts | None:
 
 def _any(query: bytes) -> _Parts | None:
     """Read any query; None if it is malformed."""
+    from dns.message import from_wire  # here, because it takes megabytes and is rarely needed
+
     try:
-        message = dns.message.from_wire(b"\0\0" + query)
-    except dns.exception.DNSException:
+        message = from_wire(b"\0\0" + query)
+    except DNSException:
         return None
     asked = message.question[0]
     wire = (asked.name.to_wire() or b"") + _KIND.pack(asked.rdtype, asked.rdclass)
