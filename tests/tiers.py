@@ -138,6 +138,7 @@ DEAR = {
     "doors/test_dns_answers.py": (),
     "doors/test_dns_reports.py": (),
     "doors/test_dns_work.py": (),
+    "doors/test_lean.py": ("test_the_dns_door_loads_the_whole_parser_for_an_unusual_query",),
     "doors/test_load.py": (),
     "doors/test_presence.py": ("test_queries", "test_a_server_tracks_replaces_and_untracks_by_id"),
     "doors/test_program.py": (),
@@ -149,6 +150,7 @@ DEAR = {
         "test_changes_and_the_presence_socket",
     ),
     "doors/test_unread_streams.py": ("test_a_blocking_listener",),
+    "doors/test_whole_lists.py": ("test_only_what_has_changed_is_encoded_and_only_once",),
     "examples/test_examples.py": (
         "test_a_shell_service_is_listed_as_long_as_it_runs",
         "test_an_application_registers_and_follows",

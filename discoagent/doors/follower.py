@@ -137,6 +137,10 @@ class Follower:
         """Return the packed instances of the services that have this name in any case."""
         return self._held.packed(name)
 
+    def shown_rows(self) -> dict[str, list[Row]]:
+        """Return all packed instances, with the states of their nodes, by sorted service."""
+        return {name: self._held.shown_rows(name) for name in self.names()}
+
     def of_node(self, node: str) -> list[Instance]:
         """Return the instances of a node, usable or not; by service and id."""
         return self._held.of_node(node)

@@ -71,6 +71,11 @@ class Instances:
         services = self.rows.services
         return [row for it in self.spellings(name) for row in services.get(it, {}).values()]
 
+    def shown_rows(self, service: str) -> list[Row]:
+        """Return the rows of a service with the states of their nodes, unsorted."""
+        rows = self.rows.services[service].values()
+        return list(map(self._shown, rows) if self._overlays else rows)
+
     def of_node(self, node: str) -> list[Instance]:
         """Return the instances of a node by service and id."""
         return [self._one(key, row) for key, row in sorted(self.rows.of_node(node).items())]
@@ -154,10 +159,11 @@ class Instances:
                 del self._unpacked[key[NAME]]
 
     def _instance(self, row: Row) -> Instance:
+        return Instance.from_row(self._shown(row))
+
+    def _shown(self, row: Row) -> Row:
         overlay = self._overlays.get(row[NODE])
-        if overlay is not None:
-            row = with_overlay(row, overlay, None)
-        return Instance.from_row(row)
+        return row if overlay is None else with_overlay(row, overlay, None)
 
     def _state(self, row: Row) -> InstanceState:
         state = packed_state(row[BODY])

@@ -152,6 +152,8 @@ LIMITS = {
     "HTTP: time for a TLS handshake": "TLS_HANDSHAKE_SECONDS",
     "HTTP: established TLS connections": "TLS_CONNECTIONS_MAX",
     "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
+    "HTTP: kept JSON of the lists of all instances": "LISTS_BYTES_MAX",
+    "HTTP: time for which that JSON is kept after the last request for its list": "LISTS_SECONDS",
     "HTTP: time for a client to read 64 KiB, while the door is short of memory for answers": (
         "doors/http/READ_SECONDS"
     ),

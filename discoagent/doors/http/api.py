@@ -23,11 +23,13 @@ from discoagent.doors.http.answers import (
     Query,
     answer,
     array,
+    dump,
     raw_answer,
 )
 from discoagent.doors.http.body import body_of
 from discoagent.doors.http.datacenters import marked, other_datacenter, refuse_together
 from discoagent.doors.http.registrations import Registrar, refuse_commands, sees_output
+from discoagent.doors.http.whole_lists import WholeList, WholeLists
 from discoagent.doors.remote import Remotes
 from discoagent.errors import (
     DiscoError,
@@ -51,11 +53,15 @@ _LOST_PLUS = re.compile(r"(:[0-9.]{2,12}) (?=[0-9]{2}:[0-9]{2}$)")
 class Api:
     """The routes."""
 
-    def __init__(self, follower: Follower, registrar: Registrar, remotes: Remotes) -> None:
+    def __init__(
+        self, follower: Follower, registrar: Registrar, remotes: Remotes, lists: WholeLists
+    ) -> None:
         self._remotes, self._remote = remotes, remotes.disco
         self._follower = follower
         self._registrar = registrar
         self._texts = InstanceTexts(Instance.to_json)
+        self._all = WholeList(lists, lambda it: dump(it.to_json()))
+        self._usable = WholeList(lists, lambda it: dump(it.to_json()) if it.usable else b"")
 
     def routes(self) -> Iterator[web.RouteDef]:
         """Yield the routes."""
@@ -95,6 +101,8 @@ class Api:
             found = await self._follower.disco.at(_LOST_PLUS.sub(r"\1+", moment), *names, **wanted)
             return answer([it.to_json() for it in found])
         if dc is None:
+            if not names and not tags and node is None and expression is None:
+                return raw_answer(await (self._all if every else self._usable).array())
             fits = None if expression is None else filters.parse(expression).fits
             local = await self._texts.array(
                 it

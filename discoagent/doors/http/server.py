@@ -33,6 +33,7 @@ from discoagent.doors.http.registrations import Registrar
 from discoagent.doors.http.secret_files import Tokens, exposed, load_tokens
 from discoagent.doors.http.streams import WATCH, EventStreams, is_event_source, reconnect_later
 from discoagent.doors.http.targets import TargetDiscovery
+from discoagent.doors.http.whole_lists import WholeLists
 from discoagent.doors.program import ListenError, connections_max
 from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
@@ -94,12 +95,12 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     connections = Connections(connections_max())
     rules = _Rules(follower, access, metrics, connections, refusals)
     app = web.Application(middlewares=[rules.apply], client_max_size=BODY_BYTES_MAX)
-    registrar = Registrar(follower, write=settings.write)
-    consul = Consul(follower, registrar, remotes, refusals)
+    registrar, lists = Registrar(follower, write=settings.write), WholeLists(follower)
+    consul = Consul(follower, registrar, remotes, refusals, lists)
     presence = PresenceRoutes(follower, registrar, remotes.disco)
     broadcasts = BroadcastRoutes(follower, registrar, streams)
     for part in (
-        Api(follower, registrar, remotes),
+        Api(follower, registrar, remotes, lists),
         streams,
         broadcasts,
         presence,

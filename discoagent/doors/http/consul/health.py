@@ -8,9 +8,17 @@ from aiohttp import web
 from discoagent.doors.http.answers import Query, array
 from discoagent.doors.http.consul import blocking, checks, shapes
 from discoagent.doors.http.consul.blocking import Answer, Read
-from discoagent.doors.http.consul.lists import Listing, everything, labels_filter, named, service_of
+from discoagent.doors.http.consul.lists import (
+    Listing,
+    encoded,
+    everything,
+    labels_filter,
+    named,
+    service_of,
+)
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.source import Source
+from discoagent.doors.http.whole_lists import WholeList, WholeLists
 from discoagent.errors import InvalidRequest
 from discoagent.model.instance import Instance, Json
 
@@ -21,13 +29,19 @@ STATES = (ANY, shapes.PASSING, shapes.WARNING, shapes.CRITICAL)
 class Health:
     """Instances and nodes with their checks."""
 
-    def __init__(self, source: Source, nodes: Nodes) -> None:
+    def __init__(self, source: Source, nodes: Nodes, lists: WholeLists | None = None) -> None:
+        """`lists` is for the own datacenter."""
         self._source = source
         self._nodes = nodes
         self._entries = Listing(source, nodes, lambda it: [self._entry(it)], shapes.ENTRY)
         self._checks = {
             state: Listing(source, nodes, partial(_checks_in, state), shapes.CHECK)
             for state in STATES
+        }
+        self._whole = {
+            state: WholeList(lists, listing.encode)
+            for state, listing in self._checks.items()
+            if lists is not None
         }
 
     def routes(self) -> dict[str, Read]:
@@ -49,6 +63,8 @@ class Health:
         self._nodes.look()
         names = [name for name, it in self._nodes.by_name.items() if not labelled or labelled(it)]
         of_nodes = _in(state, (it for name in names for it in self._nodes.checks(name)))
+        if state in self._whole and not (fits or labelled or query.one("near")):
+            return Answer(index, await self._whole[state].array(await encoded(of_nodes, None)))
         found: Iterable[Instance] = everything(self._source)
         if labelled is not None:
             found = (it for name in names for it in self._source.of_node(name))

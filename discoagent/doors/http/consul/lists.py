@@ -64,6 +64,10 @@ async def by_key(key: str, rows: Iterable[Json], fits: filters.Test | None) -> b
     return b"{%b}" % b",".join(pairs)
 
 
+def _lines(rows: Iterable[Json]) -> bytes:
+    return b",\n".join(map(dump, rows))
+
+
 class Listing:
     """One kind of list, in which each instance has any number of rows."""
 
@@ -75,7 +79,7 @@ class Listing:
         shape: filters.Shape,
     ) -> None:
         self._source, self._nodes, self._rows, self._shape = source, nodes, rows, shape
-        self._texts = InstanceTexts(rows, lambda found: b",\n".join(map(dump, found)))
+        self._texts = InstanceTexts(rows, _lines)
         self._kept: OrderedDict[str, Answer] = OrderedDict()  # by request, the oldest first
         self._kept_bytes = 0
         nodes.on_change.append(self._clear)
@@ -100,6 +104,10 @@ class Listing:
     def filter(self, query: Query) -> filters.Test | None:
         """Return the test of a query's `filter` for these rows."""
         return row_filter(query, self._shape)
+
+    def encode(self, instance: Instance) -> bytes:
+        """Return the JSON of the rows of an instance, as a part of an array."""
+        return _lines(self._rows(instance))
 
     async def array(
         self,

@@ -18,6 +18,7 @@ from discoagent.doors.http.consul.remote import RemoteReads
 from discoagent.doors.http.consul.writes import Write, Writes
 from discoagent.doors.http.refusals import Refusals
 from discoagent.doors.http.registrations import Registrar
+from discoagent.doors.http.whole_lists import WholeLists
 from discoagent.doors.remote import Remotes, is_unknown
 from discoagent.errors import DatacenterUnreachable, DiscoError, InvalidRequest
 
@@ -34,12 +35,17 @@ class Consul:
     """The routes."""
 
     def __init__(
-        self, follower: Follower, registrar: Registrar, remotes: Remotes, refusals: Refusals
+        self,
+        follower: Follower,
+        registrar: Registrar,
+        remotes: Remotes,
+        refusals: Refusals,
+        lists: WholeLists,
     ) -> None:
         self._refusals = refusals
         self._follower, self._registrar, self._remotes = follower, registrar, remotes
         nodes, index = Nodes(follower), OwnIndex(follower)
-        self._with_dc = Catalog(follower, nodes).routes() | Health(follower, nodes).routes()
+        self._with_dc = Catalog(follower, nodes).routes() | Health(follower, nodes, lists).routes()
         self._reads = self._with_dc | Agent(follower, nodes, index).routes()
         self._reads |= {**Keys(follower).routes(), DATACENTERS: self._datacenters}
         self.remote = RemoteReads(remotes)
