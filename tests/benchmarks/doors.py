@@ -62,10 +62,6 @@ def main(
             load.done(answer)
         title(f"doors: {entries:,} instances, {rate:,} questions a second for one service")
         with HttpDoor(cluster["a"].socket) as http:
-            whole = [_timed(http, "/v1/instances", entries) for _ in range(2)]
-            row("HTTP: all instances, first and again", f"{whole[0]:.0f} ms, {whole[1]:.0f} ms")
-            checks = [_timed(http, "/v1/health/state/any", entries + 1) for _ in range(2)]
-            row("HTTP: all checks, first and again", f"{checks[0]:.0f} ms, {checks[1]:.0f} ms")
             asking = ["questions.py", str(http.port), "/v1/instances?service=s7"]
             _measure(Door("HTTP", http.process.pid, asking, 300), cluster, asker, much)
         with DnsDoor(cluster["a"].socket) as dns:
@@ -127,15 +123,6 @@ def _counted(pids: Sequence[int], spent: list[float]) -> Iterator[None]:
     yield
     for place, (pid, was) in enumerate(zip(pids, before, strict=True)):
         spent[place] += ran(pid) - was
-
-
-def _timed(door: HttpDoor, path: str, count: int) -> float:
-    """Return the milliseconds until a whole answer, with so many instances."""
-    began = time.perf_counter()
-    answer = door.ask(path)
-    took = (time.perf_counter() - began) * 1000
-    assert len(answer.json) == count
-    return took
 
 
 def _register(asker: load.Bare, watcher: load.Watcher, taken: Rounds, samples: int) -> None:

@@ -1,0 +1,134 @@
+"""The memory of a host with HTTP and DNS, and the time of repeated lists, beside 0.5.0.
+
+The host is one of five agents with a key, and has answered for 20 instances by both doors. The
+lists have 10,000 instances in services of 20. Each round starts a new door for each route, takes
+its first list, and then further ones, each after a change in one service.
+"""
+
+import statistics
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from itertools import count
+
+import dns.message
+import dns.query
+
+from tests.agent.harness import Raw, wait_until
+from tests.benchmarks.kit import load
+from tests.benchmarks.kit.hosts import AGENTS, Client
+from tests.benchmarks.kit.processes import alone, resident
+from tests.benchmarks.kit.release import baseline
+from tests.benchmarks.kit.report import Goal, at_most, row, title
+from tests.processes import DEADLINE, Running
+from tests.releases.running import TODAY, Code, Host, Site
+
+EACH = 20  # instances of a service
+QUESTIONS = 500  # to each door, before its memory is read
+HOST_MIB = 80
+ROUTES = ("instances", "health/state/any")
+CHANGES = count()
+
+
+def main(*, agents: int = AGENTS, entries: int = 10_000, rounds: int = 3, repeats: int = 5) -> None:
+    """Measure today's code and that of 0.5.0 by turns, and print each figure."""
+    with baseline() as former:
+        title(f"door_weight: the floor is {former.version}")
+        ours, theirs = (_memory(code, agents) for code in (TODAY, former))
+        for figure, used in ours.items():
+            goals = [at_most("memory", used, HOST_MIB, " MiB")] if "alone" in figure else []
+            _row(figure, used, theirs[figure], "MiB", *goals)
+        _lists((TODAY, former), entries, rounds, repeats)
+
+
+def _row(figure: str, ours: float, theirs: float, unit: str, *goals: Goal) -> None:
+    ratio = ours / theirs if theirs else None
+    row(figure, f"{ours:.1f} {unit}", f"{theirs:.1f} {unit}", *goals, ratio=ratio)
+
+
+@contextmanager
+def _door(host: Host, code: Code, name: str) -> Iterator[tuple[int, int]]:
+    """Run a door; the value is its pid and its port."""
+    argv = [*code.command(f"discoagent-{name}"), "--socket", host.socket, "--listen", "127.0.0.1:0"]
+    with Running(argv, code.environment) as door:
+        yield door.process.pid, int(door.line(r"^ready listen=\S+:(\d+)$")[1])
+
+
+def _fill(host: Host, entries: int) -> None:
+    frames = [
+        load.request(1, "register", **load.record(number, f"s{number // EACH}"))
+        for number in range(entries)
+    ]
+    with load.Bare(host.socket) as asker:
+        for answer in asker.pipeline(frames):
+            load.done(answer)
+
+
+def _memory(code: Code, agents: int) -> dict[str, float]:
+    """Return the figures of a host, in MiB."""
+    with Site(keyed=True) as site:
+        hosts = site.cluster(*[code] * agents)
+        reader = hosts[-1]
+        _fill(hosts[0], EACH)
+        wait_until(lambda: len(reader.names()) == EACH)
+        http, http_port = site.enter_context(_door(reader, code, "http"))
+        names, dns_port = site.enter_context(_door(reader, code, "dns"))
+        query = dns.message.make_query("s0.service.consul", "A")
+        with closing(Client(("127.0.0.1", http_port))) as client:
+            for _ in range(QUESTIONS):
+                client.get("health/service/s0")
+                assert dns.query.udp(query, "127.0.0.1", DEADLINE, dns_port).answer
+        pids = reader.agent.process.pid, http, names
+        figures = {
+            "the HTTP door, RSS": resident(http),
+            "the DNS door, RSS": resident(names),
+            "the host, RSS": sum(map(resident, pids)),
+            "the host, PSS if alone": alone(pids),
+        }
+    return {figure: it / 2**20 for figure, it in figures.items()}
+
+
+def _lists(codes: Sequence[Code], entries: int, rounds: int, repeats: int) -> None:
+    with ExitStack() as stack:
+        hosts = [stack.enter_context(Site()).host("a").start(code) for code in codes]
+        for host in hosts:
+            _fill(host, entries)
+        for route in ROUTES:
+            taken = [
+                [_round(*it, route, repeats) for it in zip(hosts, codes, strict=True)]
+                for _ in range(rounds)
+            ]
+            ours, theirs = (
+                [statistics.median(values) for values in zip(*of_code, strict=True)]
+                for of_code in zip(*taken, strict=True)
+            )
+            first, again, growth = zip(ours, theirs, strict=True)
+            goal = at_most("share of the first", again[0] / first[0], 0.1)
+            _row(f"{route}, the first", *first, "ms")
+            _row(f"{route}, after a change", *again, "ms", goal)
+            _row(f"{route}, the door's growth", *growth, "MiB")
+
+
+def _round(host: Host, code: Code, route: str, repeats: int) -> tuple[float, float, float]:
+    """Return the milliseconds of a first list and of a repeated one, and the door's growth."""
+    with (
+        _door(host, code, "http") as (pid, port),
+        closing(Client(("127.0.0.1", port))) as client,
+        Raw(host.socket) as raw,
+    ):
+        before, times = resident(pid), []
+        for _ in range(1 + repeats):
+            name = _change(raw, client)
+            began = time.perf_counter()
+            body = client.get(route)
+            times.append((time.perf_counter() - began) * 1000)
+            assert name in body
+        return times[0], statistics.median(times[1:]), (resident(pid) - before) / 2**20
+
+
+def _change(raw: Raw, client: Client) -> bytes:
+    """Give an instance a new tag, which both lists show; return it when the door has it."""
+    tag = f"change-{next(CHANGES)}"
+    raw.register("s0", id="changing", tags=[tag], lifetime=["static"])
+    wait_until(lambda: f'"{tag}"'.encode() in client.get("instances?service=s0"))
+    return f'"{tag}"'.encode()
