@@ -5,6 +5,7 @@ before them, and `main:1` after them.
 """
 
 import multiprocessing
+import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -21,11 +22,16 @@ def count_up(group: str, name: str, count: int) -> None:
         say(group, f"{name}:{number}")
 
 
+def in_child(group: str, name: str, count: int) -> None:
+    signal.alarm(20)  # a child that hangs would outlive the test, and keep its pipe open
+    count_up(group, name, count)
+
+
 def main(group: str, count: int, names: list[str]) -> None:
     say(group, "main:0")  # so that the children inherit a layer that is in use
     fork = multiprocessing.get_context("fork").Process
     forked = [it for it in names if it.startswith("fork")]
-    children = [fork(target=count_up, args=(group, it, count)) for it in forked]
+    children = [fork(target=in_child, args=(group, it, count)) for it in forked]
     for child in children:
         child.start()
     with ThreadPoolExecutor(len(names) + 1) as threads:
