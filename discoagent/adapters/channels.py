@@ -57,7 +57,11 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         capacity: int = 10_000,
         channel_capacity: Mapping[str | re.Pattern[str], int] | None = None,
         socket: str | None = None,
+        **unknown: object,
     ) -> None:
+        if unknown:
+            names = ", ".join(f"`{it}`" for it in unknown)
+            raise TypeError(f"remove {names} from CONFIG: this layer has no such setting")
         if (problem := missing("channels")) is not None:
             raise ImportError(problem)
         super().__init__(expiry=expiry, capacity=capacity)

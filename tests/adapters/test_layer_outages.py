@@ -7,7 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from discoagent import AgentUnavailable, Refused
+from discoagent.adapters.layer import jobs
 from discoagent.adapters.transport import sending
+from discoagent.core.timing import Timing
 from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
 from tests.agent.harness import Cluster
 from tests.channels.sockets import in_loop, until
@@ -41,6 +43,24 @@ async def test_a_clean_restart_loses_and_repeats_nothing(cluster, layer_at, node
 
     assert [it["n"] for it in await rest(b, channel, a)] == list(range(count))
     assert caplog.text == ""
+
+
+@in_loop
+async def test_a_new_sender_waits_for_a_reader_whose_agent_restarts(cluster, layer_at):
+    a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
+    receiving = asyncio.create_task(b.receive("jobs"))
+    disco = a._stations.get()._sender.disco
+    await until(lambda: disco.tracked(f"channels:{a.prefix}:readers"))
+    await asyncio.to_thread(cluster["b"].stop)
+
+    job = asyncio.create_task(a.send("jobs", numbered(1)))
+    await until(lambda: a._stations.get()._jobs._asked)
+    assert not job.done()
+    await asyncio.to_thread(cluster.start, "b")
+    await job
+    await a.close()
+    assert await receiving == numbered(1)
+    assert jobs.PROOF_SECONDS > Timing().restart_grace
 
 
 @in_loop

@@ -23,7 +23,7 @@ from discoagent.errors import DiscoError
 
 LOOK_SECONDS = 0.25  # between two looks for a reader, while jobs wait
 ASK_SECONDS = 2.0  # between two questions, while a reader has not answered
-PROOF_SECONDS = 5.0  # for which a sender waits for a reader's first answer
+PROOF_SECONDS = 20.0  # for a reader's first answer; its agent may be restarting for 15 s
 
 
 class Reader(NamedTuple):
@@ -163,7 +163,10 @@ class Jobs:
 
     def _store(self, job: _Job, now: float) -> bool:
         expiry = self._limits.expiry
-        text = f"channel {job.channel} has no reader: its messages wait here for {expiry:g} s"
+        text = (
+            f"channel {job.channel} has no reader that answers: its messages wait in this process "
+            f"for {expiry:g} s, and are lost if it ends"
+        )
         self._troubles.report(job.channel, text, "start a worker for it")
         if (letters := self._stored.get(job.channel)) is None:
             letters = self._stored[job.channel] = Letters(self._limits.capacity(job.channel))
