@@ -264,6 +264,12 @@ class Handshake:
             self._lists_read.spend(max(self._list_length, len(self._members.peers)), now)
         return allowed
 
+    def _count_list(self, length: int, asked: PendingQuestion, now: float) -> None:
+        """Count a list that has arrived, if its length was unknown when it was asked for."""
+        self._list_length = max(self._list_length, length)
+        if asked.number <= self._first_number:
+            self._lists_read.spend(length, now)
+
     def _say(self, endpoint: str, now: float) -> list[Effect]:
         self._number += 1
         members = self._members
@@ -409,9 +415,7 @@ class Handshake:
         if welcome.cluster != members.cluster or sender.node == members.id.node:
             members.counters["welcome-unasked"] += 1
             return None, []
-        self._list_length = max(self._list_length, len(welcome.members))
-        if asked.number <= self._first_number:
-            self._lists_read.spend(len(welcome.members), now)
+        self._count_list(len(welcome.members), asked, now)
         peer, elsewhere = members.peers.get(sender.node), asked.target != welcome.endpoint
         effects: list[Effect] = []
         if peer is None or peer.replica != sender or not elsewhere:

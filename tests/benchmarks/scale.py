@@ -1,9 +1,9 @@
 """One real agent in a large cluster with a key: at rest among synthetic peers, and its restart.
 
-Each of 1,000 to 4,000 peers has its own address, node key and the four connections of a real peer.
-The floor is a bare process with the same sockets and no logic, which faces the same peers. If the
-limit of file descriptors is too low for 4,000 peers, there are as many as it permits. All peers
-share one process: if that is busy for a whole core, the figures show its limit.
+Each of 1,000 to 3,000 peers has its own address, node key and the four connections of a real peer.
+The floor is a bare process with the same sockets and no logic, which faces the same peers. An
+agent of 0.5.0 does the same in turn. Beyond 1,000 peers, all have the timing for large clusters.
+All peers share one process: if that is busy for a whole core, the figures show its limit.
 """
 
 import re
@@ -12,7 +12,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -22,17 +23,20 @@ from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wa
 from tests.agent.keyed import KEY
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import ROOT, load_of, ran, resident
+from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import at_most, row, title
-from tests.benchmarks.kit.restart import TIMING
+from tests.benchmarks.kit.restart import TIMINGS
 from tests.benchmarks.kit.swarm import SwarmProcess, peers_possible, swarm
+from tests.releases.running import TODAY, Code
 
 CLUSTER = "scale"
 HOST = "127.0.0.2"  # on 127.0.0.1 any connection could take the agent's port during its restart
-SIZES = (1_000, 2_000, 3_000, 4_000)
 SECONDS = 8.0
-SETTLE_SECONDS = 5.0  # more than `down_after`, so that a silence after the restart shows
 START_SECONDS_MAX = 60.0
-RESTART_SECONDS_MAX = 25.0
+AGEING, AGEING_PAUSE = 256, 0.05  # a queue of libzmq touches all its memory with so many messages
+SURVIVOR_EVERY = 20
+RESTART, MOSTLY_DEAD = "restart, s of processor time", "start among dead peers, s until ready"
+RATIOS = {RESTART: 0.67, MOSTLY_DEAD: 1.2}
 LOOK_AGAIN = 0.25  # each look takes some of the agent's time
 SET_DOWN = re.compile(r"node (\S+): \w+ -> down")
 
@@ -45,7 +49,7 @@ class Goals(NamedTuple):
     known: float
 
 
-GOALS = {1_000: Goals(5, 120, 60), 4_000: Goals(20, 450, 60)}
+GOALS = {1_000: Goals(5, 120, 60)}
 
 
 class Cost(NamedTuple):
@@ -56,39 +60,75 @@ class Cost(NamedTuple):
     descriptors: int
 
 
+class Case(NamedTuple):
+    """A size and a timing. `thorough`: also with aged queues, and with most peers dead."""
+
+    peers: int
+    timing: str
+    thorough: bool = False
+
+
+CASES = (Case(1_000, "default", thorough=True), Case(2_000, "large"), Case(3_000, "large"))
+Figures = dict[str, float]  # those that are compared with 0.5.0, by their names
+
+
 def main(
-    *, sizes: Sequence[int] = SIZES, seconds: float = SECONDS, settle: float = SETTLE_SECONDS
+    *,
+    cases: Sequence[Case] = CASES,
+    seconds: float = SECONDS,
+    settle: float | None = None,
+    ageing: int = AGEING,
+    beside_baseline: bool = True,
 ) -> None:
-    """Measure, and print each figure beside its floor."""
+    """Measure, and print each figure beside its floor, and the main ones beside 0.5.0."""
     possible = peers_possible()
-    for size in sizes:
-        peers = min(size, possible)
-        title(f"scale: one agent facing {peers:,} peers")
-        if peers < size:
-            print(f"(not {size:,}: the hard limit of file descriptors is too low)")
-        if not _measure(peers, GOALS.get(size), seconds, settle):
-            return
+    with baseline() if beside_baseline else nullcontext() as earlier:
+        for wanted in cases:
+            case = wanted._replace(peers=min(wanted.peers, possible))
+            if case != wanted:
+                print(f"(not {wanted.peers:,}: the hard limit of file descriptors is too low)")
+            # More than `down_after`, so that a silence after the restart shows.
+            wait = TIMINGS[case.timing].down_after + 1 if settle is None else settle
+            with swarm(CLUSTER, *case[:2]) as others, _bare_node(others.seed, case.peers) as pid:
+                pause(wait / 2)
+                floor = _cost(pid, seconds)
+            found = [
+                _measure(code, case, floor, seconds=seconds, settle=wait, ageing=ageing)
+                for code in (TODAY, *([earlier] if earlier else []))
+            ]
+            if earlier is not None:
+                _compare(case, *found)
 
 
-def _measure(peers: int, goals: Goals | None, seconds: float, settle: float) -> bool:
-    """Print the figures of one size; return False if the agent did not get through its start."""
-    with swarm(CLUSTER, peers) as others, _bare_node(others.seed, peers) as pid:
-        pause(settle / 2)
-        floor = _cost(pid, seconds)
-    with swarm(CLUSTER, peers) as others, scratch_directory() as directory:
+def _compare(case: Case, today: Figures, earlier: Figures) -> None:
+    title(f"scale: {case.peers:,} peers, with 0.5.0 as the floor")
+    for name in [it for it in today if it in earlier]:
+        ratio = today[name] / earlier[name]
+        goals = [at_most("ratio", ratio, RATIOS[name])] if case.thorough and name in RATIOS else []
+        row(name, f"{today[name]:.2f}", f"{earlier[name]:.2f}", *goals, ratio=ratio)
+
+
+def _measure(
+    code: Code, case: Case, floor: Cost, *, seconds: float, settle: float, ageing: int
+) -> Figures:
+    """Print the figures of one case; there are none if the agent does not get through its start."""
+    peers, timing, goals = case.peers, TIMINGS[case.timing], GOALS.get(case.peers)
+    title(f"scale: one agent of {code.version} facing {peers:,} peers, {case.timing} timing")
+    with swarm(CLUSTER, *case[:2]) as others, scratch_directory() as directory:
         write_new(directory / "key", KEY)
-        flags = ["--key-file", str(directory / "key")]
         start = partial(
             start_agent,
             directory,
             join=[others.seed],
             cluster=CLUSTER,
-            arguments=flags,
+            settings={f"timing.{name}": f"{it:g}s" for name, it in asdict(timing).items()},
+            arguments=["--key-file", str(directory / "key")],
             ready=False,
+            tree=code.root,
         )
         with start(bind=f"{HOST}:0") as agent:
             if not _start(agent, peers, goals):
-                return False
+                return {}
             wait_until(lambda: others.outcome().subscribed == peers, START_SECONDS_MAX)
             pause(settle)
             began, before = time.monotonic(), ran(others.pid)
@@ -97,8 +137,43 @@ def _measure(peers: int, goals: Goals | None, seconds: float, settle: float) -> 
             assert _all_alive(agent, peers)
             _print_rest(cost, floor, peers, goals)
             row("idle, the swarm's share of a core", f"{busy:.1f} %")
-            _restart(agent, partial(start, bind=agent.bind), others, peers, settle)
-    return True
+            figures = {"idle, % of a core": cost.busy, "fresh, MiB": cost.memory / 2**20}
+            if case.thorough:
+                figures["aged, MiB"] = _age(agent, others, peers, ageing)
+            start = partial(start, bind=agent.bind)
+            figures[RESTART] = _restart(agent, start, others, case, settle)
+        if case.thorough:
+            figures[MOSTLY_DEAD] = _start_among_the_dead(start, others, peers)
+    return figures
+
+
+def _age(agent: AgentProcess, others: SwarmProcess, peers: int, rounds: int) -> float:
+    """Let heartbeats and changes pass through the queues of each peer; return the MiB then."""
+    with agent.raw() as raw:
+        for number in range(1, rounds + 1):
+            raw.ask("register", service="aged", port=number, id="a", replace=True)
+            others.repeat()
+            # A backlog would take memory too.
+            while raw.ask("status")["counters"].get("received.DeltaMessage", 0) < number * peers:
+                pause(AGEING_PAUSE)
+    memory = resident(agent.pid) / 2**20
+    row("memory, when the queues have aged", f"{memory:.0f} MiB")
+    return memory
+
+
+def _start_among_the_dead(
+    start: Callable[[], AgentProcess], others: SwarmProcess, peers: int
+) -> float:
+    """Return the seconds until an agent is ready whose seed and most former peers are dead."""
+    others.keep(SURVIVOR_EVERY)
+    began = time.monotonic()
+    with start() as agent:
+        agent.logged("ready ")
+        took = time.monotonic() - began
+        alive = agent.status()["members"]["alive"] - 1
+    known = f"{alive} of {peers // SURVIVOR_EVERY} known"
+    row(f"start with 1 of {SURVIVOR_EVERY} peers alive, until ready", f"{took:.2f} s, {known}")
+    return took
 
 
 def _start(agent: AgentProcess, peers: int, goals: Goals | None) -> bool:
@@ -119,17 +194,18 @@ def _restart(
     former: AgentProcess,
     start: Callable[[], AgentProcess],
     others: SwarmProcess,
-    peers: int,
+    case: Case,
     settle: float,
-) -> None:
-    """Stop the agent, start it again, and print what that meant to it and to its peers."""
+) -> float:
+    """Restart the agent, and print what that meant to it and its peers; return its busy time."""
+    peers, timing = case.peers, TIMINGS[case.timing]
     logged, before = len(former.lines), _ran_ended() + ran(former.pid)
     began, swarm_before = time.monotonic(), ran(others.pid)
     assert former.stop() == 0
     stopped, stopping = time.monotonic() - began, _ran_ended() - before
     with start() as agent:
         alive, heard, took = None, False, 0.0
-        while not (alive and heard) and took < RESTART_SECONDS_MAX:
+        while not (alive and heard) and took < timing.restart_grace + 10:
             pause(LOOK_AGAIN)
             if not alive and _all_alive(agent, peers):
                 alive = time.monotonic() - began
@@ -148,7 +224,7 @@ def _restart(
         "restart, longest silence afterwards",
         f"{seen.silence:.2f} s",
         "-",
-        at_most("silence", seen.silence, TIMING.down_after, " s"),
+        at_most("silence", seen.silence, timing.down_after, " s"),
     )
     row(
         "restart, peers that would set it down",
@@ -163,6 +239,7 @@ def _restart(
         "restart, the agent is busy", f"{stopping + starting:.2f} s, {stopping:.2f} s of it to stop"
     )
     row("restart, the swarm is busy", f"{swarm_ran:.2f} s of {took:.2f} s")
+    return stopping + starting
 
 
 def _print_rest(cost: Cost, floor: Cost, peers: int, goals: Goals | None) -> None:

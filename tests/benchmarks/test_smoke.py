@@ -17,6 +17,7 @@ from tests.benchmarks import (
     containers,
     crowd,
     datacenters,
+    door_weight,
     doors,
     encryption,
     flood,
@@ -111,13 +112,22 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["sN.service SRV", "all of these", "memory that the queries add"],
     ),
     "scale": (
-        partial(scale.main, sizes=(20,), seconds=0.5, settle=0.5),
+        partial(
+            scale.main,
+            cases=[scale.Case(60, "default", thorough=True)],
+            seconds=0.5,
+            settle=0.5,
+            ageing=2,
+            beside_baseline=False,
+        ),
         [
             "start until all are alive",
             "idle, share of a core",
             "memory",
             "file descriptors",
             "would set it down",
+            "when the queues have aged",
+            "peers alive, until ready",
         ],
     ),
     "scrape": (
@@ -191,6 +201,17 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
 
     printed = capsys.readouterr().out
     assert (printed.count(" 0 wrong lists"), printed.count("memory")) == (4, 2)
+    assert "collector tuned" in printed
+
+
+@pytest.mark.releases
+def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]) -> None:
+    """It needs the code of 0.5.0."""
+    door_weight.main(agents=1, entries=40, rounds=1, repeats=1)
+
+    printed = capsys.readouterr().out
+    for figure in ("PSS if alone", "instances, after a change", "state/any, after a change"):
+        assert figure in printed
 
 
 @pytest.mark.doors

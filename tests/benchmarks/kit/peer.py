@@ -19,6 +19,7 @@ from discoagent.core.limits import KEY_BYTES
 from discoagent.core.membership import member_entry
 from discoagent.core.messages import (
     Delta,
+    DeltaMessage,
     Heartbeat,
     Hello,
     MemberReport,
@@ -27,6 +28,7 @@ from discoagent.core.messages import (
     SyncRequest,
     Want,
 )
+from discoagent.core.timing import Timing
 from discoagent.mesh.curve import _server_secret
 from discoagent.mesh.sockets import routing_id
 from discoagent.wire.codec import TOPIC_BYTES, decode, encode, topic
@@ -43,8 +45,9 @@ HEAD_BYTES = 256  # hold the kind and the sender of a message
 class Shared:
     """What all peers of a swarm have in common."""
 
-    def __init__(self, cluster: str) -> None:
+    def __init__(self, cluster: str, timing: Timing) -> None:
         self.cluster = cluster
+        self.timing = timing
         self.topic = topic(cluster)
         self.server = KeyPair.of(_server_secret(KEY))
         self.poller = Poller()
@@ -66,8 +69,10 @@ class Peer:
         self.address = address
         self.endpoint = f"{address}:{port}"
         self.replica = ReplicaId(f"peer-{number}", time.time_ns() // 1000)
-        self.view = View()
+        self.view = View(shared.timing)
+        self.is_dead = False
         self._shared = shared
+        self._beat = 0
         self._key = KeyPair.of(os.urandom(KEY_BYTES))
         record = MemberRecord(self.endpoint, "0", settled=True, keys=(KEY.fingerprint,))
         self._entry: Entry = member_entry(record)
@@ -100,10 +105,17 @@ class Peer:
 
     def beat(self, beat: int) -> None:
         """Send a heartbeat, if the agent has subscribed."""
+        self._beat = beat
         if self._subscriber is not None and not self._subscriber.closed:
             incarnation, digests = self.replica.incarnation, self._shared.digests
             mine = Heartbeat(self._hash, incarnation, beat, 1, *digests, self._chain_hash)
             self._subscriber.send(self._shared.topic + encode(mine, None))
+
+    def repeat(self) -> None:
+        """Send the last heartbeat and the chain again, which changes nothing but the queues."""
+        self.beat(self._beat)
+        if self._dealer is not None and not self._dealer.closed:
+            self._dealer.send(encode(DeltaMessage((self.delta,)), self.replica))
 
     def greeted(self, hello: Hello, sender: ReplicaId) -> None:
         """Connect to an incarnation of the agent at its first Hello, and fetch its chain."""
@@ -160,6 +172,8 @@ class Peer:
         self._dials = False
         if self._dial is not None:
             self._shared.poller.close(self._dial)
+        if self.is_dead:
+            return
         both = [it for it in (self._dealer, self._subscription) if it is not None]
         for connection in both:
             if not connection.accepted:

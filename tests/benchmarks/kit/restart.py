@@ -9,13 +9,18 @@ from typing import NamedTuple
 
 from discoagent.core.timing import Timing
 
-TIMING = Timing()
+TIMINGS = {
+    "default": Timing(),
+    # The manual's, for large clusters.
+    "large": Timing(heartbeat_interval=3, suspect_after=6, down_after=10, restart_grace=60),
+}
 
 
 class View:
     """What one peer knows of the agent."""
 
-    def __init__(self) -> None:
+    def __init__(self, timing: Timing = TIMINGS["default"]) -> None:
+        self.timing = timing
         self.incarnation = 0
         self.subscribed = False  # a heartbeat of any incarnation has arrived
         self.left: float | None = None  # when the first incarnation stopped
@@ -52,7 +57,8 @@ class View:
 
     def is_late(self, now: float) -> bool:
         """Return whether the agent stayed away for more than `restart_grace`."""
-        return self.left is not None and (self.returned or now) - self.left > TIMING.restart_grace
+        grace = self.timing.restart_grace
+        return self.left is not None and (self.returned or now) - self.left > grace
 
 
 class Outcome(NamedTuple):
@@ -77,5 +83,5 @@ class Outcome(NamedTuple):
             max(returns, default=0.0),
             max(it.silence(now) for it in views),
             sum(it.is_late(now) for it in views),
-            sum(it.is_late(now) or it.silence(now) > TIMING.down_after for it in views),
+            sum(it.is_late(now) or it.silence(now) > it.timing.down_after for it in views),
         )

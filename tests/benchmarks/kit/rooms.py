@@ -1,6 +1,7 @@
 """The applications that `browsers` runs in uvicorn."""
 
 import asyncio
+import gc
 import json
 import time
 from typing import Any
@@ -31,6 +32,14 @@ def _application(authorize: Any) -> Any:
 def quick() -> Any:
     """Return the application that tracks everybody, in any topic."""
     return _application(_quick)
+
+
+def tuned() -> Any:
+    """Return the same with the manual's settings of the garbage collector."""
+    application = quick()
+    gc.freeze()
+    gc.set_threshold(50_000, 4, 500)
+    return application
 
 
 def waiting() -> Any:

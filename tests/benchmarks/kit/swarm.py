@@ -1,10 +1,10 @@
 """Thousands of synthetic peers in one process, so that one real agent can face a large cluster.
 
-`python -m tests.benchmarks.kit.swarm CLUSTER PEERS` listens on loopback, prints the endpoint of the
-first peer, and serves until its stdin is closed. For each line there it prints the `Outcome` of the
-agent's restart so far. Each peer has an address of its own in 127/8, a node key, the cluster key of
-the tests, and the four connections that a real one has with the agent. It answers questions, and
-sends a heartbeat each second. All peers agree with the agent: their heartbeats repeat its digests.
+`python -m tests.benchmarks.kit.swarm CLUSTER PEERS [TIMING]` listens on loopback, prints the
+endpoint of the first peer, and serves the requests of `SwarmProcess` until its stdin is closed.
+Each peer has an address of its own in 127/8, a node key, the cluster key of the tests, and the four
+connections that a real one has with the agent. It answers questions, and sends heartbeats. All
+peers agree with the agent: their heartbeats repeat its digests.
 """
 
 import ctypes
@@ -41,10 +41,9 @@ from discoagent.wire.codec import decode, encode
 from discoagent.wire.messages import _pack_members
 from tests.benchmarks.kit.peer import Peer, Shared
 from tests.benchmarks.kit.programs import Program, program
-from tests.benchmarks.kit.restart import Outcome
+from tests.benchmarks.kit.restart import TIMINGS, Outcome
 from tests.benchmarks.kit.zmtp import Connection, Server, metadata
 
-INTERVAL = 1.0
 FILES_PER_PEER = 5
 SPARE = 500  # descriptors for all else, and for the peers that are being dialled
 BACKLOG = 4096
@@ -70,9 +69,9 @@ class Swarm:
 
     PEER = Peer
 
-    def __init__(self, cluster: str, number: int) -> None:
+    def __init__(self, cluster: str, number: int, timing: str = "default") -> None:
         peers_possible()
-        self._shared = shared = Shared(cluster)
+        self._shared = shared = Shared(cluster, TIMINGS[timing])
         router, publisher = self._pair()
         port: int = router.getsockname()[1]
         self.peers = [self.PEER(shared, each, address(each), port) for each in range(1, number + 1)]
@@ -109,6 +108,9 @@ class Swarm:
             except OSError:  # none waits, or no descriptor is free before a dial has ended
                 return
             peer = self._at[end.getsockname()[0]]
+            if peer.is_dead:
+                end.close()
+                continue
             take = peer.subscribed if kind == b"PUB" else partial(self._question, peer)
             Server(self._shared.poller, end, metadata(kind), take).start(self._shared.server)
 
@@ -140,7 +142,9 @@ class Swarm:
                 return SyncChunk(message.number, True, tuple(it.delta for it in wanted))
             case Probe():
                 known = [self._named[name] for name in message.nodes if name in self._named]
-                return ProbeReply(message.number, tuple(it.report for it in known))
+                return ProbeReply(
+                    message.number, tuple(it.report for it in known if not it.is_dead)
+                )
             case Digest():
                 return DigestReply(message.number, ())
             case Seen():
@@ -148,8 +152,17 @@ class Swarm:
             case _:
                 return None
 
-    def answer(self, _line: str) -> str:
+    def answer(self, line: str) -> str:
         """Return what to print for a line of stdin."""
+        match line.split():
+            case ["repeat"]:
+                for peer in self.peers:
+                    peer.repeat()
+            case ["keep", every]:
+                for number, peer in enumerate(self.peers, 1):
+                    if number % int(every):
+                        peer.is_dead = True
+                        del self._reports[peer]
         return json.dumps(Outcome.of([peer.view for peer in self.peers], time.monotonic()))
 
     def _command(self) -> None:
@@ -161,14 +174,15 @@ class Swarm:
     def run(self) -> None:
         """Serve until stdin is closed."""
         self._shared.poller.watch(sys.stdin.fileno(), self._command)
-        due = deque((INTERVAL * at / len(self.peers), peer) for at, peer in enumerate(self.peers))
+        interval = self._shared.timing.heartbeat_interval
+        due = deque((interval * at / len(self.peers), peer) for at, peer in enumerate(self.peers))
         began = time.monotonic()
         while self._running:
             now = time.monotonic() - began
             while due[0][0] <= now:
                 at, peer = due.popleft()
-                due.append((at + INTERVAL, peer))
-                peer.beat(round(at / INTERVAL) + 2)
+                due.append((at + interval, peer))
+                peer.beat(round(at / interval) + 2)
             self._shared.timers.run(blocking=False)
             self._shared.poller.poll(0.01)
 
@@ -184,18 +198,26 @@ class SwarmProcess:
         """Return what the peers have seen of the agent's restart so far."""
         return Outcome(*json.loads(self._running.ask()))
 
+    def repeat(self) -> None:
+        """Let each peer send one further heartbeat and one change."""
+        self._running.ask("repeat")
+
+    def keep(self, every: int) -> None:
+        """Let all peers but every so many die; they hang up on each new connection."""
+        self._running.ask(f"keep {every}")
+
 
 @contextmanager
-def swarm(cluster: str, peers: int) -> Iterator[SwarmProcess]:
+def swarm(cluster: str, peers: int, timing: str = "default") -> Iterator[SwarmProcess]:
     """Run a swarm in a process of its own."""
-    with program("swarm", cluster, peers) as running:
+    with program("swarm", cluster, peers, timing) as running:
         yield SwarmProcess(running)
 
 
-def main(kind: type[Swarm], cluster: str, peers: str) -> None:
+def main(kind: type[Swarm], cluster: str, peers: str, *timing: str) -> None:
     """Run a swarm in this process."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    all_peers = kind(cluster, int(peers))
+    all_peers = kind(cluster, int(peers), *timing)
     print(all_peers.peers[0].endpoint, flush=True)
     all_peers.run()
 

@@ -37,9 +37,19 @@ async function untilNone(count) {
   return { seconds: seconds(), left: count(), timeouts };
 }
 
-function join() {
-  for (const { channel } of rooms()) channel.join().receive("timeout", () => timeouts++);
+// Without `timeout`, a join has the client's default.
+function join(timeout) {
+  for (const { channel } of rooms()) channel.join(timeout).receive("timeout", () => timeouts++);
   return untilNone(() => rooms().filter(({ channel }) => channel.state !== "joined").length);
+}
+
+// Give up neither a join nor a socket. One that is closed all the same counts as a timeout.
+function joinPatiently() {
+  for (const { socket } of tabs) {
+    socket.heartbeatTimeout = () => {};
+    socket.onClose(() => timeouts++);
+  }
+  return join(patience * 1000);
 }
 
 // Wait until the open tabs see exactly each other.
@@ -60,8 +70,9 @@ function halve() {
 }
 
 async function main() {
+  const steps = { connect, join, agree, halve, joinPatiently };
   for await (const step of createInterface({ input: process.stdin })) {
-    console.log(step, JSON.stringify(await { connect, join, agree, halve }[step]()));
+    console.log(step, JSON.stringify(await steps[step]()));
   }
   process.exit();
 }
