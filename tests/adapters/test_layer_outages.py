@@ -60,7 +60,7 @@ async def test_a_new_sender_waits_for_a_reader_whose_agent_restarts(cluster, lay
     await job
     await a.close()
     assert await receiving == numbered(1)
-    assert jobs.PROOF_SECONDS > Timing().restart_grace
+    assert Timing().restart_grace < jobs.PROOF_SECONDS
 
 
 @in_loop
