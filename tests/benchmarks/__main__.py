@@ -14,8 +14,13 @@ from tests.benchmarks import browsers, mesh
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
-SECONDS_MAX = 1_800  # for each benchmark, except `soak`
-OPTIONS = {"soak": ("minutes", "seed"), "mesh": ("agents", "factor"), "browsers": ("authorize",)}
+SECONDS_MAX = 3_600  # for each benchmark, except `soak`
+OPTIONS = {
+    "soak": ("minutes", "seed"),
+    "mesh": ("agents", "factor", "baseline"),
+    "overload": ("baseline",),
+    "browsers": ("authorize",),
+}
 
 
 def names() -> list[str]:
@@ -64,6 +69,7 @@ def descriptions() -> str:
     default=browsers.AUTHORIZE,
     help="The servers of `browsers`; by default all.",
 )
+@click.option("--baseline", is_flag=True, help="Run `mesh` and `overload` also with 0.5.0.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
 def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: object) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""

@@ -23,7 +23,9 @@ from tests.agent.harness import AgentProcess, scratch_directory
 from tests.benchmarks.kit.keyed_mesh import KeyedMesh
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of, proportional, ran, resident
+from tests.benchmarks.kit.release import codes
 from tests.benchmarks.kit.report import at_most, row, title
+from tests.releases.running import Code
 
 AGENTS = 200
 FACTOR = 20.0
@@ -37,16 +39,21 @@ REST_RATIO, REST_POINTS = 1.2, 10  # the load at rest, compared with that before
 MIB = 2**20
 
 
-def main(*, agents: int = AGENTS, factor: float = FACTOR) -> None:
-    """Measure, and print each figure as soon as it is known."""
+def main(*, agents: int = AGENTS, factor: float = FACTOR, baseline: bool = False) -> None:
+    """Measure, and print each figure as soon as it is known; with `baseline` also for 0.5.0."""
+    for code in codes(with_baseline=baseline):
+        _measure(code, agents, factor)
+
+
+def _measure(code: Code, agents: int, factor: float) -> None:
     timing = {name: seconds * factor for name, seconds in asdict(Timing()).items()}
     settings = {f"timing.{name}": f"{seconds:g}s" for name, seconds in timing.items()}
-    title(f"mesh: {agents} real agents with a key, every time in [timing] x {factor:g}")
+    title(f"mesh: {agents} real agents of {code.version} with a key, [timing] x {factor:g}")
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     nodes = [f"n{number}" for number in range(agents)]
     with scratch_directory() as directory, ExitStack() as stack:
-        run = _Run(KeyedMesh(directory, stack, settings), Timing(**timing), stack)
+        run = _Run(KeyedMesh(directory, stack, settings, code.root), Timing(**timing), stack)
         try:
             run.start(nodes)
             idle = run.rest()

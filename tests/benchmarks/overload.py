@@ -14,6 +14,7 @@ from pathlib import Path
 from tests.agent.harness import wait_until
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of
+from tests.benchmarks.kit.release import codes
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.benchmarks.kit.shared_core import SharedCore, held, shared_core
 
@@ -30,27 +31,34 @@ def main(
     look: float = 2,
     busy: float = 15,
     hold: float = 60,
+    baseline: bool = False,
 ) -> None:
-    """Measure each case in turn, with the same agents; `look` is the time for each load figure."""
-    title(f"overload: {agents} agents with a key on one core")
-    with shared_core(agents) as mesh:
-        pause(idle_seconds)
-        idle = load_of(mesh.pids, idle_seconds)
-        row("idle, share of the core", f"{idle:.0f} %")
-        nodes = list(mesh.agents)
-        for what, wave, number, goal in (
-            ("a fifth restarts", nodes[::-5], signal.SIGTERM, 60),
-            ("a quarter restarts", nodes[::-4], signal.SIGTERM, 60),
-            ("a fifth is killed and starts", nodes[::5], signal.SIGKILL, 60),
-            ("all restart", nodes, signal.SIGTERM, 120),
-        ):
-            began = time.monotonic()
-            mesh.restart(wave, number)
-            _report(mesh, what, _rest(mesh, idle, began, look), goal, wave)
-        with mesh.busy_loops(LOOPS_PER_AGENT * agents):
-            pause(busy)
-        _report(mesh, "busy loops have ended", _rest(mesh, idle, time.monotonic(), look), 60, ())
-        _hold(mesh, nodes[-1], idle_seconds, hold)
+    """Measure each case in turn, with the same agents; `look` is the time for each load figure.
+
+    With `baseline`, agents of 0.5.0 then do the same.
+    """
+    for code in codes(with_baseline=baseline):
+        title(f"overload: {agents} agents of {code.version} with a key on one core")
+        with shared_core(agents, code.root) as mesh:
+            pause(idle_seconds)
+            idle = load_of(mesh.pids, idle_seconds)
+            row("idle, share of the core", f"{idle:.0f} %")
+            nodes = list(mesh.agents)
+            for what, wave, number, goal in (
+                ("a fifth restarts", nodes[::-5], signal.SIGTERM, 60),
+                ("a quarter restarts", nodes[::-4], signal.SIGTERM, 60),
+                ("a fifth is killed and starts", nodes[::5], signal.SIGKILL, 60),
+                ("all restart", nodes, signal.SIGTERM, 120),
+            ):
+                began = time.monotonic()
+                mesh.restart(wave, number)
+                _report(mesh, what, _rest(mesh, idle, began, look), goal, wave)
+            with mesh.busy_loops(LOOPS_PER_AGENT * agents):
+                pause(busy)
+            _report(
+                mesh, "busy loops have ended", _rest(mesh, idle, time.monotonic(), look), 60, ()
+            )
+            _hold(mesh, nodes[-1], idle_seconds, hold)
 
 
 def _hold(mesh: SharedCore, node: str, idle_seconds: float, seconds: float) -> None:

@@ -20,8 +20,14 @@ class KeyedMesh:
     """The agents by their names, which are `n0`, `n1` and so on. They end with the stack."""
 
     def __init__(
-        self, directory: Path, stack: ExitStack, settings: Mapping[str, str] | None = None
+        self,
+        directory: Path,
+        stack: ExitStack,
+        settings: Mapping[str, str] | None = None,
+        tree: Path | None = None,
     ) -> None:
+        """`tree` has the code of the agents, if that is not today's."""
+        self._tree = tree
         self.agents: dict[str, AgentProcess] = {}
         self._directory = directory
         self._stack = stack
@@ -44,6 +50,7 @@ class KeyedMesh:
             settings=self._settings,
             arguments=["--key-file", str(self._directory / "key")],
             ready=False,
+            tree=self._tree,
         )
         self.agents[node] = self._stack.enter_context(agent)
         return agent
