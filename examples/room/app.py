@@ -4,6 +4,7 @@ pip install fastapi uvicorn websockets
 uvicorn --app-dir examples/room app:app
 """
 
+import gc
 from pathlib import Path
 
 from fastapi import FastAPI
@@ -41,3 +42,7 @@ async def on_push(
 app = FastAPI(openapi_url=None)
 app.mount("/socket", PresenceApp(authorize, broadcasts=True, on_push=on_push))
 app.mount("/", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
+
+# When a crowd joins, the garbage collector would scan the same living objects again and again.
+gc.freeze()
+gc.set_threshold(50_000, 4, 500)

@@ -2,9 +2,10 @@
 
 The clients are npm's `phoenix` with its default timers, so a join that gets no reply within 10 s
 is left and repeated. Their lists are compared with the expected ones after all have joined, and
-after half of the sockets have closed. Then they join servers whose `authorize` takes 8 ms. The
-floor is the same uvicorn with the same sockets, which only replies. Needs the dependency group
-`doors`, and `.ci/npm`.
+after half of the sockets have closed. Clients that never time out show the cost of a join without
+repetitions, also with the manual's settings of the garbage collector. Then the clients join servers
+whose `authorize` takes 8 ms. The floor is the same uvicorn with the same sockets, which only
+replies. Needs the dependency group `doors`, and `.ci/npm`.
 """
 
 import json
@@ -26,6 +27,7 @@ from tests.processes import DEADLINE, Running
 
 PATIENCE = 1800.0  # seconds for each step
 AUTHORIZE = ("quick", "waiting", "blocking")  # the applications of `kit.rooms`
+JOIN_MS = 0.83  # the goal for the server's processor time
 MIB = 2**20
 TABS = Path(__file__).with_name("kit") / "tabs.js"
 NODE = {"NODE_PATH": str(MODULES), "UV_THREADPOOL_SIZE": "1"}  # it leaves the server a core
@@ -72,6 +74,7 @@ def main(
     for factory in authorize:
         if factory == "quick":
             _quick(size)
+            _without_repetitions(size)
         else:
             _slow(factory, size)
 
@@ -80,7 +83,9 @@ def main(
 def _connected(factory: str, size: Size, agent: str = "") -> Iterator[Crowd]:
     """Serve an application of `kit.rooms`, and connect the clients."""
     argv = [sys.executable, "-m", "uvicorn", "--factory", f"tests.benchmarks.kit.rooms:{factory}"]
-    with Running([*argv, "--port", "0", "--lifespan", "off"], {"DISCO_SOCKET": agent}) as server:
+    # The clients share one process, which answers pings late on a busy machine.
+    argv += ["--port", "0", "--lifespan", "off", "--ws-ping-timeout", str(PATIENCE)]
+    with Running(argv, {"DISCO_SOCKET": agent}) as server:
         url = "ws" + server.line(r"running on http(\S+)")[1]
         argv = ["node", *map(str, (TABS, url, *size, PATIENCE))]
         with Running(argv, NODE, stdin=subprocess.PIPE) as tabs:
@@ -102,7 +107,7 @@ def _quick(size: Size) -> None:
         _join("all join at once", crowd, agent.socket, goal=20)
         server_ms, agent_ms = ((ran(pid) - it) * 1000 / size.joins for pid, it in began.items())
         figure = "the server, processor time for a join"
-        met = at_most("time", server_ms, 0.83, " ms")
+        met = at_most("time", server_ms, JOIN_MS, " ms")
         row(figure, f"{server_ms:.2f} ms", f"{floor_ms:.2f} ms", met, ratio=server_ms / floor_ms)
         row("the agent, processor time for a join", f"{agent_ms:.2f} ms")
         _memory("the server, memory", resident(crowd.server), floor_bytes, 250)
@@ -111,6 +116,26 @@ def _quick(size: Size) -> None:
         wrong = _wrong(rest, agent.socket)
         measured = f"{rest['seconds']:.1f} s, {wrong} wrong lists"
         row("half close, until the rest see it", measured, "-", at_most("wrong", wrong, 0))
+
+
+def _without_repetitions(size: Size) -> None:
+    bare, plain, tuned = (_patient_join_ms(it, size) for it in ("bare", "quick", "tuned"))
+    figure = "the server, a join without repetitions"
+    row(figure, f"{plain:.2f} ms", f"{bare:.2f} ms", ratio=plain / bare)
+    figure = "the same, collector tuned (floor: untuned)"
+    met = at_most("time", tuned, JOIN_MS, " ms")
+    row(figure, f"{tuned:.2f} ms", f"{plain:.2f} ms", met, ratio=tuned / plain)
+
+
+def _patient_join_ms(factory: str, size: Size) -> float:
+    """Return the server's processor time for a join of clients that never give one up."""
+    with Cluster("a") as cluster, _connected(factory, size, cluster["a"].socket) as crowd:
+        before = ran(crowd.server)
+        joined = crowd.step("joinPatiently")
+        assert (joined["left"], joined["timeouts"]) == (0, 0)
+        if factory != "bare":
+            assert not crowd.step("agree")["left"]
+        return (ran(crowd.server) - before) * 1000 / size.joins
 
 
 def _slow(factory: str, size: Size) -> None:
