@@ -175,6 +175,7 @@ DEAR = {
     "sim/test_first_answers.py": (),
     "sim/test_forgetting.py": (),
     "sim/test_guard.py": (),
+    "sim/test_large_timing.py": (),
     "sim/test_machine.py": (),
     "sim/test_overload.py": (),
     "sim/test_repair.py": (),

@@ -337,7 +337,7 @@ def run_seed(
     world = World(seed, profile or Profile.swarm(seed), echo, progress)
     failure, agreement = None, 0.0
     try:
-        with _collecting_less(world.profile):
+        with collecting_less(world.profile):
             Chaos(world).run()
             agreement = world.settle()
     except CheckFailed as failed:
@@ -362,7 +362,7 @@ def run_seed(
 
 
 @contextmanager
-def _collecting_less(profile: Profile) -> Iterator[None]:
+def collecting_less(profile: Profile) -> Iterator[None]:
     """Run the garbage collector less often in a large world, where little is garbage.
 
     It would examine a million chains again and again, for a third of the run's time.

@@ -315,8 +315,8 @@ def settle(world: Cluster) -> float:
     world.network.settle()
     for host in world.hosts.values():
         host.resume()
-    timing = world.profile.timing
-    within = timing.restart_grace + timing.down_after + BACK_OFF_MAX + 10
+    timings = {host.timing for host in world.hosts.values()}
+    within = max(it.restart_grace + it.down_after for it in timings) + BACK_OFF_MAX + 10
     began = world.now
     while True:
         _end_unreachable_clones(world)

@@ -98,6 +98,7 @@ class Host(Station):
         self.services: dict[Key, ModelEntry] = {}
         self.seeds: tuple[str, ...] = ()
         self.features: tuple[str, ...] = ()
+        self.timing = world.profile.timing  # as configured when its agent last started
         self.observer = Observer()
         self.advertise = ""  # as configured; else the agent looks its address up
         # The incarnation that its state directory holds. A full disk has an old one, from when the
@@ -190,7 +191,7 @@ class Host(Station):
                 incarnation=incarnation,
                 cluster="sim",
                 record=record,
-                timing=world.profile.timing,
+                timing=self.timing,
                 now=self.clock(),
                 wall_us=world.wall_us(),
                 key=self.key,
@@ -211,7 +212,7 @@ class Host(Station):
         self._greet_seeds(self.life)
         self._tick(self.life)
         if not settled:
-            patience = world.profile.timing.settle_after / self.rate
+            patience = self.timing.settle_after / self.rate
             self.later(patience, self.settle)
 
     def next_incarnation(self, taken: int, clock_back: float = 0.0) -> int:
@@ -228,7 +229,7 @@ class Host(Station):
 
     def comes_back(self, registration: ModelEntry, delay: float) -> None:
         """Schedule a client that repeats its registration after a delay."""
-        if delay * self.rate > self.world.profile.timing.settle_after - 0.1:
+        if delay * self.rate > self.timing.settle_after - 0.1:
             registration.late = True
 
         def back() -> None:

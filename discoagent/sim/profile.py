@@ -23,6 +23,8 @@ AS_THEY_ARE = nullcontext()
 SEGMENT_CHUNKS = limits.SEGMENT_BYTES_MAX // limits.CHUNK_BYTES_MAX
 STEP_BYTES_MAX = 2_000  # the size of a simulated step with the largest actor
 SHORT_GRACE = Timing(suspect_after=2.0, down_after=4.0, restart_grace=4.5, settle_after=2.2)
+# The manual's timing for large clusters
+UNHURRIED = Timing(heartbeat_interval=3.0, suspect_after=6.0, down_after=10.0, restart_grace=60.0)
 
 Settings = tuple[tuple[ModuleType, str, int], ...]
 

@@ -136,7 +136,7 @@ NODE_WORDS: dict[str, Callable[[Step, EntryEvent], bool]] = {
 
 def _grace_is_over(step: Step, node: str) -> bool:
     since = step.observer.unsettled_since.get(node)
-    grace = step.world.profile.timing.restart_grace
+    grace = step.host.timing.restart_grace
     return since is not None and step.host.clock() - since >= grace
 
 
@@ -159,9 +159,9 @@ def verdicts_have_reasons(step: Step) -> None:
         if effect.before is None:
             step.observer.learned[effect.replica] = step.world.now
         elif effect.after is NodeState.DOWN:
-            _judge(step, effect, step.world.profile.timing.down_after)
+            _judge(step, effect, step.host.timing.down_after)
         elif effect.after is NodeState.SUSPECT and step.world.profile.latency[1] <= PROMPT:
-            _judge(step, effect, step.world.profile.timing.suspect_after)
+            _judge(step, effect, step.host.timing.suspect_after)
         elif effect.after is NodeState.FORGOTTEN and effect.before is NodeState.ALIVE:
             raise step.fail(verdicts_have_reasons, f"it was alive: {effect}")
         elif effect.after is NodeState.RESTARTING and not _was_away(step, effect.replica):
@@ -191,7 +191,7 @@ def no_reachable_peer_is_taken_down(step: Step) -> None:
 def _bears_witness(step: Step, witness: Peer, silent: ReplicaId) -> bool:
     """Return whether a peer receives the silent node's heartbeats and can be reached."""
     world, here = step.world, step.host
-    since = world.now - world.profile.timing.down_after / here.rate - SLACK
+    since = world.now - here.timing.down_after / here.rate - SLACK
     there, owner = world.hosts[witness.node.name], world.hosts[silent.node]
     ways = (here, there), (there, here), (owner, there), (there, owner)
     return (
@@ -202,7 +202,7 @@ def _bears_witness(step: Step, witness: Peer, silent: ReplicaId) -> bool:
         and there.life is not None
         and there.life.replica == witness.replica
         and all(world.network.troubled(a.name, b.name) < since for a, b in ways)
-        and world.now - there.observer.heard.get(silent, since) < world.profile.timing.suspect_after
+        and world.now - there.observer.heard.get(silent, since) < here.timing.suspect_after
     )
 
 
@@ -251,7 +251,7 @@ def one_of_two_clones_remains(step: Step) -> None:
 
 def _shown_at_most(step: Step) -> float:
     """Return the maximum time in seconds for which a node may be visible after its end."""
-    timing = step.world.profile.timing
+    timing = step.host.timing
     bound = 2 * timing.down_after + timing.restart_grace + SLACK  # + one pause of ours
     bound += 4 * step.world.profile.latency[1]
     if len(step.members.peers) >= PEERS_MIN:
@@ -271,7 +271,7 @@ def additions_have_reasons(step: Step) -> None:
         if profile.late or profile.clogs:  # heartbeats may be as old as the longest delay
             bound += profile.clog_lasts or profile.outage
         elif returned:
-            bound = profile.timing.suspect_after / step.host.rate + SLACK + 4 * profile.latency[1]
+            bound = step.host.timing.suspect_after / step.host.rate + SLACK + 4 * profile.latency[1]
         replica = step.members.peers[node].replica
         silence = step.world.now - max(_last_active(it, replica) for it in _hosts_of(step, node))
         if step.world.now - step.world.model.rolled_back < _shown_at_most(step):
@@ -300,7 +300,7 @@ def _was_away(step: Step, replica: ReplicaId) -> bool:
     owner = step.world.hosts[replica.node]
     if _said_restart(step, replica) or not owner.awake or owner.misplaced:
         return True
-    timing, late = step.world.profile.timing, 2 * step.world.profile.latency[1]
+    timing, late = step.host.timing, 2 * step.world.profile.latency[1]
     window = timing.restart_grace + timing.down_after + SLACK + late
     return (
         owner.life is None
@@ -313,7 +313,7 @@ def _judge(step: Step, effect: StateChanged, silence: float) -> None:
     world, now = step.world, step.world.now
     if effect.before is NodeState.RESTARTING or _said_restart(step, effect.replica):
         return
-    if world.profile.timing.restart_grace == 0 and _was_away(step, effect.replica):
+    if step.host.timing.restart_grace == 0 and _was_away(step, effect.replica):
         return
     heard = step.observer.heard.get(effect.replica)
     if heard is not None and now - heard < silence / step.host.rate - 2 * TICK:

@@ -14,6 +14,7 @@ from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.messages import Parting
 from discoagent.core.replica import Replica
+from discoagent.core.timing import Timing
 from discoagent.sim.checks import Checks, demand_silence, settle
 from discoagent.sim.costs import START, ChargedHost
 from discoagent.sim.host import Cluster, Host
@@ -60,16 +61,19 @@ class World(Cluster):
         back_within: float = 2.0,
         clock_back: float = 0.0,
         seeds: tuple[str, ...] | None = None,
+        timing: Timing | None = None,
     ) -> None:
         """Start an agent, for the first time or again.
 
         `seeds` are the names of the hosts that it knows; default: all hosts so far. Clients whose
         entries were not restored return within `back_within` seconds. `clock_back`: the host's wall
         clock was set back by as many seconds, and no higher incarnation is stored on its disk.
+        The host keeps a new `timing` for later starts; at first it has that of the profile.
         """
         first = name not in self.hosts
         host = self._add_host(name, name) if first else self.hosts[name]
         host.dark = False
+        host.timing = timing or host.timing
         known = (
             seeds if seeds is not None else tuple(other for other in self.hosts if other != name)
         )
@@ -155,6 +159,7 @@ class World(Cluster):
         self.say(clone.name, f"is a copy of the {'memory' if memory else 'disk'} of {name}")
         self.model.cloned.add(original.node)
         clone.stored, clone.advertise = original.stored, original.advertise
+        clone.timing = original.timing
         for key, registration in original.services.items():
             registration.rewound = True
             clone.services[key] = replace(registration, version=registration.version + 1_000_000)
