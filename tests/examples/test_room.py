@@ -291,7 +291,7 @@ def test_the_page_shows_where_messages_may_be_missing(browser) -> None:
         say(page, "before")
         logs(page, "alice before")
 
-        cluster["a"].stop()
+        cluster["a"].stop(signal.SIGKILL)  # a clean restart loses no message
         cluster.start("a")
         logs(page, "alice before", GAP)
         say(page, "after")
