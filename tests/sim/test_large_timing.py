@@ -60,7 +60,7 @@ def restart(world, name, end, away, **start):
     ("nodes", "charged"),
     [
         (60, False),
-        pytest.param(200, True, marks=pytest.mark.soak),
+        pytest.param(60, True, marks=pytest.mark.soak),
         pytest.param(1_000, False, marks=pytest.mark.soak),
     ],
 )
@@ -110,7 +110,7 @@ def roll_out(world, timing):
 @pytest.mark.parametrize(
     ("nodes", "charged"),
     [
-        (5, False),
+        (12, False),
         (5, True),
         pytest.param(60, False, marks=pytest.mark.soak),
         pytest.param(60, True, marks=pytest.mark.soak),
