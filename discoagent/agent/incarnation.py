@@ -80,6 +80,7 @@ if TYPE_CHECKING:
     from discoagent.agent.join.sources import Sources
 
 TICK_MIN = 0.01
+UNACCEPTED_MAX = 128  # waiting connections, beyond which a start lets them in first
 TRIM_CHUNKS = 8  # of syncs, after which much of the heap may be free
 
 _log = logging.getLogger("discoagent")
@@ -115,6 +116,7 @@ class Incarnation:
         self._config, self._store, self._former = config, store, former
         self._keyring, self._may_rise, self._address = keyring, may_rise, address
         self._clock, self.now = clock, clock.now
+        self._began = self.now()
         self._loop = asyncio.get_running_loop()
         self._workers = Workers(self._loop)
         self.privileges = Privileges(os.geteuid(), config.policy, UserNames(self._workers))
@@ -518,6 +520,7 @@ class Incarnation:
         lag = self._transport.lag.read()
         self._driver.hear(self._transport.drain_heartbeats())
         self._socket.keep_reachable()
+        self._let_peers_in_first()
         next_tick = self._driver.tick(lag)
         if not self._replica.calm:  # else heartbeats arrive, and an idle agent saves the time
             self._transport.lag.mark()
@@ -527,6 +530,15 @@ class Incarnation:
         self._events.record_positions()
         self._known_peers.store()
         self._later("tick", max(next_tick, TICK_MIN), self._tick)
+
+    def _let_peers_in_first(self) -> None:
+        """Early in a start, greet no further peers while many wait for their connections.
+
+        libzmq accepts one connection in each round of its thread, and handshakes of our own make
+        the rounds long. A peer that is greeted before it is accepted would miss our heartbeats.
+        """
+        is_early = self.now() - self._began < self._config.timing.restart_grace / 3
+        self._replica.defer_greetings(on=is_early and self._transport.unaccepted > UNACCEPTED_MAX)
 
     def _look_after_peers(self) -> None:
         """Notice a lost address, send missed keys, report what was dropped, tidy up after syncs."""

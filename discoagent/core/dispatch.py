@@ -91,15 +91,17 @@ class Dispatcher:
         """True once all chains have arrived that the first Welcome listed."""
         if self._goals is None:
             return False
-        for node, (replica, clock) in list(self._goals.items()):
+        while self._goals:  # only to the first that is lacking: this is asked after each message
+            node, (replica, clock) = next(reversed(self._goals.items()))
             peer = self._members.peers.get(node)
             gone = peer is None or peer.replica != replica or peer.node.hidden
             reached = peer is not None and peer.node.chain.clock >= clock
             if peer is None and self._third_party.awaits(node):
-                continue
-            if gone or reached or not self._sync.lacks(node):
-                del self._goals[node]
-        return not self._goals
+                return False
+            if not (gone or reached) and self._sync.lacks(node):
+                return False
+            self._goals.popitem()
+        return True
 
     def receive(self, envelope: Envelope, now: float) -> list[Effect]:
         """Process one message from a peer."""

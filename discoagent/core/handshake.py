@@ -81,6 +81,7 @@ class Handshake:
         self._list_length = 0  # of the longest list of members that has arrived
         self._first = FirstHellos(self._queue, self._said)
         self._first_number = 0  # of the last Hello before the first Welcome
+        self.is_deferred = False  # after the first Welcome, queued Hellos wait
         self.welcomed = False  # a peer has sent us the members of the cluster
         self._name_refused: tuple[ReplicaId, str, float] | None = None  # by, reason, since
         self._clone_stays: dict[ReplicaId, bool] = {}  # the last clone that greeted us
@@ -232,7 +233,7 @@ class Handshake:
     def _pump(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         if self.welcomed:
-            while self._queue and len(self._said) < GREETINGS_IN_FLIGHT:
+            while self._queue and len(self._said) < GREETINGS_IN_FLIGHT and not self.is_deferred:
                 effects += self._say(self._queue.popitem(last=False)[0], now)
         elif self._queue:
             while (endpoint := self._first.next()) is not None:

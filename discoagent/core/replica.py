@@ -261,6 +261,10 @@ class Replica:
         self._witness(now)
         return self._removal.forget(node, cause, self._clock.now)
 
+    def defer_greetings(self, *, on: bool) -> None:
+        """Let further Hellos wait, or go out with the next tick. The first ones never wait."""
+        self._handshake.is_deferred = on
+
     def link_up(self, endpoint: str, now: float) -> list[Effect]:
         """Process a new connection to this endpoint. It may cause a `Probe`, or a `Hello`."""
         self._witness(now)

@@ -8,6 +8,7 @@ import errno
 import os
 import random
 import socket
+import struct
 
 import zmq
 
@@ -20,6 +21,7 @@ PAIR_ATTEMPTS = 1000  # beside many connections, few ports in a row are free
 KERNEL_ATTEMPTS = 100  # after them, ports are tried that the kernel does not give to connections
 OTHER_PORTS = range(10_000, 32_768)
 BACKLOG = 4096  # a whole cluster may dial at once
+_WAITING = struct.Struct("=24xI")  # `tcpi_unacked`: for a listener, the length of its queue
 
 
 class BindError(Conflict):
@@ -62,6 +64,12 @@ class Listeners:
             "attempts",
             field="bind",
         )
+
+    def waiting(self) -> int:
+        """Return the number of connections that wait in the kernel until libzmq accepts them."""
+        ends = (self.router, self.publisher)
+        infos = (it.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _WAITING.size) for it in ends)
+        return sum(_WAITING.unpack(it)[0] for it in infos)
 
     def close(self) -> None:
         """Close both; libzmq closes what it was lent."""

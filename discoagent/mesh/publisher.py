@@ -26,6 +26,7 @@ from discoagent.model.cluster_key import ClusterKey
 SUBSCRIBER_BYTES_MAX = 1024  # greeting, handshake and one subscription take about half of it
 RECEIVE_BUFFER_BYTES = 4096
 ATTEND_DELAY = 0.1  # seconds from libzmq's signal to the call that it asks for
+ATTEND_DELAY_EACH = 0.000_25  # for each subscriber, if that is longer: all of them are counted then
 COUNT_INTERVAL = 10.0  # seconds between two counts of the subscribers' bytes without a signal
 
 
@@ -46,6 +47,7 @@ class Publisher:
         self._count = count
         self._socket = new_publisher(context)
         self._signal: int = self._socket.FD
+        self._subscribers = 0  # at the last count
         self._monitor: Monitor | None = None
         self._timer: asyncio.TimerHandle | None = None
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
@@ -85,7 +87,7 @@ class Publisher:
 
     def _on_signal(self) -> None:
         self._loop.remove_reader(self._signal)
-        self._attend_after(ATTEND_DELAY)
+        self._attend_after(max(ATTEND_DELAY, self._subscribers * ATTEND_DELAY_EACH))
 
     def _attend_after(self, seconds: float) -> None:
         if self._timer is not None:
@@ -94,7 +96,9 @@ class Publisher:
 
     def _attend(self) -> None:
         """End floods, and let libzmq close connections now instead of at the next heartbeat."""
-        for connection in self._connections.to("pub"):
+        subscribers = self._connections.to("pub")
+        self._subscribers = len(subscribers)
+        for connection in subscribers:
             if (connection.bytes_received() or 0) > SUBSCRIBER_BYTES_MAX:
                 self._count("flood")
                 connection.end()

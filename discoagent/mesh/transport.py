@@ -324,6 +324,11 @@ class Transport:
         found = {at: link and link.round_trip(subscribers) for at, link in links.items()}
         return {endpoint: seconds for endpoint, seconds in found.items() if seconds}
 
+    @property
+    def unaccepted(self) -> int:
+        """The number of peers' connections that libzmq has not accepted yet."""
+        return self._listeners.waiting()
+
     def traffic(self, endpoints: Iterable[str]) -> dict[str, Traffic]:
         """Return the traffic with these endpoints since the last call, if they have a link."""
         links = {endpoint: self._links.get(endpoint) for endpoint in endpoints}

@@ -59,6 +59,17 @@ def test_peers_that_accept_and_never_answer_do_not_hold_up_the_rest(handshake):
     assert greeted_at(effects) == FORMER
 
 
+def test_deferred_hellos_wait_but_the_first_ones_do_not(handshake):
+    handshake.is_deferred = True
+    assert greeted_at(handshake.greet(FORMER, 0.0)) == FORMER[:3]
+    welcome = Welcome(1, "home", FORMER[0], WIRE, (), 0)
+    effects = handshake.welcome(welcome, ReplicaId("n0", 1), handshake.answered(1), 0.1)[1]
+    assert greeted_at(effects + handshake.tick(0.25)) == []
+
+    handshake.is_deferred = False
+    assert greeted_at(handshake.tick(0.5)) == FORMER[3:51]
+
+
 def test_a_restart_reads_few_lists(handshake):
     """Each Hello is answered 10 ms after the one before."""
     pending, lists, now = handshake.greet(FORMER, 0.0), 0, 0.0
