@@ -115,8 +115,7 @@ class Incarnation:
         """
         self._config, self._store, self._former = config, store, former
         self._keyring, self._may_rise, self._address = keyring, may_rise, address
-        self._clock, self.now = clock, clock.now
-        self._began = self.now()
+        self._clock, self.now, self._began = clock, clock.now, clock.now()
         self._loop = asyncio.get_running_loop()
         self._workers = Workers(self._loop)
         self.privileges = Privileges(os.geteuid(), config.policy, UserNames(self._workers))

@@ -29,14 +29,14 @@ def test_the_connections_that_wait_at_both_ports_are_counted():
     [(4.9, UNACCEPTED_MAX + 1, True), (4.9, UNACCEPTED_MAX, False), (5.0, 4_000, False)],
 )
 def test_only_a_crowd_early_in_a_start_defers_greetings(age, waiting, is_deferred):
-    told = []
+    told = {}
     agent = SimpleNamespace(
         now=lambda: 100 + age,
         _began=100,
         _config=SimpleNamespace(timing=Timing()),
         _transport=SimpleNamespace(unaccepted=waiting),
-        _replica=SimpleNamespace(defer_greetings=lambda on: told.append(on)),
+        _replica=SimpleNamespace(defer_greetings=told.update),
     )
     Incarnation._let_peers_in_first(agent)
 
-    assert told == [is_deferred]
+    assert told == {"on": is_deferred}
