@@ -8,12 +8,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from discoagent.core.timing import Timing
+from discoagent.sim.profile import UNHURRIED
 
-TIMINGS = {
-    "default": Timing(),
-    # The manual's, for large clusters.
-    "large": Timing(heartbeat_interval=3, suspect_after=6, down_after=10, restart_grace=60),
-}
+TIMINGS = {"default": Timing(), "large": UNHURRIED}
 
 
 class View:
