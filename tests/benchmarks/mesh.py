@@ -2,8 +2,8 @@
 
 Each agent has one static instance, and a watch of all. The restart must cause no event, and each
 watch must then show the removal of the killed agents' instances, and nothing else. One machine
-cannot carry so many agents with the default timing, so every time in `[timing]` is lengthened by
-`--factor`. The floor of memory and descriptors is the first agent while it is alone.
+cannot restart so many agents within the default grace, so every time in `[timing]` is lengthened
+by `--factor`. The floor of memory and descriptors is the first agent while it is alone.
 """
 
 import os
@@ -28,7 +28,7 @@ from tests.benchmarks.kit.report import at_most, row, title
 from tests.releases.running import Code
 
 AGENTS = 200
-FACTOR = 20.0
+FACTOR = 5.0
 NICE = 10  # of the agents that have joined
 SERVICE = "web"
 STARTING_MAX = 4  # agents that have not met the earlier ones yet; enough to keep two cores busy
