@@ -288,7 +288,7 @@ class Dispatcher:
         if peer is not None:
             self._sync.behind(peer, hello.clock, sender.node, now)
             if not self._handshake.welcomed:  # no peer has sent us the members yet: this one may
-                effects += self._handshake.back(peer.endpoint, now)
+                effects += self._handshake.ask_for_members(peer.endpoint, now)
         return effects + self._sync.pump(now)
 
     def _welcome(self, welcome: Welcome, sender: ReplicaId, now: float) -> list[Effect]:

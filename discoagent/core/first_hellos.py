@@ -35,13 +35,17 @@ class FirstHellos:
 
     def next(self) -> str | None:
         """Return the endpoint that gets a Hello now, if any."""
-        if len(self._waiting) + len(self._asked) <= GREETINGS_IN_FLIGHT:  # the lists are short
+        if self._lists_are_short():
             return next(iter(self._waiting), None)
         if self._answers_near() < FIRST_HELLOS and len(self._asked) < GREETINGS_IN_FLIGHT:
             for endpoint in self._connected:
                 if endpoint in self._waiting:
                     return endpoint
         return next(iter(self._waiting), None) if len(self._asked) < self._window else None
+
+    def allows_in_return(self, pending: int) -> bool:
+        """Return whether a peer that greeted us gets a Hello while `pending` such ones have one."""
+        return pending < FIRST_HELLOS or self._lists_are_short()
 
     def to_connect(self) -> list[str]:
         """Return the endpoints to connect to ahead of their Hellos."""
@@ -60,6 +64,9 @@ class FirstHellos:
         patience = WIDEN_CONNECTED_AFTER if self._answers_near() else WIDEN_AFTER
         if now - self._narrow_since >= patience:
             self._window, self._narrow_since = min(2 * self._window, GREETINGS_IN_FLIGHT), now
+
+    def _lists_are_short(self) -> bool:
+        return len(self._waiting) + len(self._asked) <= GREETINGS_IN_FLIGHT
 
     def _answers_near(self) -> int:
         return sum(it in self._connected for it in self._asked)

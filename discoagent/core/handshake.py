@@ -116,6 +116,17 @@ class Handshake:
         """Send a Hello to a node that seems to have returned, unless one is pending."""
         return [] if self.greets(endpoint) else self.again(endpoint, now)
 
+    def ask_for_members(self, endpoint: str, now: float) -> list[Effect]:
+        """Greet a peer in return before the first Welcome; among many, only a few at a time."""
+        if self.greets(endpoint):
+            return []
+        in_return = sum(self._members.peer_at(it) is not None for it in self._said)
+        if self._first.allows_in_return(in_return):
+            return self.again(endpoint, now)
+        self._queue[endpoint] = None
+        self._queue.move_to_end(endpoint, last=False)  # it runs, and former peers may not
+        return []
+
     def greet_own_endpoint(self, now: float) -> list[Effect]:
         """Send a Hello to the endpoint that we advertise: a clone advertises its original's."""
         return self._say(self._members.endpoint, now)

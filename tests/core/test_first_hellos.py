@@ -5,7 +5,7 @@ import pytest
 from discoagent.core.effects import Connect, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
-from discoagent.core.messages import MemberReport, Standing, Welcome
+from discoagent.core.messages import Hello, MemberReport, Standing, Welcome
 from discoagent.core.timing import TICK
 from tests.core.vocabulary import greeted_at
 
@@ -57,6 +57,30 @@ def test_peers_that_accept_and_never_answer_do_not_hold_up_the_rest(handshake):
         effects += handshake.tick(tick * TICK)
 
     assert greeted_at(effects) == FORMER
+
+
+def greeted_by(handshake, endpoints):
+    """Return whom a node without a Welcome greets in return for a Hello from each of these."""
+    effects = []
+    for endpoint in endpoints:
+        hello = Hello(1, "home", endpoint, WIRE, (), 0, 1)
+        peer, _ = handshake.hello(hello, ReplicaId(endpoint[:-2], 1), 0.01)
+        effects += handshake.ask_for_members(peer.endpoint, 0.01)
+    return greeted_at(effects)
+
+
+def test_only_three_of_the_peers_that_greet_it_are_asked_and_the_rest_are_next(handshake):
+    """After a reboot, all peers dial the host, and many arrive before the first Welcome."""
+    handshake.greet(FORMER, 0.0)
+    assert greeted_by(handshake, FORMER[100:140]) == FORMER[100:103]
+
+    later = greeted_at(handshake.tick(0.25) + handshake.tick(0.75) + handshake.tick(1.25))
+    assert later
+    assert set(later) <= set(FORMER[103:140])
+
+
+def test_in_a_small_cluster_each_peer_that_greets_it_is_asked(handshake):
+    assert greeted_by(handshake, FORMER[:40]) == FORMER[:40]
 
 
 def test_deferred_hellos_wait_but_the_first_ones_do_not(handshake):
