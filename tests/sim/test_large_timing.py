@@ -60,6 +60,7 @@ def restart(world, name, end, away, **start):
     ("nodes", "charged"),
     [
         (60, False),
+        pytest.param(60, True, marks=pytest.mark.soak),
         pytest.param(200, True, marks=pytest.mark.soak),
         pytest.param(1_000, False, marks=pytest.mark.soak),
     ],
