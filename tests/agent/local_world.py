@@ -39,10 +39,10 @@ from discoagent.store.store import Store
 from tests.agent.virtual_clock import VirtualClock
 
 T = TypeVar("T")
-ME = ClientCredentials(os.getuid(), os.getgid(), os.getpid())
+ME = ClientCredentials(os.getuid(), os.getgid(), os.getpid(), in_container=False)
 DEADLINE = 10.0
-STRANGER = ClientCredentials(4_001, 4_001, 0)
-ROOT = ClientCredentials(0, 0, 0)
+STRANGER = ClientCredentials(4_001, 4_001, 0, in_container=True)
+ROOT = ClientCredentials(0, 0, 0, in_container=True)
 EXECUTABLE = os.path.realpath(sys.executable)
 
 

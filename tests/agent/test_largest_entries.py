@@ -48,7 +48,7 @@ def test_all_entries_of_one_user(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def story(world: World) -> None:
         what = {"service": "web", "lifetime": LEASE}
-        mine = ClientCredentials(STRANGER.uid + 1, 1, 0)
+        mine = ClientCredentials(STRANGER.uid + 1, 1, 0, in_container=True)
         for number in range(3):
             world.ask("register", mine, id=f"{number}", meta=META, **what)
         world.ask("register", mine, id="small", **what)

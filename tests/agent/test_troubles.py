@@ -221,7 +221,7 @@ def test_a_peer_whose_name_is_unknown(directory):
 def test_the_command_of_a_refused_check_is_not_quoted():
     admission = Admission(os.geteuid(), privileges(os.geteuid()))
     with pytest.raises(Refused, match="an exec check would run on the agent's host") as refusal:
-        admission.check_checks((Check.exec(["ping", SECRET]),), STRANGER, None, here=False)
+        admission.check_checks((Check.exec(["ping", SECRET]),), STRANGER, None, in_container=True)
 
     assert SECRET not in refusal.value.message
 

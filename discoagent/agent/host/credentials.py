@@ -27,37 +27,39 @@ NOBODY = 65_534  # the kernel's own number for users that a namespace does not k
 
 
 class ClientCredentials(NamedTuple):
-    """The client that sent a request. pid 0 means that it is in a foreign pid namespace."""
+    """The client that sent a request. pid 0 means that the agent cannot see its process.
+
+    `in_container` is decided once, when it connects: a connection can outlive its first process.
+    """
 
     uid: int
     gid: int
     pid: int
+    in_container: bool
 
     @classmethod
     def of(cls, connection: socket.socket) -> "ClientCredentials":
         """Return the client of a local connection, as the kernel reports it.
 
         Root and the agent's own user may do everything, but not from a container: there they count
-        as the unprivileged user `NOBODY`. Raises DiscoError if no file descriptor is left.
+        as the unprivileged user `NOBODY`. A process that cannot be read counts as a container's.
+        Raises DiscoError if no file descriptor is left.
         """
         pid, uid, gid = peer_credentials(connection)
-        if uid in (0, os.geteuid()) and not in_our_pid_namespace(pid):
-            return cls(NOBODY, NOBODY, pid)
-        return cls(uid, gid, pid)
+        in_container = not in_our_pid_namespace(pid)
+        if in_container and uid in (0, os.geteuid()):
+            uid = gid = NOBODY
+        return cls(uid, gid, pid, in_container)
 
 
 class ProcessFacts(NamedTuple):
-    """A running process.
-
-    `start` is in clock ticks since the boot. `ours`: it is in the agent's own pid namespace.
-    """
+    """A running process. `start` is in clock ticks since the boot."""
 
     pid: int
     start: int
     uid: int
     exe: str | None
     unit: str | None
-    ours: bool = True
 
     @property
     def owner(self) -> Owner:
@@ -102,7 +104,7 @@ def facts(pid: int) -> ProcessFacts | None:
     if start is None or status is None or status.process != pid:
         return None
     real_uid = status.uids[0]
-    return ProcessFacts(pid, start, real_uid, executable(pid), unit(pid), _is_ours(status))
+    return ProcessFacts(pid, start, real_uid, executable(pid), unit(pid))
 
 
 def parent(pid: int) -> int | None:
@@ -145,18 +147,13 @@ def unit_of(cgroup: str) -> str | None:
 
 
 def in_our_pid_namespace(pid: int) -> bool:
-    """Return whether the process is running in the agent's own pid namespace."""
-    status = _status(pid)
-    return status is not None and _is_ours(status)
-
-
-def _is_ours(status: Status) -> bool:
-    """Return whether the process with this status is in the agent's own pid namespace.
+    """Return whether the process is running in the agent's own pid namespace.
 
     The namespace itself is readable only with permissions. But everyone can read the pids of the
     process in inner namespaces (NSpid in proc_pid_status(5)).
     """
-    return len(status.namespace_pids) == 1
+    status = _status(pid)
+    return status is not None and len(status.namespace_pids) == 1
 
 
 def process_owner(process: ProcessFacts, boot: str) -> bytes:

@@ -45,7 +45,7 @@ async def _refusal(
     privileges: Privileges, service: str, uid: int, end: float, *, by_owner: bool
 ) -> str | None:
     """Return why a user is refused a name; None also if its groups are not known by `end`."""
-    owner = ClientCredentials(uid, NO_GROUP, 0)
+    owner = ClientCredentials(uid, NO_GROUP, 0, in_container=False)
     while True:
         try:
             if why := privileges.refusal(owner, service):

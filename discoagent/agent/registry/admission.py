@@ -43,9 +43,8 @@ class Admission:
         is_held = before is not None and ownership.owns(before)
         self._privileges.check_register(asker, call.service, held=is_held)
         self.check_tags(asker, call.service, call.tags, before if is_held else None)
-        self.check_checks(
-            call.checks, unpack_owner(ownership.owner).uid, call.port, here=ownership.here
-        )
+        uid = unpack_owner(ownership.owner).uid
+        self.check_checks(call.checks, uid, call.port, in_container=asker.in_container)
         if not call.verify:
             return
         if call.port is None:
@@ -120,11 +119,11 @@ class Admission:
         return held(check, PENDING)
 
     def check_checks(
-        self, checks: tuple[Check, ...], owner_uid: int, port: int | None, *, here: bool = True
+        self, checks: tuple[Check, ...], owner_uid: int, port: int | None, *, in_container: bool
     ) -> None:
         """Raise Refused or InvalidRequest if the agent cannot run these checks for this owner.
 
-        `here`: the client is in the agent's pid namespace.
+        `in_container`: they come from a client in another pid namespace than the agent's.
         """
         for check in checks:
             if check.needs_port and port is None:
@@ -134,7 +133,7 @@ class Admission:
                 )
             if check.kind == "grpc" and (problem := missing("grpclib")):
                 raise Refused(f"checks: {check}: {problem}", kind="check", field="checks")
-            if check.kind == "exec" and not here:
+            if check.kind == "exec" and in_container:
                 raise Refused(
                     "checks: an exec check would run on the agent's host, outside of this "
                     "container: use http, tcp or ttl",

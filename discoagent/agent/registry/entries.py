@@ -39,7 +39,6 @@ class Ownership(NamedTuple):
     process: Process | None = None
     wrapper: Process | None = None
     port_check: Look | None = None  # the check that the process listens on its port
-    here: bool = True  # the client is not in a container
     borrowed: bool = False  # the process is root's, and only lends the entry its lifetime
 
     def owns(self, entry: Entry) -> bool:
@@ -154,7 +153,7 @@ class Entries:
         exe, unit = (mine.facts.exe, mine.facts.unit) if mine else (None, None)
         owner = credentials.user_owner(wanted.kind, Owner(asker.uid, asker.pid or None, exe, unit))
         lifetime = Lifetime(wanted.kind, ttl_ms=wanted.ttl_ms)
-        return Ownership(_actor(asker, mine), owner, lifetime, here=_is_ours(mine))
+        return Ownership(_actor(asker, mine), owner, lifetime)
 
     def ownership_of(self, entry: Entry) -> Ownership | None:
         """Return the `ownership` that an entry had, if its process still runs."""
@@ -179,7 +178,7 @@ class Entries:
         *,
         shared: bool,
     ) -> Ownership:
-        if asker.pid == 0 or (mine is not None and not mine.facts.ours):
+        if asker.in_container:
             raise InvalidRequest(
                 "lifetime: a process in another pid namespace cannot be watched: use a ttl",
                 field="lifetime",
@@ -225,10 +224,6 @@ class Entries:
     def check_may_change(self, asker: ClientCredentials, entry: Entry, what: str) -> None:
         """Raise Refused unless the client may change or remove this entry; `what` describes it."""
         credentials.check_may_change(asker, entry, self._uid, what)
-
-    def is_here(self, asker: ClientCredentials) -> bool:
-        """Return whether the client is in the agent's pid namespace, and not in a container."""
-        return _is_ours(self._process_of(asker))
 
     def owned(self, entry: Entry, asker: ClientCredentials) -> bool:
         """Return whether the client owns this entry: by its process, or by its user without one."""
@@ -394,10 +389,6 @@ def _is_root_master(process: Process, asker: ClientCredentials) -> bool:
         return False
     parent = credentials.parent(asker.pid)
     return bool(parent) and parent in (process.facts.pid, credentials.parent(process.facts.pid))
-
-
-def _is_ours(process: Process | None) -> bool:
-    return process is not None and process.facts.ours
 
 
 def _actor(asker: ClientCredentials, process: Process | None) -> bytes:

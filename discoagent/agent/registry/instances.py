@@ -201,7 +201,8 @@ class Instances:
 
         Returns `added`, `updated`, or None if nothing differs. With `dry_run` nothing is changed.
         """
-        self._admission.check_checks(call.checks, unpack_owner(ownership.owner).uid, call.port)
+        uid = unpack_owner(ownership.owner).uid
+        self._admission.check_checks(call.checks, uid, call.port, in_container=False)
         if before is None:
             if not dry_run:
                 self._declare(call, key, ownership)
@@ -468,9 +469,8 @@ class Instances:
         held = Body.unpack(body_of(entry))
         if (changed.checks, changed.port) != (held.checks, held.port):
             uid = unpack_owner(entry.owner).uid
-            here = self._entries.is_here(asker)
             wanted = tuple(map(of, changed.checks))
-            self._admission.check_checks(wanted, uid, changed.port, here=here)
+            self._admission.check_checks(wanted, uid, changed.port, in_container=asker.in_container)
         self._entries.check_size(entry, replace(entry, body=changed.pack()))
         cause = Cause(CauseWord.UPDATED, self._entries.actor(asker), self._entries.wall_ms())
         return self.alter(entry, changed, cause, private)

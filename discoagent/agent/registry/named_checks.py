@@ -60,7 +60,7 @@ class NamedChecks:
         entry = self._instances.own(call.id, asker)
         before = self._instances.checks_of(entry)
         uid, port = unpack_owner(entry.owner).uid, Body.unpack(body_of(entry)).port
-        self._admission.check_checks((call.check,), uid, port, here=self._entries.is_here(asker))
+        self._admission.check_checks((call.check,), uid, port, in_container=asker.in_container)
         if call.check in before:
             return self._entries.row(entry)
         checks = tuple(call.check if it.id == call.check.id else it for it in before)

@@ -95,7 +95,7 @@ class NodeChecks:
         self, check: Check, uid: int, file: str, actor: bytes, *, dry_run: bool
     ) -> CheckChange | None:
         """Add or change a check of a service file; return the change."""
-        one = self._admitted(check, uid, file)
+        one = self._admitted(check, uid, file, in_container=False)
         before = self._stored.checks.get(one.held["id"])
         if before is not None and before.file is None:
             raise Conflict(
@@ -121,7 +121,7 @@ class NodeChecks:
         return gone
 
     def _add(self, call: AddNodeCheckCall, asker: ClientCredentials) -> None:
-        one = self._admitted(call.check, asker.uid, None, here=self._entries.is_here(asker))
+        one = self._admitted(call.check, asker.uid, None, in_container=asker.in_container)
         self._put(one, CauseWord.UPDATED, self._entries.actor(asker))
 
     def _remove(self, call: RemoveNodeCheckCall, asker: ClientCredentials) -> None:
@@ -157,10 +157,10 @@ class NodeChecks:
         return found
 
     def _admitted(
-        self, check: Check, uid: int, file: str | None, *, here: bool = True
+        self, check: Check, uid: int, file: str | None, *, in_container: bool
     ) -> NodeCheck:
         """Return a check with the state of the one that it replaces. Raises if it is refused."""
-        self._admission.check_checks((check,), uid, None, here=here)
+        self._admission.check_checks((check,), uid, None, in_container=in_container)
         others = {key: it.held for key, it in self._stored.checks.items()}
         former = others.pop(str(check.id), None)
         (held,) = carried([check], [] if former is None else [former])

@@ -84,7 +84,10 @@ def test_one_user_s_questions_delay_no_other_user(monkeypatch: pytest.MonkeyPatc
         answers = Answers()
         ask = asking(world, answers)
         for number, uid in enumerate([1, 1, 1, 1, 2, 3]):
-            ask(Caller(b"", number, ClientCredentials(uid, uid, 0)), HistoryCall())
+            ask(
+                Caller(b"", number, ClientCredentials(uid, uid, 0, in_container=True)),
+                HistoryCall(),
+            )
         while len(reading) < QUESTIONS_AT_ONCE:
             await turn()
         await turn()
@@ -120,7 +123,7 @@ def test_the_next_question_does_not_wait_for_the_thread_of_the_last() -> None:
         answers = Answers()
         ask = asking(world, answers)
         for number in range(2):
-            ask(Caller(b"", number, ClientCredentials(1, 1, 0)), HistoryCall())
+            ask(Caller(b"", number, ClientCredentials(1, 1, 0, in_container=True)), HistoryCall())
         async with asyncio.timeout(DEADLINE):
             while len(answers.uids) < 2:
                 await turn()

@@ -421,12 +421,12 @@ def test_commands_are_run_as_their_owner_or_not_at_all(
     (tmp_path / "status").write_text("CapEff:\t0\n")
     monkeypatch.setattr(capabilities, "OWN_STATUS", tmp_path / "status")
     check = (Check.exec(["true"]),)
-    admission(1_000).check_checks(check, 1_000, None)
+    admission(1_000).check_checks(check, 1_000, None, in_container=False)
 
     with pytest.raises(Refused, match="must run as its owner, uid 1001"):
-        admission(1_000).check_checks(check, 1_001, None)
+        admission(1_000).check_checks(check, 1_001, None, in_container=False)
     with pytest.raises(Refused, match="must run as its owner, uid 0"):
-        admission(1_000).check_checks(check, 0, None)
+        admission(1_000).check_checks(check, 0, None, in_container=False)
 
 
 def test_all_kinds_beside_each_other() -> None:

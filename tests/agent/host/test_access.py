@@ -21,7 +21,7 @@ from tests.agent.local_world import ROOT, STRANGER, World, in_world, refusal
 from tests.agent.users import as_user
 
 # No account has these uids. The user who runs the tests is the agent's own, and may do everything.
-ALICE = ClientCredentials(61_001, 100, 0)
+ALICE = ClientCredentials(61_001, 100, 0, in_container=True)
 NAMES = {61_001: ("alice", ["staff"]), 61_002: ("bob", []), 4_001: ("", [])}
 
 
@@ -82,10 +82,15 @@ def test_the_first_glob_that_fits_decides() -> None:
             ("all", ("*",)),
         )
     )
-    bob = ClientCredentials(61_002, 61_002, 0)
+    bob = ClientCredentials(61_002, 61_002, 0, in_container=True)
     decided = {
         (asker.uid, service): may_register(policy, asker, service)
-        for asker in (ALICE, bob, ClientCredentials(0, 0, 0), ClientCredentials(99, 99, 0))
+        for asker in (
+            ALICE,
+            bob,
+            ClientCredentials(0, 0, 0, in_container=True),
+            ClientCredentials(99, 99, 0, in_container=True),
+        )
         for service in ("web-secret", "web-1", "db1", "db12", "cache", "queue", "all", "WEB-1")
     }
 
@@ -98,7 +103,7 @@ def test_the_first_glob_that_fits_decides() -> None:
     }
     assert all(may for (uid, _), may in decided.items() if uid in (0, 99))
     # The kernel reports its group.
-    assert may_register(policy, ClientCredentials(61_002, 100, 0), "queue")
+    assert may_register(policy, ClientCredentials(61_002, 100, 0, in_container=True), "queue")
 
 
 DB = {"db": ["root"]}
@@ -134,7 +139,7 @@ def test_no_other_spelling_passes_the_policy(table, refused, permitted):
 
 def test_an_instance_that_the_policy_now_refuses_stays_and_is_named():
     async def story(world):
-        bob = ClientCredentials(61_002, 61_002, 0)
+        bob = ClientCredentials(61_002, 61_002, 0, in_container=True)
         for asker, service in ((bob, "DB"), (bob, "db"), (bob, "web"), (ALICE, "x.db")):
             world.ask("register", asker, service=service, lifetime=["static"])
         world.privileges.policy = Policy(register=grants({"db": ["@staff"]}))
@@ -175,7 +180,10 @@ def test_operators() -> None:
         return lambda privileges: privileges.check_operator(asker, "leave")
 
     nobody, staff = Policy(), Policy(operators=("@staff",))
-    own = [leave(ClientCredentials(0, 0, 0)), leave(ClientCredentials(99, 0, 0))]
+    own = [
+        leave(ClientCredentials(0, 0, 0, in_container=True)),
+        leave(ClientCredentials(99, 0, 0, in_container=True)),
+    ]
     assert decide(nobody, *own, leave(ALICE)) == [True, True, False]
     assert decide(staff, leave(ALICE), leave(STRANGER)) == [True, False]
 
@@ -205,7 +213,7 @@ def test_a_registration_that_the_policy_forbids() -> None:
     """Nothing is done; it counts at once when it was read again."""
 
     async def story(world: World) -> None:
-        asker = ClientCredentials(4_001, 4_001, 0)
+        asker = ClientCredentials(4_001, 4_001, 0, in_container=True)
         what = {"service": "web", "lifetime": ["lease", 60_000]}
         call = RegisterCall("web", lifetime=LifetimeRequest("static"))
         world.privileges.policy = Policy(register=(("web", ("alice",)),))

@@ -1,5 +1,6 @@
 """Owners: the kernel's facts about processes."""
 
+import json
 import os
 import subprocess
 import sys
@@ -95,7 +96,7 @@ def test_no_commands_for_a_container() -> None:
         true = [Check.exec(["true"]).packed()]
         with a_container() as (_, inner):
             for pid in (inner, 0):
-                inside = ClientCredentials(0, 0, pid)
+                inside = ClientCredentials(0, 0, pid, in_container=True)
                 error = refusal(world, "register", inside, **lease, checks=true)
                 assert (error.code, error.field) == (4, "checks")
                 assert "container" in error.message
@@ -156,10 +157,10 @@ def test_a_packed_owner_is_read_back() -> None:
 
 def test_permission_to_change() -> None:
     """The owner's user, the agent's own, and root."""
-    assert credentials.may_change(ClientCredentials(1000, 0, 1), 1000, 99)
-    assert credentials.may_change(ClientCredentials(99, 0, 1), 1000, 99)
-    assert credentials.may_change(ClientCredentials(0, 0, 1), 1000, 99)
-    assert not credentials.may_change(ClientCredentials(1001, 0, 1), 1000, 99)
+    assert credentials.may_change(ClientCredentials(1000, 0, 1, in_container=False), 1000, 99)
+    assert credentials.may_change(ClientCredentials(99, 0, 1, in_container=False), 1000, 99)
+    assert credentials.may_change(ClientCredentials(0, 0, 1, in_container=False), 1000, 99)
+    assert not credentials.may_change(ClientCredentials(1001, 0, 1, in_container=False), 1000, 99)
 
 
 INSIDE = """
@@ -193,3 +194,25 @@ def test_root_in_a_container(agent: AgentProcess, asker: Raw) -> None:
     owners = {it.id: it.owner.uid for it in asker.list("x")}
     assert owners == {"outside": 0, "inside": credentials.NOBODY}
     asker.ask("deregister", id="inside")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize(
+    ("place", "answers"),
+    [
+        ([], ["accepted", "accepted", "accepted"]),
+        (["unshare", "--pid", "--fork", "--kill-child"], ["lifetime", "lifetime", "checks"]),
+    ],
+    ids=["host", "container"],
+)
+def test_a_connection_keeps_its_place_when_its_first_process_ends(agent, place, answers):
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, user=4_001) as of_the_host:
+        bound = {"service": "x", "dry_run": True, "lifetime": ["process", of_the_host.pid]}
+        checked = {**bound, "checks": [Check.exec(["true"]).packed()]}
+        requests = [
+            ("register", it) for it in (bound, checked, {**checked, "lifetime": ["static"]})
+        ]
+        heir = [sys.executable, "-m", "tests.agent.host.heir", agent.socket, "4001"]
+        printed = subprocess.check_output([*place, *heir, json.dumps(requests)], text=True)
+
+    assert printed.split() == answers

@@ -15,7 +15,7 @@ from discoagent.system import troubles
 from tests.agent.harness import DEADLINE
 from tests.mesh.peers import until
 
-ALICE = ClientCredentials(1_001, 100, 0)
+ALICE = ClientCredentials(1_001, 100, 0, in_container=True)
 
 
 def test_a_server_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,7 +32,7 @@ def test_a_report_lasts_until_the_next_one_or_the_end_of_its_connection():
 def test_a_user_is_named_and_displaces_only_its_own_reports():
     reports = DoorReports(lambda _: True, lambda uid: uid == 0)
     for number, uid in enumerate([0, *[7] * 100]):
-        caller = Caller(bytes([number]), 1, ClientCredentials(uid, uid, 1))
+        caller = Caller(bytes([number]), 1, ClientCredentials(uid, uid, 1, in_container=False))
         reports.replace(caller, DoorTroublesCall("http", ((str(number), ""),)))
 
     latest = [f"uid 7 reports: {it}" for it in range(101 - REPORTS_MAX, 101)]

@@ -73,7 +73,7 @@ def test_permission_to_change() -> None:
     """Another user may neither change, renew nor remove; root may."""
 
     async def story(world: World) -> None:
-        owner = ClientCredentials(4_000, 4_000, 0)
+        owner = ClientCredentials(4_000, 4_000, 0, in_container=True)
         world.ask("register", owner, service="x", lifetime=["lease", 60_000])
         for operation in ("update", "renew", "deregister"):
             error = refusal(world, operation, STRANGER, id="x")

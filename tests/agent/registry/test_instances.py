@@ -124,7 +124,7 @@ def test_permission_to_replace() -> None:
     """Replacing is for the same user and for root."""
 
     async def story(world: World) -> None:
-        owner = ClientCredentials(4_000, 4_000, 0)
+        owner = ClientCredentials(4_000, 4_000, 0, in_container=True)
         world.ask("register", owner, service="x", lifetime=["static"])
         for asker in (STRANGER, ROOT):
             error = refusal(world, "register", asker, service="x", lifetime=["static"])
@@ -167,7 +167,7 @@ def test_processes_of_other_users() -> None:
         assert "ttl" in error.message
 
         with a_process() as other:
-            stranger = STRANGER._replace(pid=other.pid)
+            stranger = STRANGER._replace(pid=other.pid, in_container=False)
             error = refusal(
                 world, "register", stranger, service="x", lifetime=["process", os.getpid()]
             )
@@ -187,7 +187,7 @@ def test_a_wrapper_reports_the_exit_status() -> None:
         with a_process() as child:
             wrapped = {"lifetime": ["process", child.pid], "wrapper": ME.pid}
             world.ask("register", service="web", port=80, **wrapped)
-            stranger = ClientCredentials(0, 0, 0)
+            stranger = ClientCredentials(0, 0, 0, in_container=True)
             error = refusal(world, "deregister", stranger, id="web-80", cause="exit:3")
             assert isinstance(error, Refused)
             assert error.field == "cause"
