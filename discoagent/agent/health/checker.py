@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import zip_longest
@@ -114,6 +115,7 @@ class Checker:
         self._environment = environment
         self._barred = barred
         self._workers: dict[int, Workers] = {}  # by user, because one user may block all of them
+        self._scheduled: Counter[int] = Counter()  # the number of checks of each user
         self.guard = ProcessReaper()
         self._orphans = Orphans(loop, self.guard, self._has_commands) if adopts else None
         self._commands: list[Running] = []
@@ -269,6 +271,7 @@ class Checker:
             self._words.grant(one, interval)
         elif check.kind != PORT or one.health.state != PASSING:
             one.slot = self._schedule.add(one, check.kind, entry.uid, interval, now, hurry=hurry)
+            self._scheduled[entry.uid] += 1
         return one
 
     def _drop(self, checks: Iterable[ScheduledCheck]) -> None:
@@ -282,6 +285,19 @@ class Checker:
             if one.cancel is not None:
                 one.cancel()
                 self._finished(one)
+            self._count_out(one.slot.user)
+
+    def _count_out(self, uid: int) -> None:
+        self._scheduled[uid] -= 1
+        if not self._scheduled[uid]:
+            del self._scheduled[uid]
+            # Not at once: with a new pool for each check, a user could block ever more threads.
+            self._workers_of(uid).when_idle(partial(self._forget_user, uid))
+
+    def _forget_user(self, uid: int) -> None:
+        if uid not in self._scheduled:
+            self._workers.pop(uid).close()
+            self._users.forget(uid)
 
     # -- running checks
 

@@ -50,11 +50,15 @@ class NoUserError(StartError):
 
 
 class Users:
-    """The users that run commands. The methods are called in threads."""
+    """The users that run commands. `find` is called in threads."""
 
     def __init__(self, agent_uid: int) -> None:
         self._agent_uid = agent_uid
         self._names: dict[int, str] = {}
+
+    def forget(self, uid: int) -> None:
+        """Forget the name of a user that has no check left, so that another may get its uid."""
+        self._names.pop(uid, None)
 
     def find(self, uid: int) -> User:
         """Return a user's groups and home directory; a uid without a name has no groups.

@@ -27,6 +27,8 @@ class Workers:
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._threads = 0
         self._pending = 0
+        self._unfinished = 0  # jobs; one may block its thread long after its future was cancelled
+        self._on_idle: Job | None = None
 
     def do(self, work: Callable[[], T]) -> "asyncio.Future[T]":
         """Run `work` in a thread. It is not started any more if the future is cancelled before."""
@@ -36,6 +38,7 @@ class Workers:
 
         def job() -> None:
             if future.done():
+                self._tell(lambda: None)
                 return
             try:
                 result = work()
@@ -48,8 +51,16 @@ class Workers:
             future.set_exception(
                 OSError(EAGAIN, "no thread can be started: the limit of tasks is reached")
             )
+            return future
+        self._unfinished += 1
         self._jobs.put(job)
         return future
+
+    def when_idle(self, then: Job) -> None:
+        """Call `then` as soon as no thread has work. It replaces an earlier one that waits."""
+        self._on_idle = then if self._unfinished else None
+        if not self._unfinished:
+            then()
 
     def _start_thread(self) -> bool:
         """Start one more thread if possible; return whether there is any."""
@@ -69,7 +80,13 @@ class Workers:
 
     def _tell(self, tell: Callable[..., None], *arguments: object) -> None:
         with suppress(RuntimeError):  # the event loop is closed
-            self._loop.call_soon_threadsafe(tell, *arguments)
+            self._loop.call_soon_threadsafe(self._finish, tell, *arguments)
+
+    def _finish(self, tell: Callable[..., None], *arguments: object) -> None:
+        self._unfinished -= 1
+        tell(*arguments)
+        if self._on_idle is not None:
+            self.when_idle(self._on_idle)
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:

@@ -1,6 +1,7 @@
 """Health checks of entries: their effect on the entry's state, and the resulting events."""
 
 import asyncio
+import pwd
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -210,6 +211,48 @@ def test_names_that_hang_delay_no_other_user(monkeypatch: pytest.MonkeyPatch) ->
         world.ask("register", service="mine", checks=[well], **STATIC)
         await until(lambda: states(world)[-1] == "passing")
         answer.set()
+
+    in_world(story)
+
+
+def test_the_threads_of_a_user_end_with_its_last_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Blocked threads still count for the user, so it gets no more by registering again."""
+    answer, blocked = threading.Event(), set()
+
+    def look_up(_host: str, _port: int) -> list[str]:
+        blocked.add(threading.current_thread())
+        answer.wait(DEADLINE)
+        return ["127.0.0.1"]
+
+    monkeypatch.setattr(tcp_check, "addresses_of", look_up)
+
+    async def story(world: World) -> None:
+        for timeout in (60, 0.1):
+            names = [Check.tcp(f"h{it}.test:1", timeout=timeout).packed() for it in range(8)]
+            world.ask("register", service="x", checks=names, **STATIC)
+            await until(lambda: len(blocked) >= WORKERS_MAX)
+            if timeout < 1:
+                await until(lambda: output(world, "x"))
+            world.ask("deregister", id="x")
+        answer.set()
+
+        assert len(blocked) == WORKERS_MAX
+        await until(lambda: not any(it.is_alive() for it in blocked))
+
+    in_world(story)
+
+
+def test_a_uid_that_goes_to_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As with `DynamicUser=`: the new user is not taken for the former one, which was deleted."""
+
+    async def story(world: World) -> None:
+        for name in ("first", "second"):
+            known = pwd.struct_passwd((name, "x", STRANGER.uid, STRANGER.gid, "", "/", ""))
+            monkeypatch.setattr(pwd, "getpwuid", lambda _, known=known: known)
+            world.ask("register", STRANGER, service="x", checks=[tcp(1)], lifetime=["lease", 9_000])
+            await until(lambda: output(world, "x"))
+            assert world.registry.checking._users.find(STRANGER.uid).environment["USER"] == name
+            world.ask("deregister", STRANGER, id="x")
 
     in_world(story)
 
