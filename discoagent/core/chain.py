@@ -25,7 +25,7 @@ from discoagent.core.limits import (
     TAIL_MAX,
 )
 from discoagent.core.messages import Delta, Page, Removal
-from discoagent.core.ring import STEP_WEIGHT, Ring, Segment, weight_of, weight_of_end
+from discoagent.core.ring import STEP_WEIGHT, Ring, RingBudget, Segment, weight_of, weight_of_end
 
 Group = tuple[Kind, str]  # all instances of one service, all keys of one topic
 Additions = Iterable[tuple[int, tuple[Entry, Cause | None]]]  # with ascending dots
@@ -48,17 +48,17 @@ class Chain:
         "_dots",
         "_hash",
         "_hashed",
-        "_ring",
         "_tail",
         "clock",
         "counts",
         "index",
         "record",
         "replica",
+        "ring",
         "size",
     )
 
-    def __init__(self, replica: ReplicaId) -> None:
+    def __init__(self, replica: ReplicaId, budget: RingBudget | None = None) -> None:
         self.replica = replica
         self.clock = 0
         self._hash = 0
@@ -69,7 +69,7 @@ class Chain:
         self._dots: list[int] = []
         self._born: list[Entry | None] = []
         self._dead = 0
-        self._ring = Ring()
+        self.ring = Ring(budget)
         self.size = 0  # approximate bytes of the live entries
         self._tail: list[tuple[int, int, Delta]] = []
 
@@ -94,10 +94,10 @@ class Chain:
         )
 
     def last_change(self) -> int:
-        """Return the clock of the last known step that changed an entry that users see, or 0."""
+        """Return the clock of the last joined step that changed an entry that users see, or 0."""
         newest_first = zip(reversed(self._dots), reversed(self._born), strict=True)
         added = next((dot for dot, entry in newest_first if entry is not None and entry.shown), 0)
-        return max(added, self._ring.last_removal())
+        return max(added, self.ring.last_removal)
 
     def at(self, dot: int) -> Entry | None:
         """Return the live entry born at `dot`."""
@@ -152,13 +152,13 @@ class Chain:
         """Add an entry as the next step; return the entry with the same key that it replaced."""
         before = None
         old = self.dot_of(entry.key)
-        segment = self._ring.open(self.clock, old)
+        segment = self.ring.open(self.clock, old)
         self.clock += 1
         if old is not None:
             before = self._remove(old)
             segment.gone[old] = (before, Removal(cause, self.clock))
         weight = self._add(segment, ((self.clock, (entry, cause)),))
-        self._ring.grow(segment, self.clock, weight)
+        self.ring.grow(segment, self.clock, weight)
         return before
 
     def withdraw(self, key: Key, cause: Cause) -> Entry | None:
@@ -166,16 +166,16 @@ class Chain:
         dot = self.dot_of(key)
         if dot is None:
             return None
-        segment = self._ring.open(self.clock, dot)
+        segment = self.ring.open(self.clock, dot)
         self.clock += 1
         entry = self._remove(dot)
         segment.gone[dot] = (entry, Removal(cause, self.clock))
-        self._ring.grow(segment, self.clock, weight_of_end(cause))
+        self.ring.grow(segment, self.clock, weight_of_end(cause))
         return entry
 
     def deltas_after(self, clock: int) -> list[tuple[Delta, ...]]:
         """Return all changes after `clock` in batches of deltas, for the owner to push."""
-        return self._ring.made_after(clock, self.replica)
+        return self.ring.made_after(clock, self.replica)
 
     # ---- joining
 
@@ -232,13 +232,15 @@ class Chain:
 
     def _apply(self, segment: Segment, new: Additions) -> None:
         """Remove and add the entries of a segment, and append it to the ring."""
+        size = self.size
         for dot in segment.gone:
             self._remove(dot)
         segment.weight += self._add(segment, new)
         self.clock = segment.until
         for _, removal in segment.gone.values():
             segment.weight += weight_of_end(removal.cause)
-        self._ring.push(segment)
+        segment.retained = segment.weight + size - self.size
+        self.ring.push(segment)
 
     def _keep(self, delta: Delta) -> None:
         item = (delta.since, delta.until, delta)
@@ -260,11 +262,11 @@ class Chain:
 
     def delta_since(self, clock: int) -> Delta | None:
         """Return the net change after `clock`, up to one chunk; None if the ring is too short."""
-        return self._ring.since(clock, self.replica)
+        return self.ring.since(clock, self.replica)
 
     def segments_after(self, clock: int) -> list[Segment] | None:
         """Return the segments after `clock`; None if the ring does not reach back that far."""
-        return self._ring.after(clock)
+        return self.ring.after(clock)
 
     def page(self, after: int) -> Page:
         """Return one page of a scan: entries born after the dot `after`, up to one chunk.

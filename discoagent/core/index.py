@@ -15,7 +15,7 @@ from discoagent.core.effects import EntryEvent, EventKind, NodeState
 from discoagent.core.entry import UNKNOWN, Cause, CauseWord, Entry, Key, Kind, ReplicaId
 from discoagent.core.messages import Removal
 from discoagent.core.node import SHOWN_KINDS, Node
-from discoagent.core.ring import Segment
+from discoagent.core.ring import RingBudget, Segment
 
 PART_ENTRIES = 500  # that one part of a long answer is about
 PART_WORK = 25  # a part counts as at least so many entries: it may have had other kinds
@@ -175,6 +175,7 @@ class VisibleIndex:
     """All nodes by name, and for each service or topic the nodes with visible entries."""
 
     def __init__(self) -> None:
+        self.rings = RingBudget()
         self.nodes: dict[str, Node] = {}
         self.observed = True  # else joins that only add entries make no events
         self._names: dict[Group, dict[str, None]] = {}
@@ -267,12 +268,13 @@ class VisibleIndex:
 
     def add(self, replica: ReplicaId) -> Node:
         """Add a node without entries."""
-        node = self.nodes[replica.node] = Node(replica)
+        node = self.nodes[replica.node] = Node(replica, self.rings)
         return node
 
     def drop(self, node: Node) -> None:
         """Remove a hidden node."""
         assert node.hidden
+        node.chain.ring.clear()
         del self.nodes[node.name]
 
     def stepped(
@@ -380,3 +382,4 @@ class VisibleIndex:
             for group in node.groups():
                 expected.setdefault(group, set()).add(node.name)
         assert {group: set(holders) for group, holders in self._names.items()} == expected
+        self.rings.check(node.chain.ring for node in self.nodes.values())

@@ -5,6 +5,7 @@ from itertools import islice
 from discoagent.core.chain import Chain, Group
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Entry, Key, Kind, ReplicaId
+from discoagent.core.ring import RingBudget
 
 Held = dict[Group, dict[str, Entry]]
 SHOWN_KINDS = (Kind.SERVICE, Kind.PRESENCE)
@@ -37,10 +38,10 @@ class Node:
         "name",
     )
 
-    def __init__(self, replica: ReplicaId) -> None:
+    def __init__(self, replica: ReplicaId, budget: RingBudget | None = None) -> None:
         self.name = replica.node
         self.hash = name_hash(replica.node)
-        self.chain = Chain(replica)
+        self.chain = Chain(replica, budget)
         self.held: Held | None = None
         self.held_until = 0.0
         self.extensible = False
@@ -76,7 +77,8 @@ class Node:
             self.held_until = max(self.held_until, end)
             self.extensible = now <= end
         self.held = held or None
-        self.chain = Chain(replica)
+        self.chain.ring.clear()
+        self.chain = Chain(replica, self.chain.ring.budget)
 
     def extend(self, until: float) -> None:
         """Extend the handover, because another page of the new chain has arrived."""

@@ -1,6 +1,7 @@
 """The ring of a chain: its latest changes, for pushes, repair and the causes of events."""
 
-from collections import deque
+from collections import OrderedDict, deque
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from discoagent.core.entry import Cause, Entry, MemberRecord, ReplicaId
@@ -8,9 +9,13 @@ from discoagent.core.limits import (
     CHUNK_BYTES_MAX,
     CHUNK_ENTRIES_MAX,
     DELTAS_MAX,
+    PEER_RINGS_BYTES_MAX,
+    PEER_RINGS_STEPS_MAX,
     RING_BYTES_MAX,
     RING_STEPS_MIN,
     SEGMENT_BYTES_MAX,
+    SHORT_RING_BYTES,
+    SHORT_RING_STEPS,
 )
 from discoagent.core.messages import Delta, Removal
 
@@ -47,6 +52,10 @@ class Segment:
 
     `added` has every dot of (before, until] that is alive at `until`; `gone` has the entries that
     were removed in this range.
+
+    `weight` is its size on the wire. `retained` is the size of what a joined segment keeps in
+    memory. That includes its removed entries but not its added ones, which the chain holds until a
+    later segment removes them.
     """
 
     before: int
@@ -54,6 +63,13 @@ class Segment:
     added: dict[int, tuple[Entry, Cause | None]] = field(default_factory=dict)
     gone: dict[int, tuple[Entry, Removal]] = field(default_factory=dict)
     weight: int = STEP_WEIGHT
+    retained: int = field(default=0, compare=False)
+    arrival: int = field(default=0, compare=False)  # its number in the budget; 0 for an own one
+
+    @property
+    def stored_steps(self) -> int:
+        """The number of steps that take memory. A net change spans more than it stores."""
+        return max(len(self.added), len(self.gone), 1)
 
     @property
     def full(self) -> bool:
@@ -67,6 +83,51 @@ class Segment:
         return len(steps) == self.until - self.before and 0 not in steps
 
 
+class RingBudget:
+    """One bound for the rings of all peers: beyond it, the segments that arrived first are dropped.
+
+    So busy peers have long rings, and all rings reach back to about the same moment.
+    """
+
+    __slots__ = ("_arrivals", "_queue", "retained", "steps")
+
+    def __init__(self) -> None:
+        self._queue: OrderedDict[int, Ring] = OrderedDict()  # the ring of each segment, by arrival
+        self._arrivals = 0
+        self.steps = 0
+        self.retained = 0
+
+    def add(self, ring: "Ring", segment: Segment) -> None:
+        """Count a new segment of a ring."""
+        segment.arrival = self._arrivals = self._arrivals + 1
+        self._queue[segment.arrival] = ring
+        self.steps += segment.stored_steps
+        self.retained += segment.retained
+
+    def remove(self, segment: Segment) -> None:
+        """Stop counting a segment. If a short ring kept it, it has left the queue already."""
+        self._queue.pop(segment.arrival, None)
+        self.steps -= segment.stored_steps
+        self.retained -= segment.retained
+
+    def enforce(self) -> None:
+        """Shorten rings until they fit. The work does not depend on the number of peers."""
+        while self._is_exceeded():
+            arrival, ring = self._queue.popitem(last=False)
+            ring.shorten(arrival)
+
+    def _is_exceeded(self) -> bool:
+        exceeded = self.steps > PEER_RINGS_STEPS_MAX or self.retained > PEER_RINGS_BYTES_MAX
+        return exceeded and bool(self._queue)
+
+    def check(self, rings: Iterable["Ring"]) -> None:
+        """Assert that exactly these rings are counted, and that they fit."""
+        sizes = [(ring.stored_steps, ring.retained) for ring in rings]
+        assert self.steps == sum(steps for steps, _ in sizes) >= len(self._queue)
+        assert self.retained == sum(retained for _, retained in sizes)
+        assert not self._is_exceeded()
+
+
 class Ring:
     """Contiguous segments, oldest first.
 
@@ -74,11 +135,26 @@ class Ring:
     `RING_BYTES_MAX`. Peers that need older steps are served a scan. The same happens after a
     segment that is too large for a message: a join may remove more entries than a single delta
     names.
+
+    Joined segments also count against the `budget`, which may shorten the ring. The owner's steps
+    do not, so a node can always repair its peers.
     """
 
-    __slots__ = ("_pushed", "_segments", "_steps", "_weight")
+    __slots__ = (
+        "_pushed",
+        "_segments",
+        "_steps",
+        "_weight",
+        "budget",
+        "last_removal",
+        "retained",
+        "stored_steps",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, budget: RingBudget | None = None) -> None:
+        self.budget = budget or RingBudget()
+        self.stored_steps = self.retained = 0  # this ring's part of the budget
+        self.last_removal = 0  # the clock of the last joined step that removed a visible entry
         self._segments: deque[Segment] = deque()
         self._pushed = 0  # a segment that begins before this clock takes no further step
         self._steps = 0
@@ -97,7 +173,7 @@ class Ring:
         last = self._segments[-1] if self._segments else None
         if last is None or last.before < max(self._pushed, replaced or 0) or last.full:
             last = Segment(clock, clock)
-            self.push(last)
+            self._append(last)
         return last
 
     def grow(self, segment: Segment, clock: int, weight: int) -> None:
@@ -109,22 +185,30 @@ class Ring:
         self._trim()
 
     def push(self, segment: Segment) -> None:
-        """Append a segment that begins where the last one ended."""
-        assert not self._segments or self._segments[-1].until == segment.before, (
-            "segments are contiguous"
-        )
+        """Append a joined segment, which begins where the last one ended."""
+        for entry, removal in segment.gone.values():
+            if removal.clock > self.last_removal and entry.shown:
+                self.last_removal = removal.clock
         if segment.weight > SEGMENT_BYTES_MAX:
             self.clear()
             return
-        self._segments.append(segment)
-        self._steps += segment.until - segment.before
-        self._weight += segment.weight
-        self._trim()
+        self._append(segment)
+        self.stored_steps += segment.stored_steps
+        self.retained += segment.retained
+        self.budget.add(self, segment)
+        self.budget.enforce()
+
+    def shorten(self, arrival: int) -> None:
+        """Drop the segments up to this arrival, but keep a few steps to repair other nodes."""
+        while self.stored_steps > SHORT_RING_STEPS or self.retained > SHORT_RING_BYTES:
+            if self._segments[0].arrival > arrival:
+                return
+            self._drop_first()
 
     def clear(self) -> None:
         """Drop all segments: the steps before the next one are not known any more."""
-        self._segments.clear()
-        self._steps = self._weight = 0
+        while self._segments:
+            self._drop_first()
 
     def made_after(self, clock: int, replica: ReplicaId) -> list[tuple[Delta, ...]]:
         """Return the changes after `clock`, one delta a segment, in batches of about a chunk.
@@ -181,10 +265,14 @@ class Ring:
                 return newer[::-1] if segment.before == clock or segment.complete else None
         return None
 
-    def last_removal(self) -> int:
-        """Return the clock of the last known step that removed an entry that users see, or 0."""
-        gone = (it for segment in self._segments for it in segment.gone.values())
-        return max((removal.clock for entry, removal in gone if entry.shown), default=0)
+    def _append(self, segment: Segment) -> None:
+        assert not self._segments or self._segments[-1].until == segment.before, (
+            "segments are contiguous"
+        )
+        self._segments.append(segment)
+        self._steps += segment.until - segment.before
+        self._weight += segment.weight
+        self._trim()
 
     def _trim(self) -> None:
         while len(self._segments) > 1:
@@ -192,9 +280,16 @@ class Ring:
             steps = self._steps - (first.until - first.before)
             if steps < RING_STEPS_MIN and self._weight <= RING_BYTES_MAX:
                 return
-            self._segments.popleft()
-            self._steps = steps
-            self._weight -= first.weight
+            self._drop_first()
+
+    def _drop_first(self) -> None:
+        first = self._segments.popleft()
+        self._steps -= first.until - first.before
+        self._weight -= first.weight
+        if first.arrival:
+            self.stored_steps -= first.stored_steps
+            self.retained -= first.retained
+            self.budget.remove(first)
 
 
 def _net(segments: list[Segment], replica: ReplicaId, clock: int) -> Delta:

@@ -201,11 +201,11 @@ class TestInstall:
         chain = Chain(A)
         chain.install(2, {1: E1, 2: E2})
 
-        assert len(chain._ring) == 1
+        assert len(chain.ring) == 1
 
         chain.install(7, {1: E1, 2: E2, 3: E3, 4: entry("4"), 5: entry("5")})
 
-        assert len(chain._ring) == 0
+        assert len(chain.ring) == 0
         assert chain.delta_since(2) is None
 
         chain.join(added(7, 8, 8))

@@ -185,7 +185,7 @@ class TestServing:
     ) -> None:
         """Pages from the start, or from where the asker's assembly is."""
         monkeypatch.setattr(chain_module, "CHUNK_ENTRIES_MAX", 3)
-        members.own._ring.clear()
+        members.own.ring.clear()
         first = Page(A, 0, 4, {1: member(), 2: E1, 3: E2})
         last = Page(A, 3, 4, {4: E3}, ((1, 4),))
 
@@ -230,7 +230,7 @@ class TestServing:
         self, members: Membership, sync: Sync, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """The rest is asked for again: that is the flow control."""
-        members.own._ring.clear()
+        members.own.ring.clear()
         for module in (chain_module, sync_module):
             monkeypatch.setattr(module, "CHUNK_BYTES_MAX", 1)
         monkeypatch.setattr(sync_module, "CHUNKS_PER_REQUEST", 3)
@@ -274,7 +274,7 @@ def test_a_large_table_reaches_a_newcomer_through_a_holder(
     a = cluster.start("a")
     cluster.start("b", "a")
     cluster.put("a", *(entry(f"{n:03}") for n in range(60)))
-    cluster.running["b"]._members.peers["a"].node.chain._ring.clear()
+    cluster.running["b"]._members.peers["a"].node.chain.ring.clear()
     monkeypatch.setattr(chain_module, "CHUNK_ENTRIES_MAX", 4)
     monkeypatch.setattr(sync_module, "CHUNK_BYTES_MAX", 500)
     cluster.lose = lambda by, to, message: (

@@ -85,8 +85,8 @@ def verdicts_are_not_in_the_chain(patch: pytest.MonkeyPatch) -> None:
     def put(self: Any, entry: Entry, cause: Cause) -> object:
         before = original(self, entry, cause)
         if isinstance(entry.body, ReplicaId):
-            segment = self._ring._segments[-1]
-            self._ring._segments[-1] = replace(segment, until=segment.until)
+            segment = self.ring._segments[-1]
+            self.ring._segments[-1] = replace(segment, until=segment.until)
             self.index.pop((entry.kind, entry.name))
         return before
 

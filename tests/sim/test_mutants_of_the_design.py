@@ -231,7 +231,8 @@ def a_stale_transfer_is_taken(patch: pytest.MonkeyPatch) -> None:
         for part in chunk.parts:
             peer = self._members.peers.get(part.replica.node)
             if isinstance(part, Delta) and peer and part.until < peer.node.chain.clock:
-                peer.node.chain = Chain(part.replica)
+                peer.node.chain.ring.clear()
+                peer.node.chain = Chain(part.replica, peer.node.chain.ring.budget)
                 effects += self._members.joined(peer, peer.node.chain.join(part) or [], now)
         return effects
 
