@@ -239,7 +239,7 @@ class Chain:
         self.clock = segment.until
         for _, removal in segment.gone.values():
             segment.weight += weight_of_end(removal.cause)
-        segment.retained = segment.weight + size - self.size
+        segment.retained = segment.weight + segment.overhead + size - self.size
         self.ring.push(segment)
 
     def _keep(self, delta: Delta) -> None:

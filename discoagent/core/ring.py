@@ -19,8 +19,10 @@ from discoagent.core.limits import (
 )
 from discoagent.core.messages import Delta, Removal
 
-STEP_WEIGHT = 96  # approximate bytes of a step without its entry, on the wire and in memory
+STEP_WEIGHT = 96  # approximate bytes of a step without its entry, on the wire
 RECORD_WEIGHT = 512  # approximate bytes of a member record without its labels and `ended`
+# Approximate bytes that Python's objects take in a ring, in addition to the size on the wire.
+SEGMENT_OVERHEAD, ADDED_OVERHEAD, GONE_OVERHEAD = 550, 200, 450
 
 
 def weight_of(entry: Entry, cause: Cause | None = None) -> int:
@@ -65,6 +67,11 @@ class Segment:
     weight: int = STEP_WEIGHT
     retained: int = field(default=0, compare=False)
     arrival: int = field(default=0, compare=False)  # its number in the budget; 0 for an own one
+
+    @property
+    def overhead(self) -> int:
+        """The bytes by which the segment is larger in memory than on the wire."""
+        return SEGMENT_OVERHEAD + ADDED_OVERHEAD * len(self.added) + GONE_OVERHEAD * len(self.gone)
 
     @property
     def stored_steps(self) -> int:

@@ -83,7 +83,7 @@ def test_the_own_ring_neither_counts_nor_shrinks() -> None:
 
 def test_removed_entries_count_with_their_size(monkeypatch: pytest.MonkeyPatch) -> None:
     """A removal is small on the wire, but its segment keeps the whole entry in memory."""
-    monkeypatch.setattr(ring, "PEER_RINGS_BYTES_MAX", 55_000)
+    monkeypatch.setattr(ring, "PEER_RINGS_BYTES_MAX", 70_000)
     members, peers = among(10)
     for peer in peers * 2:
         change(peer, 1, entry(body=bytes(10_000)))

@@ -80,7 +80,7 @@ LIMITS = {
     "latest changes that an agent keeps of one node": "RING_STEPS_MIN",
     "the encoded size of one node's kept changes": "RING_BYTES_MAX",
     "latest changes that an agent keeps of all other nodes together": "PEER_RINGS_STEPS_MAX",
-    "the encoded size of the causes and former entries in these changes": "PEER_RINGS_BYTES_MAX",
+    "the estimated memory of these changes": "PEER_RINGS_BYTES_MAX",
     "labels of a node": "LABELS_MAX",
     "a label's value": "config/LABEL_VALUE_BYTES_MAX",
     "connections from one address; each peer needs two": "PEER_CONNECTIONS_PER_ADDRESS_MAX",
