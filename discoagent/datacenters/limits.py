@@ -29,6 +29,7 @@ ASKERS_MAX = 8_192  # on one hop
 EMPTY_VIEWS_KEPT = 128  # unused ones; so random names displace only each other
 ENDED_MAX = 10_000  # remembered slices without entries, in one view
 LOG_MIN, LOG_MAX = 256, 200_000  # steps in the log of a view
+LOGS_SPARE_MAX = 32_768  # the sum of `LOG_MIN` over the views of a shelf; with more, each has less
 TRANSFERS_MAX = 8  # deltas of several pages, in one view
 
 PAGE_BYTES = 256 * 1024  # a page of this size is complete

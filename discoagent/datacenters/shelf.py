@@ -68,7 +68,7 @@ class Shelf(Generic[T]):
         for key in [key for key, since in self._idle.items() if now - since > self._linger]:
             self._end(key)
         for table in self:
-            table.sweep(now, forget_after)
+            table.sweep(now, forget_after, len(self.tables))
 
     def _make_room(self, datacenter: str) -> bool:
         crowded = len(self.of_datacenter.get(datacenter, ())) >= self._most_each

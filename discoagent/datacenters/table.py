@@ -115,8 +115,11 @@ class Table(Generic[S]):
         """Return whether a slice without entries must not be forgotten yet."""
         return False
 
-    def sweep(self, now: float, forget_after: float) -> None:
-        """Forget old slices without entries, old steps of the log, and unused pages."""
+    def sweep(self, now: float, forget_after: float, views: int = 1) -> None:
+        """Forget old slices without entries, old steps of the log, and unused pages.
+
+        The log shares its bound with those of the other `views` on its shelf.
+        """
         for _ in range(len(self._ended)):
             key, since = next(iter(self._ended.items()))
             if now - since <= forget_after and len(self._ended) <= limits.ENDED_MAX:
@@ -127,7 +130,8 @@ class Table(Generic[S]):
             else:
                 self.drop(key)
         # A delta of more steps than the table has entries is no better than a snapshot.
-        kept = max(limits.LOG_MIN + self.size, self._number - self._swept)
+        spare = min(limits.LOG_MIN, limits.LOGS_SPARE_MAX // views)
+        kept = max(spare + self.size, self._number - self._swept)
         for _ in range(len(self._log) - kept):
             self._log.popleft()
         self._swept = self._number

@@ -1,8 +1,9 @@
 """Which views end, and when."""
 
 from discoagent.core.entry import Kind
+from discoagent.datacenters import limits
 from discoagent.datacenters.limits import EMPTY_VIEWS_KEPT
-from discoagent.datacenters.messages import ViewKey
+from discoagent.datacenters.messages import ViewKey, Want
 from discoagent.datacenters.shelf import Shelf
 from discoagent.datacenters.table import Slice, Table
 
@@ -39,6 +40,28 @@ def test_a_view_ends_after_its_last_use_unless_it_is_pinned():
     shelf.sweep(601, 3600)
 
     assert names(shelf) == ["again", "watched"]
+
+
+def test_the_logs_of_many_views_share_one_bound(monkeypatch):
+    """An asker that keeps up still gets deltas; one that is far behind gets a snapshot."""
+    monkeypatch.setattr(limits, "LOGS_SPARE_MAX", 1_000)
+
+    def deltas_served(views, sweeps):
+        shelf, wants = shelf_of(views), []
+        for number in range(views):
+            table = shelf.pin(key(f"web-{number}"), 0)
+            for _ in range(100):
+                wants.append(
+                    Want(table.key, table.update(Want(table.key, None, None, 0), 0).cursor, None, 0)
+                )
+                table.wake()
+        for _ in range(sweeps):
+            shelf.sweep(0, 3600)
+        return sum(shelf.tables[it.view].update(it, 0).base is not None for it in wants)
+
+    assert deltas_served(views=5, sweeps=2) == 500
+    assert deltas_served(views=20, sweeps=1) == 2_000
+    assert deltas_served(views=20, sweeps=2) == 1_000
 
 
 def test_random_names_displace_only_each_other():
