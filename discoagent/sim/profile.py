@@ -39,6 +39,8 @@ class Knobs:
     chunks: int | None = None
     tail: int | None = None
     probed: int | None = None
+    peer_rings_steps: int | None = None
+    short_ring_steps: int | None = None
 
     def applied(self) -> AbstractContextManager[None]:
         """Return a context in which the core has these limits."""
@@ -71,6 +73,8 @@ def _settings(knobs: Knobs) -> Settings:
     """Return the constants to change, as (module, name, value)."""
     settings = (
         (ring, "RING_STEPS_MIN", knobs.ring_steps),
+        (ring, "PEER_RINGS_STEPS_MAX", knobs.peer_rings_steps),
+        (ring, "SHORT_RING_STEPS", knobs.short_ring_steps),
         (ring, "CHUNK_ENTRIES_MAX", knobs.chunk_entries),
         (chain, "CHUNK_ENTRIES_MAX", knobs.chunk_entries),
         *((module, "CHUNK_BYTES_MAX", knobs.chunk_bytes) for module in (ring, chain, sync)),

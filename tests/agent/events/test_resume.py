@@ -8,6 +8,7 @@ import pytest
 from discoagent.agent.events import event_log as history_module
 from discoagent.agent.local_api.queries import Scope
 from discoagent.api.token import read
+from discoagent.core import ring
 from discoagent.core.entry import Kind, MemberRecord
 from tests.agent.events.token_world import NODES, Watcher, World, away, end, three
 from tests.core.vocabulary import entry
@@ -43,6 +44,22 @@ def test_exactly_the_missed_events(world: World, at: str) -> None:
 
     assert watcher.told == missed
     assert watcher.resets == []
+
+
+def test_a_reset_for_a_node_whose_ring_made_room(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """At b, the later changes of c displace some of a. Only a is sent again as a whole."""
+    monkeypatch.setattr(ring, "PEER_RINGS_STEPS_MAX", 12)
+    watcher = away(world, "a")
+    for node, changes in (("a", 10), ("c", 6)):
+        for version in range(2, 2 + changes):
+            world.put(node, entry(f"of-{node}", b"v%d" % version))
+
+    world.go_on(watcher, "b")
+
+    assert watcher.resets == ["a"]
+    assert watcher.told == [("added", "of-a")] + [("updated", "of-c")] * 6
 
 
 @pytest.mark.parametrize("at", NODES)
