@@ -18,6 +18,8 @@ PORT = "port"  # checks that the process listens on its port; only the agent add
 TTL_FALL = 1  # a reported failure counts at once
 PRIVATE = ("header", "method", "body")  # the private options
 NO_RESULT = "no result yet"  # the reason for an `initial` state
+# The reason of a check whose result a reboot has voided. It is stored, and marks such a check.
+REBOOTED = "not passed since the reboot"
 COMMON = ("id", "name", "notes", "initial", "deregister_after_ms")  # optional keys of every kind
 
 Json = dict[str, Any]
@@ -174,11 +176,12 @@ class Check(NamedTuple):
     ) -> "Check":
         """Run a command as the owner of the instance, without a shell.
 
-        Exit code 0 passes, 1 warns, everything else fails.
+        Exit code 0 passes, 1 warns, everything else fails. An instance with a warning is usable,
+        so wrap a command that fails with 1: `["sh", "-c", "pg_isready -q || exit 2"]`.
         """
         if isinstance(command, str):
             raise InvalidRequest(
-                f'check: must be a list of words such as ["pg_isready", "-q"], not {command!r}',
+                f'check: must be a list of words such as ["./check", "-q"], not {command!r}',
                 field="check",
             )
         return _timed(
@@ -422,8 +425,20 @@ def continued(check: Check, former: Json | None) -> Json:
         return held(
             check, former["state"], flapping=former["flapping"], reason=former.get("reason")
         )
-    reason = None if check.initial in (None, PASSING) else NO_RESULT
-    return held(check, check.initial or PENDING, reason=reason)
+    if check.initial is None:
+        return held(check, reason=None if former is None else former.get("reason"))
+    return held(check, check.initial, reason=None if check.initial == PASSING else NO_RESULT)
+
+
+def after_reboot(stored: Json) -> Json:
+    """Return the map of a check without the result that the agent found in an earlier boot."""
+    if stored["kind"] == "ttl" or stored["state"] == PENDING:
+        return stored
+    initial = stored.get("initial")
+    state = PENDING if initial is None else worst([stored, {"state": initial}])
+    if state == PASSING:
+        return stored
+    return stored | {"state": state, "flapping": False, "reason": REBOOTED}
 
 
 def carried(wanted: Sequence[Check], before: Sequence[Json]) -> tuple[Json, ...]:

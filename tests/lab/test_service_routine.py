@@ -50,16 +50,22 @@ ExecStart=python3 -m http.server {port}
 [Install]
 WantedBy=multi-user.target
 """
+RECOVERED = "/run/db-recovered"  # at each boot, the database listens only once this file exists
+LATE_SERVER = f"""[Service]
+ExecStart=sh -c 'until [ -e {RECOVERED} ]; do sleep 0.2; done; exec python3 -m http.server 5432'
+[Install]
+WantedBy=multi-user.target
+"""
 FILES = {
     f"{UNITS}/web.service": (ROOT / "examples/systemd/web.service").read_text(),
-    f"{UNITS}/db.service": SERVER.format(port=5432),
+    f"{UNITS}/db.service": LATE_SERVER,
     f"{UNITS}/cache.service": SERVER.format(port=6379),
     "/etc/discoagent/units/cache.env": "REGISTER=cache --port 6379 --check tcp,interval=1s\n",
     "/etc/discoagent/services.d/db.toml": """
 [[service]]
 name = "db"
 port = 5432
-check = [{ tcp = true, interval = "1s" }]
+check = [{ tcp = true, interval = "15s" }]
 
 [[service]]
 name = "db"
@@ -133,6 +139,11 @@ class Fleet:
         host.finish_boot()
         assert "draining since before the agent started: db/db-5432;" in doctor(host)
         host.do(UNDO)
+        assert (name, "db-5432", "pending") in instances(host)
+        for each in self.hosts.values():
+            assert (name, "db-5432", "passing") not in instances(each)
+        host.do(f"touch {RECOVERED}")
+        until(lambda: (name, "db-5432", "passing") in instances(host), "its database", 30)
         host.do(IS_BACK.replace("NODE", name))
 
 
@@ -181,6 +192,7 @@ def fleet_of(packages, directory, *, release="first", joins=None, faster=1):
 def start_services(host):
     for path, text in FILES.items():
         host.write(path, text)
+    host.do(f"touch {RECOVERED}")
     host.do(DOORS)
     host.do(TLS.replace("openssl rand -hex 32", f"echo {tls_door.READ_TOKEN}"), "/srv")
     host.do(f"systemctl enable discoagent-register@cache; systemctl enable --now {SERVICES}")

@@ -6,7 +6,8 @@ import socket
 import pytest
 
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE
+from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.health.test_reboot import Host
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
@@ -53,3 +54,20 @@ def first_request(server):
     with server.accept()[0] as connection:
         connection.settimeout(DEADLINE)
         return connection.recv(4096)
+
+
+def test_a_rollback_while_checks_are_pending_after_a_reboot(code_of):
+    with Cluster() as cluster:
+        host = Host(cluster)
+        host.ask("add-node-check", check=host.check(id="disk") | {"interval_ms": 200})
+        host.register("static", host.check() | {"interval_ms": 200})
+        host.peer_sees(static="passing")
+        host.end()
+        host.exits_with(2)
+        host.boot()
+        host.end()
+
+        cluster.start("b", tree=code_of(RELEASES[-1]).root)
+        host.peer_sees(static="pending")
+        host.exits_with(0)
+        host.peer_sees(static="passing")

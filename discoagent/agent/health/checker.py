@@ -22,7 +22,19 @@ from discoagent.agent.host.threads import Workers
 from discoagent.agent.lifetimes import LATE, Leases
 from discoagent.api.check_rules import split_host_port
 from discoagent.core.entry import Key, Kind
-from discoagent.model.check import CRITICAL, PASSING, PORT, Check, Json, held, predecessors, whole
+from discoagent.model.check import (
+    CRITICAL,
+    PASSING,
+    PENDING,
+    PORT,
+    REBOOTED,
+    WARNING,
+    Check,
+    Json,
+    held,
+    predecessors,
+    whole,
+)
 from discoagent.model.instance import Body
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
@@ -270,7 +282,12 @@ class Checker:
         if check.kind == "ttl":
             self._words.grant(one, interval)
         elif check.kind != PORT or one.health.state != PASSING:
+            awaited = one.health.state == PENDING or one.health.reason == REBOOTED
+            if awaited and hurry is Hurry.NONE:
+                hurry = Hurry.SOON
             one.slot = self._schedule.add(one, check.kind, entry.uid, interval, now, hurry=hurry)
+            if awaited or hurry is Hurry.BOOT:
+                one.slot.repeat_sooner()
             self._scheduled[entry.uid] += 1
         return one
 
@@ -443,6 +460,8 @@ class Checker:
             outcome = CheckOutcome(UNKNOWN, "the agent was paused during this check")
             one.slot.rest(now)  # a killed command needs a moment to end
         changed = self._record(one, outcome, took)
+        if outcome.state != UNKNOWN and one.health.found in (PASSING, WARNING):
+            one.slot.keep_interval()
         if one.health.check.kind == PORT and outcome.state == PASSING:
             self._schedule.drop(one.slot)  # a process that listens once is not checked again
         self._finished(one)

@@ -5,6 +5,9 @@ second run comes after a random part of the interval, so that a thousand checks 
 together do not stay in step. If the limit of a lane is reached, checks wait, and the next one is
 that of the user with the fewest running. Each user may always run a share of a lane, and has a rate
 limit, so that slow or numerous checks of one user do not delay those of another.
+
+A check that waits for its service to start is repeated sooner, after pauses that grow from a second
+to its interval.
 """
 
 import heapq
@@ -14,6 +17,8 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Generic, NamedTuple, TypeVar
 
+FIRST_PAUSE = 1.0  # seconds
+PAUSE_GROWTH = 1.5
 HEAP_SLACK = 64
 SHARES = 4  # of a lane; a user may run one share even if the lane is full
 
@@ -32,6 +37,7 @@ class Hurry(Enum):
 
     NOW = 0.0  # a client waits for it
     SOON = 0.25  # its state is unknown
+    BOOT = 0.5  # the host has booted, so its service may be starting
     NONE = math.inf  # its state is known
 
 
@@ -45,6 +51,7 @@ class Slot(Generic[T]):
         "interval",
         "lane",
         "paced",
+        "pause",
         "running",
         "spread",
         "user",
@@ -58,6 +65,7 @@ class Slot(Generic[T]):
         self.user = user
         self.interval = interval
         self.due = 0.0
+        self.pause = math.inf  # before the next run; it counts while it is below the interval
         self.spread = False  # it is out of step with the checks that started with it
         self.paced = False  # counted in the user's rate limit
         self.held_at = math.inf  # since when a limit keeps it from running
@@ -68,8 +76,16 @@ class Slot(Generic[T]):
     def __lt__(self, other: "Slot[T]") -> bool:
         return self.due < other.due
 
+    def repeat_sooner(self) -> None:
+        """Begin with short pauses between the runs."""
+        self.pause = FIRST_PAUSE
+
+    def keep_interval(self) -> None:
+        """End the short pauses."""
+        self.pause = math.inf
+
     def rest(self, now: float) -> None:
-        """Let a whole interval pass from now on, also if the current run is the first."""
+        """Let a whole pause pass from now on, also if the current run is the first."""
         self.due = now
         self.spread = True
 
@@ -141,10 +157,8 @@ class Schedule(Generic[T]):
         self._running[slot.lane] -= 1
         self._running_of[slot.lane, slot.user] -= 1
         if not slot.dropped:
-            # The interval counts from the start of the run, however long the check waited or took.
-            share = 1.0 if slot.spread else self._rng()
-            slot.spread = True
-            self._push(slot, max(now, slot.due + slot.interval * share))
+            # The pause counts from the start of the run, however long the check waited or took.
+            self._push(slot, max(now, slot.due + self._next_pause(slot)))
         waiting = self._next(slot.lane)
         return [] if waiting is None else [self._begin(waiting, now)]
 
@@ -153,6 +167,14 @@ class Schedule(Generic[T]):
         while self._heap and self._heap[0][1].dropped:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
+
+    def _next_pause(self, slot: Slot[T]) -> float:
+        if (pause := slot.pause) < slot.interval:
+            slot.pause *= PAUSE_GROWTH
+            return pause
+        share = 1.0 if slot.spread else self._rng()
+        slot.spread = True
+        return slot.interval * share
 
     def _push(self, slot: Slot[T], due: float) -> None:
         slot.due = due

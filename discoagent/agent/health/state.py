@@ -7,6 +7,9 @@ for the worse adds one to a *penalty*, which halves with time. Above `HOLD` the 
 its state can get worse, but not better, until the penalty is below `RELEASE`. So a service that
 fails again and again causes a few events and then none.
 
+A check that is pending only because of a reboot has passed before, so a warning also ends that.
+Otherwise a nearly full disk would keep its host out of service.
+
 A `ttl` check never flaps. Its interval is a deadline, which does not say when the next report could
 end a hold, so each report counts at once, as in Consul.
 """
@@ -15,7 +18,7 @@ import os
 from errno import EAGAIN, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from typing import NamedTuple
 
-from discoagent.model.check import CRITICAL, NO_RESULT, PASSING, PENDING, RANK, Check
+from discoagent.model.check import CRITICAL, NO_RESULT, PASSING, PENDING, RANK, REBOOTED, Check
 
 HOLD = 3.5
 RELEASE = 1.5
@@ -118,7 +121,7 @@ class Health:
         self.at: float | None = None
         self.took = 0.0
         self.failures = 0
-        self._is_initial = state == check.initial  # no outcome has led to it
+        self._is_initial = state == check.initial or reason == REBOOTED  # no outcome has led to it
         self._run = 0
         self._run_is_worse = False
         self._penalty = HOLD if flapping else 0.0
@@ -146,7 +149,7 @@ class Health:
             self.flapping = True
         if not self.flapping or RANK[self.found] > RANK[self.state]:
             self.state = self.found
-        confirmed = self.reason == NO_RESULT and outcome.state == before
+        confirmed = self.reason in (NO_RESULT, REBOOTED) and outcome.state == before
         if self.state == before and not (confirmed or released):
             return False
         self.reason = "" if self.state == PASSING else self._explain(outcome)
@@ -158,10 +161,11 @@ class Health:
 
     def _find(self, outcome: str) -> bool:
         """Count the outcomes in a row; return whether `found` has worsened."""
-        if self.found == PENDING:
-            self.found = PASSING if outcome == PASSING else PENDING
-            return False
         first, self._is_initial = self._is_initial, False
+        if self.found == PENDING:
+            if outcome == PASSING or (outcome != CRITICAL and self.reason == REBOOTED):
+                self.found = outcome
+            return False
         if outcome == self.found:
             self._run = 0
             return False

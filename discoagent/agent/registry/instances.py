@@ -492,7 +492,7 @@ class Instances:
         if private is None:
             private = self._entries.private.get(entry.key)
         body = self._node.stamp(body._replace(updated_ms=max(cause.at, body.registered_ms)))
-        row = self._entries.alter(entry, _fitted(body), cause)
+        row = self._entries.alter(entry, fitted(body), cause)
         self._bind(entry.key, entry.owner, body, private)
         return row
 
@@ -593,7 +593,7 @@ def _ended(key: Key, how: str) -> NoInstance:
     )
 
 
-def _fitted(body: Body) -> bytes:
+def fitted(body: Body) -> bytes:
     """Pack a body; without the reasons of its checks if peers would refuse it for its size."""
     packed = body.pack()
     if len(packed) <= BODY_BYTES_MAX:

@@ -2,10 +2,12 @@
 
 The agent restores the entries of its previous incarnation before it contacts any peer.
 An entry is registered again if its owner is still running. Otherwise it ends, with the cause.
+After a reboot the checks lose their results first, so that no step of the new chain has them.
 """
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -17,11 +19,11 @@ from discoagent.agent.host import credentials, exit_status
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
-from discoagent.agent.local_api.queries import Queries
+from discoagent.agent.local_api.queries import Queries, body_of
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
-from discoagent.agent.registry.instances import Instances
+from discoagent.agent.registry.instances import Instances, fitted
 from discoagent.agent.registry.maintenance import Maintenance
 from discoagent.agent.registry.named_checks import NamedChecks
 from discoagent.agent.registry.node_checks import NodeChecks
@@ -29,12 +31,20 @@ from discoagent.agent.registry.node_state import NodeState
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.agent.stored.local_state import LocalState
-from discoagent.agent.stored.node_health import NODE_KEY
-from discoagent.agent.stored.rows import FormerEntry, RowReader, carried_over, node_of, tombstone_of
+from discoagent.agent.stored.node_health import NODE_KEY, StoredNode
+from discoagent.agent.stored.rows import (
+    FormerEntry,
+    RowReader,
+    carried_over,
+    node_of,
+    node_row,
+    tombstone_of,
+)
 from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.endpoints import parse
 from discoagent.errors import DiscoError
+from discoagent.model.check import after_reboot
 from discoagent.model.instance import Body, is_plain, unpack_owner
 from discoagent.store.rows import StoredEntry
 from discoagent.system.troubles import Troubles
@@ -132,7 +142,7 @@ class LocalRegistry:
     def revive_node(self) -> None:
         """Continue the checks and the maintenance of the node from the previous incarnation."""
         self._node.revive()
-        self._node_checks.revive()
+        self._node_checks.revive(self._hurry())
         self.maintenance.end_in_time(NODE_KEY, self.local_state.node.maint)
 
     def revive(self, entry: Entry) -> None:
@@ -141,8 +151,11 @@ class LocalRegistry:
         if entry.kind is Kind.SERVICE and isinstance(raw, bytes) and not is_plain(raw):
             body = Body.unpack(raw)
             uid, private = unpack_owner(entry.owner).uid, self.local_state.private.get(entry.key)
-            self.checking.bind(entry.key, uid, body, Hurry.NONE, private)
+            self.checking.bind(entry.key, uid, body, self._hurry(), private)
             self.maintenance.revive(entry.key, body.mode)
+
+    def _hurry(self) -> Hurry:
+        return Hurry.BOOT if self.local_state.rebooted else Hurry.NONE
 
     def _ended(self, keys: Sequence[Key], word: str) -> None:
         self._entries.ended([key for key in keys if not self.instances.give_back(key)], word)
@@ -169,7 +182,7 @@ class LocalRegistry:
 
 
 class Restored(NamedTuple):
-    """The restored entries, and those that have ended: their causes by key, and their events."""
+    """The restored entries, the causes of those that have ended, and the events of all changes."""
 
     kept: list[StoredEntry]
     ended: dict[Key, Cause]
@@ -195,14 +208,13 @@ def restore(
     wall_ms = driver.wall_ms()
     back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
     reader = RowReader(rows, driver.replica.own)
+    node = driver.replica.id.node
+    local_state.rebooted = reader.rebooted
     if reader.node_row is not None:
-        local_state.node.set(*node_of(reader.node_row))
-        restored.kept.append(reader.node_row)
+        restored.kept.append(_restore_node(reader.node_row, local_state))
+    restored.kept.extend(_restore_tombstones(rows, local_state))
     for row in rows:
         if row.kind == Kind.MEMBER:
-            if (tombstone := tombstone_of(row)) is not None:
-                local_state.tombstones.restore(tombstone)
-                restored.kept.append(row)
             continue
         former = reader.read(row)
         entry = former.entry
@@ -213,6 +225,11 @@ def restore(
             losses.report(entry.key, text, "it is missing until its program registers it again")
             bound = False
         if bound:
+            if reader.rebooted and (reset := _unchecked(entry, local_state.node, wall_ms)):
+                cause = Cause(CauseWord.CHECK, b"", wall_ms)
+                event = EntryEvent(EventKind.UPDATED, node, reset, entry, cause, clock=0)
+                restored.events.append(event)  # for watches that resume from before the reboot
+                entry, former = reset, former._replace(entry=reset)
             local_state.private.restore(entry.key, former.private)
             driver.restore(entry, back)
             revive(entry)
@@ -222,10 +239,36 @@ def restore(
         else:
             cause = Cause(_ending(entry), b"", wall_ms)
             restored.ended[entry.key] = cause
-            restored.events.append(
-                EntryEvent(EventKind.REMOVED, driver.replica.id.node, None, entry, cause, clock=0)
-            )
+            restored.events.append(EntryEvent(EventKind.REMOVED, node, None, entry, cause, clock=0))
     return restored
+
+
+def _restore_node(row: StoredEntry, local_state: LocalState) -> StoredEntry:
+    """Restore the maintenance and the checks of the node; return their new row."""
+    maint, checks = node_of(row)
+    if local_state.rebooted:
+        checks = {key: it._replace(held=after_reboot(it.held)) for key, it in checks.items()}
+    local_state.node.set(maint, checks)
+    return node_row(local_state.node)
+
+
+def _restore_tombstones(rows: Sequence[StoredEntry], local_state: LocalState) -> list[StoredEntry]:
+    """Restore the tombstones; return their rows."""
+    found = {name: row for row in rows if (name := tombstone_of(row)) is not None}
+    for name in found:
+        local_state.tombstones.restore(name)
+    return list(found.values())
+
+
+def _unchecked(entry: Entry, node: StoredNode, wall_ms: int) -> Entry | None:
+    """Return an instance without the results of an earlier boot; None if nothing changes."""
+    if entry.kind is not Kind.SERVICE:
+        return None
+    stored = Body.unpack(body_of(entry))
+    body = node.stamp(stored._replace(checks=tuple(map(after_reboot, stored.checks))))
+    if body == stored:
+        return None
+    return replace(entry, body=fitted(body._replace(updated_ms=max(wall_ms, body.updated_ms))))
 
 
 def _ending(entry: Entry) -> str:

@@ -81,10 +81,10 @@ class NodeChecks:
             NodeTtlCall: partial(change, self._report),
         }
 
-    def revive(self) -> None:
+    def revive(self, hurry: Hurry) -> None:
         """Continue the checks of the previous incarnation."""
         for one in self._stored.checks.values():
-            self._bind(one, Hurry.NONE)
+            self._bind(one, hurry)
 
     def checked(self, key: Key, actor: bytes = b"") -> None:
         """Pass on that the state of a check has changed."""

@@ -66,3 +66,4 @@ class LocalState:
         self.given = GivenAddresses()
         self.private = PrivateOptions()
         self.node = StoredNode()
+        self.rebooted = False  # they were restored from an earlier boot of the host

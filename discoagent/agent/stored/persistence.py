@@ -14,6 +14,7 @@ from discoagent.agent.stored.node_health import NODE_KEY
 from discoagent.agent.stored.rows import (
     TOMBSTONE,
     RowWriter,
+    boot_of,
     mark,
     node_row,
     outlasts_leaving,
@@ -51,6 +52,7 @@ class Persistence:
         self._local_state = local_state
         self._writer = RowWriter(lifetimes, local_state, own, wall_ms)
         self._own = own
+        self._boot = boot_of(own)
         self._find = own.get
         self._loop = loop
         self._wall_ms = wall_ms
@@ -73,14 +75,15 @@ class Persistence:
         if incomplete_until != self._incomplete_until and not self._over:
             self._incomplete_until = incomplete_until
             self.write_ahead()
-            self._keep({MEMBER_KEY: mark(self._marked, endpoint=self._endpoint())})
+            self._keep({MEMBER_KEY: self._mark_of(self._marked, incomplete_until)})
 
     def _mark(self) -> StoredEntry:
         self._marked = self._own.clock
-        return mark(self._marked, self._incomplete_until, endpoint=self._endpoint())
+        return self._mark_of(self._marked, self._incomplete_until)
 
-    def _endpoint(self) -> str | None:
-        return self._own.record.endpoint if self._own.record else None
+    def _mark_of(self, clock: int, incomplete_until: int = 0) -> StoredEntry:
+        endpoint = self._own.record.endpoint if self._own.record else None
+        return mark(clock, incomplete_until, endpoint=endpoint, boot=self._boot)
 
     def note(self, event: EntryEvent) -> None:
         """Record a change of one of this node's entries."""
@@ -157,7 +160,7 @@ class Persistence:
         self._over = True
         self._changed.clear()
         # The leave is one more step, so an event log that ends before it does not continue.
-        last = mark(self._own.clock + 1, endpoint=self._endpoint())
+        last = self._mark_of(self._own.clock + 1)
         self._store.replace_entries([last, *filter(outlasts_leaving, self.rows(entries))])
 
     def write_ahead(self) -> int:

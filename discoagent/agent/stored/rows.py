@@ -57,7 +57,7 @@ class RowWriter:
                 ttl_ms=round(lease.ttl * 1000),
                 deadline_ms=self._wall_ms() + round((lease.deadline - leases.now) * 1000),
                 uptime_ms=round(lease.deadline * 1000),
-                boot=_boot_of(self._own),
+                boot=boot_of(self._own),
             )
         elif (wrapper := self._lifetimes.wrapper_of(key)) is not None:
             row = row._replace(wrapper_pid=wrapper.facts.pid, wrapper_start=wrapper.facts.start)
@@ -103,7 +103,10 @@ class RowReader:
 
     def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
         self.node_row = next((row for row in rows if row.key == NODE_KEY), None)
-        self._boot = _boot_of(own)
+        self._boot = boot_of(own)
+        # Up to 0.6.0 `mark` lacks the boot, and an upgrade must cause no event.
+        stored = next((row.boot for row in rows if row.key == MEMBER_KEY), None)
+        self.rebooted = stored not in (None, self._boot)
         self._all_given = not _marks_given_addresses(rows)  # any may have been given, so each stays
 
     def read(self, row: StoredEntry) -> FormerEntry:
@@ -141,7 +144,7 @@ def outlasts_leaving(row: StoredEntry) -> bool:
     return row.ttl_ms is None and credentials.process_of(row.owner) is None
 
 
-def _boot_of(own: Chain) -> int:
+def boot_of(own: Chain) -> int:
     """Return a hash that identifies this boot of the host."""
     assert own.record is not None
     return name_hash(own.record.boot)
@@ -172,15 +175,18 @@ def node_of(row: StoredEntry) -> tuple[Mode | None, dict[str, NodeCheck]]:
     return maint and Mode.unpacked(maint), by_id
 
 
-def mark(clock: int, incomplete_until: int = 0, *, endpoint: str | None = None) -> StoredEntry:
+def mark(
+    clock: int, incomplete_until: int = 0, *, endpoint: str | None = None, boot: int | None = None
+) -> StoredEntry:
     """Return the row that stands for the member record: the clock that the entries belong to.
 
     `incomplete_until`: the state was lost, and clients may still register again until this time,
-    in milliseconds since the epoch. It takes the place of an owner.
+    in milliseconds since the epoch. It takes the place of an owner. `boot` is the one to which the
+    states of the checks belong.
     """
     until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
     body = clock.to_bytes(8, "big")
-    return StoredEntry(*MEMBER_KEY, until, body, address_given=False, endpoint=endpoint)
+    return StoredEntry(*MEMBER_KEY, until, body, boot=boot, address_given=False, endpoint=endpoint)
 
 
 def incomplete_until(rows: Iterable[StoredEntry]) -> int:

@@ -499,3 +499,20 @@ def test_all_kinds_beside_each_other() -> None:
         assert states(world)[:4] == ["pending"] * 4
 
     in_world(story)
+
+
+def test_a_pending_check_is_repeated_sooner_until_it_passes() -> None:
+    async def story(world: World) -> None:
+        with socket.socket() as late:
+            late.bind(("127.0.0.1", 0))
+            world.ask("register", service="x", checks=[tcp(number(late), interval="1h")], **STATIC)
+            schedule = world.registry.checking._schedule
+            schedule._rng = lambda: 0.5
+            await until(lambda: output(world, "x"))
+            late.listen()
+            await world.event(2)
+
+        assert states(world) == ["pending", "passing"]
+        assert (schedule.deadline() or 0) > asyncio.get_running_loop().time() + 1_000
+
+    in_world(story)

@@ -198,3 +198,14 @@ def test_every_check_runs(seed: int, lane: int, checks: list[tuple[int, float, f
     assert asked.most <= lane
     for number in range(len(checks)):
         assert sum(what == f"x{number}" for _, what in asked.asked) >= 2
+
+
+def test_short_pauses_grow_to_the_interval() -> None:
+    driven = Asked()
+    driven.add("late", 5.0, hurry=Hurry.NOW).repeat_sooner()
+    driven.run(30.0)
+    pauses = [round(b - a, 3) for (a, _), (b, _) in pairwise(driven.asked)]
+
+    assert pauses[:4] == [1.0, 1.5, 2.25, 3.375]
+    assert pauses[4] < 5.0  # a random one, which spreads the checks that started together
+    assert set(pauses[5:]) == {5.0}

@@ -1,10 +1,12 @@
 """An entry goes to its stored row and back, and loses nothing."""
 
+import asyncio
+
 import pytest
 
 from discoagent.agent.registry.local_registry import restore
 from discoagent.agent.stored.persistence import Persistence
-from discoagent.agent.stored.rows import RowWriter
+from discoagent.agent.stored.rows import RowWriter, incomplete_until
 from discoagent.agent.stored.tombstones import deregistered
 from discoagent.core.entry import Kind
 from discoagent.model.check import Check
@@ -32,16 +34,20 @@ EVERY_OPTION = {
 LEASED, WRAPPED = ((Kind.SERVICE, "web", it) for it in ("leased", "wrapped"))
 
 
-def stored(world):
-    """Return all rows, after they were packed and unpacked as in the ledger."""
-    rows = Persistence(
+def persistence_of(world):
+    return Persistence(
         store=world.store,
         lifetimes=world.lifetimes,
         local_state=world.registry.local_state,
         own=world.replica.own,
-        loop=None,
+        loop=asyncio.get_running_loop(),
         wall_ms=world.tick_ms,
-    ).rows(world.replica.own)
+    )
+
+
+def stored(world):
+    """Return all rows, after they were packed and unpacked as in the ledger."""
+    rows = persistence_of(world).rows(world.replica.own)
     packed = pack_rows({pack_key(row.key): pack_row(row) for row in rows})
     return [row for _, row in unpack_rows(packed)]
 
@@ -126,3 +132,14 @@ def test_only_an_entry_that_equals_its_row_takes_the_fast_path(options, differs)
         assert (writer.row(entry) != StoredEntry(*KEY, entry.owner, entry.body)) is differs
 
     in_world(story, endpoint="127.0.0.1:7800")
+
+
+def test_the_wait_for_clients_is_stored_without_a_further_change(monkeypatch):
+    async def story(world):
+        kept = {}
+        monkeypatch.setattr(world.store, "keep", lambda rows, _: kept.update(rows))
+        persistence_of(world).await_clients(1_234)
+
+        assert incomplete_until(kept.values()) == 1_234
+
+    in_world(story)
