@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.cli import programs
+from discoagent.cli import installation, programs
 
 UNITS, PACKAGED = "etc/systemd/system", "/usr/lib/systemd/system"
 CONFIG, RULES = "etc/discoagent/agent.toml", "etc/tmpfiles.d/discoagent.conf"
@@ -90,6 +90,18 @@ def test_the_move_from_pip(host):
 def test_a_unit_that_the_user_has_emptied_or_edited_stays(host, text):
     host.write(f"{UNITS}/discoagent.service", text)
     host.link(f"{UNITS}/multi-user.target.wants/discoagent.service", f"/{UNITS}/discoagent.service")
+    before = host.files()
+
+    host.install_units()
+
+    assert host.files() == {**before, CONFIG: None}
+
+
+def test_a_full_copy_of_each_unit_of_the_package_stays(host):
+    """`systemctl edit --full` makes such a copy."""
+    for unit in (it for it in installation.shipped() if it.suffix == ".service"):
+        text = unit.read_text(encoding="utf-8").replace(installation.PROGRAMS, "/usr/bin/")
+        host.write(f"{UNITS}/{unit.name}", text)
     before = host.files()
 
     host.install_units()

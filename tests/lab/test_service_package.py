@@ -44,6 +44,7 @@ MOVE, MOVE_BACK = blocks(COMPATIBILITY, "Move from pip to the package")
 ETC, STATE, UNITS = "/etc/discoagent", "/var/lib/discoagent", "/etc/systemd/system"
 KEY = f"{ETC}/cluster.key"
 NEEDRESTART = "/etc/needrestart"
+REGISTERING = "discoagent-register@db"
 BOTH = ("discoagent", "discoagent-http")
 # The examples of both kinds. `db` has the port of the DNS door, which this host does not use.
 DB = "[Service]\nExecStart=python3 -m http.server --bind 127.0.0.1 8600\n"
@@ -148,7 +149,8 @@ def test_from_installation_to_purge(packages):
         with peer_of(host, lab) as peer:
             assert host.do("discoctl list -o name | cut -d / -f 1") == "db\nkept\nweb\n"
             add_needrestart(host, packages)
-            an_upgrade_restarts_what_runs(host)
+            with a_registering_unit_that_keeps_running(host):
+                an_upgrade_restarts_what_runs(host)
             peer.saw_nothing()
             the_policy_stops_the_restart(host)
             peer.saw_nothing()
@@ -179,6 +181,18 @@ def add_needrestart(host, packages):
     subprocess.run(fetch, check=True, env=environment_with_index())
     host.do("dpkg --install --force-confmiss *.deb", f"{CLONES}/needrestart")
     host.write(f"{NEEDRESTART}/conf.d/automatic.conf", "$nrconf{restart} = 'a';\n")
+
+
+@contextlib.contextmanager
+def a_registering_unit_that_keeps_running(host):
+    """Its `tail` is replaced, which gives needrestart a reason to restart it."""
+    host.write(f"{ETC}/units/db.env", "REGISTER=db --id db-6379 --port 6379\n")  # as the drop-in
+    host.do(f"systemctl start {REGISTERING}")
+    before = host.property("InvocationID", REGISTERING)
+    until(lambda: "tail" in host.do("cat /proc/[0-9]*/comm || true").split(), "its tail")
+    host.do("cd /usr/bin; cp tail tail.new; mv tail.new tail")
+    yield
+    assert host.property("InvocationID", REGISTERING) == before
 
 
 def an_upgrade_restarts_what_runs(host):
@@ -231,7 +245,7 @@ def the_policy_stops_the_restart(host):
 
 def removing_leaves_and_keeps_the_files(host, peer):
     host.do("discoctl install-units --drop-in 10-owners.conf")
-    host.do("systemctl enable discoagent-register@db")
+    host.do(f"systemctl enable --now {REGISTERING}")
     host.write(f"{UNITS}/discoagent.service.d/mine.conf", "[Service]\n")
     listing = f"find {ETC} {UNITS} {STATE}/agent.db {STATE}/node.key | sort"
     before = host.do(listing)
@@ -240,6 +254,7 @@ def removing_leaves_and_keeps_the_files(host, peer):
     peer.witness.until("removed", "kept")
     assert ("removed", "kept", "node-left") in told(peer.witness.events)
     assert pids(host) == ["0", "0"]
+    assert host.property("ActiveState", REGISTERING) == "inactive"
     assert host.do(listing) == before
     assert not host.path("/usr/lib/discoagent").exists()
 
