@@ -1,6 +1,6 @@
 """A chat with Django Channels that shows who is in the room. Run it beside the agent of each host:
 
-pip install 'discoagent[channels]' uvicorn websockets
+pip install '.[channels]' uvicorn websockets
 uvicorn --app-dir examples/django_chat --lifespan off chat:application
 
 The lines pass through the channel layer in `settings.py`, as in any application of Channels. Only

@@ -60,3 +60,18 @@ def _project() -> dict[str, dict[str, list[str]]]:
     """Return pyproject.toml, as far as it is asked for here."""
     with (ROOT / "pyproject.toml").open("rb") as file:
         return tomllib.load(file)
+
+
+def test_no_command_installs_this_project_from_an_index() -> None:
+    """A package of this name there is not ours."""
+    by_name = re.compile(r"""(?<!not run `)pip install (-\S+ )*['"]?discoagent\b(?!\S* @|-)""")
+    files = (*python_files("discoagent", "examples"), *ROOT.glob("*.md"), *PACKAGE.rglob("*.md"))
+
+    assert [shown(path) for path in files if by_name.search(_text(path))] == []
+
+
+def test_the_readme_installs_the_extras_that_the_manual_does() -> None:
+    extras = re.compile(r"pip install .*'\.\[(.*?)\]'")
+    of_manual = extras.findall(_text(PACKAGE / "manual" / "operating.md"))[0]
+
+    assert set(extras.findall(_text(ROOT / "README.md"))) == {of_manual}

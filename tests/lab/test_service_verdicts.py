@@ -25,7 +25,6 @@ VALID = "the configuration is valid\n"
 MORE = f"""
 useradd --no-create-home --groups discoagent app
 useradd --no-create-home --groups discoagent eve
-/opt/discoagent/bin/pip install -q dnspython
 discoctl keygen wan.key
 echo secret > token; chown discoagent-door token; chmod 400 token
 echo 'gateway = {{ key_file = "{ETC}/wan.key", listen = "127.0.0.1:7802" }}
