@@ -14,7 +14,7 @@
 
 The methods raise what those of `Disco` raise. Iterate over a watch directly, or `await` it first to
 make sure that the agent answers. A client belongs to one event loop, in which any task may use it,
-but no other thread, nor the child of a fork.
+but no other thread. The child of a fork needs a new event loop.
 
 **Cancelling** is safe everywhere. A cancelled query is dropped. A cancelled change is completed in
 the background; what it registers is deregistered again, because its handle is lost. A watch
@@ -46,14 +46,16 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> object:
-    """Import a public name from its home at first use."""
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module
+if not TYPE_CHECKING:  # a type checker would accept every name of this module
 
-    # All at once: an import at the first registration or watch would hold up the event loop.
-    homes = [
-        import_module(f"discoagent.client._async.{it}") for it in ("client", "handles", "watch")
-    ]
-    return next(getattr(home, name) for home in homes if hasattr(home, name))
+    def __getattr__(name: str) -> object:
+        """Import a public name from its home at first use."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from importlib import import_module
+
+        # All at once: an import at the first registration or watch would hold up the event loop.
+        homes = [
+            import_module(f"discoagent.client._async.{it}") for it in ("client", "handles", "watch")
+        ]
+        return next(getattr(home, name) for home in homes if hasattr(home, name))

@@ -43,6 +43,9 @@ with Disco() as disco:
         print(event.kind == "add")
     print(disco.status()["redy"], disco.services()[0]["totl"])
     disco.ttl("backup", "wran")
+from discoagent import AsyncDisco
+from discoagent.aio import Watch
+from discoagent.client import AsyncWatch
 """
 CORRECT = """
 from discoagent import Disco, Event, Instance
@@ -110,4 +113,5 @@ def test_mypy_finds_misspelt_words_and_nothing_else(tmp_path: Path) -> None:
         ("mistakes.py", "11", "typeddict-item"),
         ("mistakes.py", "11", "typeddict-item"),
         ("mistakes.py", "12", "call-overload"),
+        *(("mistakes.py", line, "attr-defined") for line in ("13", "14", "15")),
     ]
