@@ -35,8 +35,8 @@ _AGO = re.compile(r"-\.?\d")
     "discoctl history -o json | jq 'map(select(.cause == \"node-down\"))'",
     exits={
         0: "success, even if there are no events",
-        1: "no instance has, or had, this ID; or ID is a service that has several",
-        2: "several instances have, or had, this id",
+        1: "no instance has, or had, this ID; or ID is a service with several of equal precedence",
+        2: "several instances have, or had, this id, and none takes precedence",
         5: "the event log begins later than the time asked for",
     },
     formats=output.NAMED,
@@ -50,6 +50,9 @@ def history(options: GlobalOptions, id: str | None, since: float | None) -> int:
     and actor. ID may name an instance that no longer exists. The section [history] of the
     configuration limits the length of the log.
 
+    If ID matches several instances, a service's present ones take precedence, and then the one of
+    this node. The others are named on stderr; ID@NODE selects one of them.
+
     Times are those of the node where the event happened; `seen_at` in -o json is the time on this
     node. Changes made while this agent was not running may have the cause `unknown`.
     """
@@ -57,7 +60,18 @@ def history(options: GlobalOptions, id: str | None, since: float | None) -> int:
     with options.disco() as disco:
         events = disco.history(id, since=since)
         printer.events(events)
+        if id is not None:
+            _name_others(printer, disco, id)
         return finish(printer, disco)
+
+
+def _name_others(printer: Printer, disco: "Disco", name: str) -> None:
+    """Name the matches that the last answer has passed over: the user may be looking for one."""
+    quality = disco._pool.quality  # noqa: SLF001 - not for the users of the library
+    if quality.others:
+        unnamed = quality.others_count - len(quality.others)
+        more = f" and {unnamed} more" if unnamed else ""
+        printer.info(plain(f"{name} also matches {', '.join(quality.others)}{more}"))
 
 
 class Moment(Subcommand, click.Group):
@@ -115,11 +129,11 @@ PORTS = {
 
 @subcommand(
     "why",
-    example="discoctl why web                    # the service's only instance, present or gone\n"
+    example="discoctl why web                    # an instance of the service, present or gone\n"
     "discoctl why web/web-8080@a -o json\ndiscoctl why host-3                 # a node",
     exits={
-        1: "there is no such node or instance, or ID is a service that has several",
-        2: "several instances have, or had, this id",
+        1: "there is no such node or instance, or ID is a service with several of equal precedence",
+        2: "several instances have, or had, this id, and none takes precedence",
         5: "the instance is older than the event log, so its first events are missing",
     },
 )
@@ -129,6 +143,9 @@ def why(options: GlobalOptions, what: str) -> int:
 
     For an instance: its events since it was last added, each with its time, cause and actor. They
     come from the event log of this node's agent.
+
+    If ID matches several instances, a service's present ones take precedence, and then the one of
+    this node. The others are named on stderr; ID@NODE selects one of them.
 
     For a node: its last contacts, what would change its state, and its past states with their
     reasons. A node takes precedence over an instance of the same name.
@@ -172,6 +189,7 @@ def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
         state = last.instance.state if last.instance else "removed"
         printer.block(_because(last, printer.when), state)
     printer.events(events)
+    _name_others(printer, disco, name)
     return finish(printer, disco)
 
 

@@ -82,6 +82,8 @@ class Quality(NamedTuple):
 
     An answer from another datacenter has its name in `datacenter`, and its `age_ms`, which is also
     `stale_ms` if it is too old. `unreachable`: those that a failover without result could not ask.
+
+    `others`: some of the `others_count` further instances that the ID of a `history` matches.
     """
 
     partial: bool = False
@@ -90,21 +92,26 @@ class Quality(NamedTuple):
     datacenter: str | None = None
     age_ms: int | None = None
     unreachable: tuple[str, ...] = ()
+    others: tuple[str, ...] = ()
+    others_count: int = 0
 
     @classmethod
     def of(cls, result: Mapping[str, Any]) -> "Quality":
         """Read the quality out of the body of a result."""
         stale_ms, missing = result.get("stale_ms"), result.get("missing_ms")
         age_ms, unreachable = result.get("age_ms"), result.get("unreachable")
-        if stale_ms is missing is age_ms is unreachable is None and not result.get("partial"):
+        partial, others = result.get("partial"), result.get("others")
+        if stale_ms is missing is age_ms is unreachable is others is None and not partial:
             return COMPLETE
         return cls(
-            bool(result.get("partial")),
+            bool(partial),
             None if stale_ms is None else int(stale_ms),
             None if missing is None else _gap(*missing[:2]),
             None if age_ms is None else result["datacenter"],
             None if age_ms is None else int(age_ms),
             tuple(unreachable or ()),
+            tuple(map(str, others or ())),
+            int(result.get("others_count") or 0),
         )
 
 

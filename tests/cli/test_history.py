@@ -10,7 +10,7 @@ import pytest
 from discoagent.client import Disco
 from discoagent.model.instance import rfc3339
 from tests.agent.harness import wait_until
-from tests.cli.agents import Agent
+from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults
 from tests.cli.ctl import Ask
 from tests.client.stub import GREETING, Reply, Stub
@@ -268,3 +268,32 @@ def test_durations_in_several_parts(there: str, ask: Ask) -> None:
     assert ask("register", "job", "--ttl", "1h 0m").code == 0
     assert "lease 1h 0m" in ask("get", "job/job").out
     assert ask("maint", "ON", "job/job", "--for", "2d").code == 0
+
+
+def test_the_other_matches_are_named(pair: Pair, disco: Disco, ask: Ask) -> None:
+    """The default id is equal on all nodes, so the one that has ended hides behind the own one."""
+    disco.register("shop", port=80)
+    assert ask("why", "shop").err == ""
+    with Disco(pair[1].socket, timeout=disco.timeout) as at_b:
+        at_b.register("shop", port=80)
+        wait_until(lambda: len(disco.list("shop")) == 2)
+    wait_until(lambda: len(disco.list("shop")) == 1)
+
+    for command in ("why", "history"):
+        for name in ("shop", "shop-80", "shop/shop-80"):
+            answer = ask(command, name, "-o", "json")
+            exact = ask(command, f"{name}@a", "-o", "json")
+            assert (answer.code, answer.out, exact.err) == (0, exact.out, "")
+            assert answer.err == f"discoctl: {name} also matches shop/shop-80@b\n"
+
+
+@pytest.mark.parametrize(("service", "kept"), [("cron", "cron"), ("batch", "main")])
+def test_of_many_matches_the_latest_are_named(
+    disco: Disco, ask: Ask, service: str, kept: str
+) -> None:
+    disco.register(service, id=kept)
+    for number in range(7):
+        disco.register(service, id=f"run{number}").close()
+
+    named = ", ".join(f"{service}/run{number}@a" for number in (6, 5, 4, 3, 2))
+    assert ask("why", service).err == f"discoctl: {service} also matches {named} and 2 more\n"

@@ -7,9 +7,9 @@ events.
 import asyncio
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.log_reader import (
@@ -44,9 +44,15 @@ from discoagent.store.rows import LoggedEvent
 EVENTS_PER_PAGE = 100
 QUESTIONS_AT_ONCE = 2  # each may need as much memory as the size of the log
 AHEAD_MS = 1_000  # tolerance for the clock of the client
+OTHERS_MAX = 5  # further matches of an ID that an answer names
 
-Answer = tuple[Iterator[list[Row]], MissingSpan | None]
-"""Pages of rows, and the time for which events are missing."""
+
+class Answer(NamedTuple):
+    """Pages of rows, the time for which events are missing, and the other matches of the ID."""
+
+    pages: Iterator[list[Row]]
+    missing: MissingSpan | None
+    others: Sequence[Name] = ()
 
 
 class HistoryQueries:
@@ -114,8 +120,8 @@ class HistoryQueries:
         try:
             # In this order users take turns, regardless of their numbers of queries.
             async with self._one_of_user[caller.asker.uid], self._some_of_all:
-                pages, missing = await self._read(read)
-                last = {**replies.quality(), "missing_ms": missing}
+                pages, missing, others = await self._read(read)
+                last = {**replies.quality(), "missing_ms": missing, **_other_matches(others)}
                 told = asyncio.Event()
                 pages = _of_this_thread(pages)
                 weakref.finalize(pages, self._set_soon, told).atexit = False
@@ -155,11 +161,17 @@ def _of_this_thread(pages: Iterator[list[Row]]) -> Iterator[list[Row]]:
     yield from pages
 
 
+def _other_matches(others: Sequence[Name]) -> dict[str, object]:
+    """Return the keys of a result that name the other matches, if there are any."""
+    named = [f"{service}/{instance}@{node}" for node, (_, service, instance) in others[:OTHERS_MAX]]
+    return {"others": named, "others_count": len(others)} if others else {}
+
+
 def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:
     asked = call.list
     found = record.at(call.ms, Wanted(frozenset(asked.services), asked.node))
     listed = sorted((rows.of(node, entry) for node, entry in found.shown), key=tuple)
-    return pages_of([narrowed(listed, asked)], asked.filter), found.missing
+    return Answer(pages_of([narrowed(listed, asked)], asked.filter), found.missing)
 
 
 def _history(
@@ -168,37 +180,44 @@ def _history(
     if call.id is None:
         history = record.history(Wanted(), since, include_existing=False)
         missing = since is not None and since < history.begins_ms
-        return _paged(rows, history.events), MissingSpan(
-            None, history.begins_ms
-        ) if missing else None
-    history = _of_one(record, call.id, me)
+        gap = MissingSpan(None, history.begins_ms) if missing else None
+        return Answer(_paged(rows, history.events), gap)
+    history, others = _of_one(record, call.id, me)
     events = _latest(history.events) if call.last else history.events
     if since is None:
         missing = not _came(events[0], history.begins_ms)
     else:
         missing = since < history.begins_ms
         events = [it for it in events if it.seen_ms >= since]
-    return _paged(rows, events), MissingSpan(None, history.begins_ms) if missing else None
+    return Answer(
+        _paged(rows, events), MissingSpan(None, history.begins_ms) if missing else None, others
+    )
 
 
-def _of_one(record: LogReader, target: Target, me: str) -> History:
-    """Return all events of the instance that a user's ID means, which may no longer exist.
+def _of_one(record: LogReader, target: Target, me: str) -> tuple[History, list[Name]]:
+    """Return all events of the instance that a user's ID means, and the ID's other matches.
 
-    The name of a service is enough as in `meant`; its present instances take precedence. Raises
-    NoInstance if there is none, and an exception that names them if there are several.
+    The instance may no longer exist. The name of a service is enough as in `meant`; its present
+    instances take precedence. The others are sorted by their last event, the latest first. Raises
+    NoInstance if there is none, and an exception that names them if none takes precedence.
     """
     history = record.history(Wanted.of(target), None, include_existing=True)
-    by_id = dict.fromkeys(map(_name_of, history.events))
-    present: dict[Name, bool] = {}
-    if not by_id and target.service is None:
-        of_service = Wanted(frozenset({target.id}), target.node)
-        history = record.history(of_service, None, include_existing=True)
-        present = {_name_of(it): it.event.entry is not None for it in history.events}
-    members = [name for name in present if present[name]] or list(present)
-    name = meant(target, list(by_id), members, me)
+    by_id = {_name_of(it): it for it in history.events}
+    by_service: dict[Name, LoggedEvent] = {}
+    if target.service is None:
+        wanted = Wanted(frozenset({target.id}), target.node)
+        of_service = record.history(wanted, None, include_existing=True)
+        by_service = {_name_of(it): it for it in of_service.events}
+        history = history if by_id else of_service
+    present = [name for name, last in by_service.items() if last.event.entry is not None]
+    name = meant(target, list(by_id), present or list(by_service), me)
     if name is None:
         raise NoInstance(f"{target}: no instance has, or had, this name", field="id")
-    return History([it for it in history.events if _name_of(it) == name], history.begins_ms)
+    latest = by_id | by_service
+    others = sorted(
+        latest.keys() - {name}, key=lambda it: (-latest[it].seen_ms, -latest[it].number, it)
+    )
+    return History([it for it in history.events if _name_of(it) == name], history.begins_ms), others
 
 
 def _name_of(logged: LoggedEvent) -> Name:

@@ -208,7 +208,7 @@ class AsyncOperatorMethods:
             `unknown`.
 
         Raises:
-            InvalidRequest: `id` matches several instances.
+            InvalidRequest: `id` matches several instances, and not exactly one of this node.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -227,7 +227,7 @@ class AsyncOperatorMethods:
 
         Raises:
             NoInstance: there is no such instance, and none in the event log.
-            InvalidRequest: `id` matches several instances.
+            InvalidRequest: `id` matches several instances, and not exactly one of this node.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:

@@ -207,7 +207,7 @@ class OperatorMethods:
             `unknown`.
 
         Raises:
-            InvalidRequest: `id` matches several instances.
+            InvalidRequest: `id` matches several instances, and not exactly one of this node.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -226,7 +226,7 @@ class OperatorMethods:
 
         Raises:
             NoInstance: there is no such instance, and none in the event log.
-            InvalidRequest: `id` matches several instances.
+            InvalidRequest: `id` matches several instances, and not exactly one of this node.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
