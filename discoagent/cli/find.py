@@ -36,6 +36,14 @@ SORTED_BY = (
     "rtt",  # of the node
 )
 
+tag_option = click.option(
+    "--tag",
+    "tags",
+    multiple=True,
+    metavar="T",
+    help="Only instances with this tag; repeat it to require several.",
+)
+
 
 @subcommand(
     "list",
@@ -49,13 +57,7 @@ SORTED_BY = (
     formats=output.INSTANCE,
 )
 @click.argument("services", nargs=-1, metavar="[SERVICE]...", shell_complete=completes("services"))
-@click.option(
-    "--tag",
-    "tags",
-    multiple=True,
-    metavar="T",
-    help="Only instances with this tag; repeat it to require several.",
-)
+@tag_option
 @click.option(
     "--node", metavar="N", help="Only instances of this node.", shell_complete=completes("nodes")
 )
@@ -154,7 +156,7 @@ def services(options: GlobalOptions, dc: str | None) -> int:
 @subcommand(
     "resolve",
     example="discoctl resolve db\ndiscoctl resolve db --near --prefer zone=a\n"
-    "discoctl resolve db --failover\ndiscoctl resolve cache --key user:7 --one\n"
+    "discoctl resolve db --tag v2 --failover\ndiscoctl resolve cache --key user:7 --one\n"
     "curl $(discoctl resolve web --one --wait 10s -o url)\n"
     'eval "$(discoctl resolve db -o env)"; psql -h "$DB_HOST" -p "$DB_PORT"',
     exits={
@@ -165,6 +167,7 @@ def services(options: GlobalOptions, dc: str | None) -> int:
     formats=output.RESOLVE,
 )
 @click.argument("service", shell_complete=completes("services"))
+@tag_option
 @click.option(
     "--one",
     is_flag=True,
@@ -195,6 +198,7 @@ def resolve(
     options: GlobalOptions,
     *,
     service: str,
+    tags: tuple[str, ...],
     one: bool,
     wait: float | None,
     prefer: tuple[tuple[str, str], ...],
@@ -217,24 +221,30 @@ def resolve(
     --failover tries the datacenters of `remote.failover` in the agent's configuration, by default
     the three nearest.
     """
+    from discoagent.api import rules
     from discoagent.client import calls
     from discoagent.client.choice import resolvable
 
     if failover and dc is not None:
         usage("--dc and --failover exclude each other: give one of them", "failover")
     hashed = _key(key, near=near)
+    tag = rules.tags(list(tags), "tags") if tags else None  # refused before the wait
+
+    def has_match(instances: list[Instance]) -> bool:
+        return any(set(tags) <= set(it.tags) for it in resolvable(instances))
+
     printer = options.printer()
     with options.disco(waits=wait is not None) as disco:
         if wait is not None:
             from discoagent.cli.watch import wait_remote, wait_until
 
-            asked = calls.candidates(service, dc=dc, failover=failover)
+            asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
             remotely = partial(wait_remote, asked=asked, stale_ok=stale_ok)
             waiting = wait_until if dc is None and not failover else remotely
-            waiting(options, disco, service, lambda now: bool(resolvable(now)), patience=wait)
+            waiting(options, disco, service, has_match, patience=wait)
         members = disco.members() if prefer or near else ()
         with_port = calls.WITH_PORT if failover else None
-        found = resolvable(disco.list(service, filter=with_port, dc=dc, failover=failover))
+        found = resolvable(disco.list(service, tag=tag, filter=with_port, dc=dc, failover=failover))
         if failover and found and disco.remote is not None:
             printer.info(
                 f"{service} has no usable instance here; datacenter {disco.remote} answers"
@@ -245,7 +255,7 @@ def resolve(
         elif found or (printer.format == "json" and not one):
             printer.many(found, INSTANCES)
         if not found and not disco.partial and (disco.stale is None or stale_ok):
-            raise _none(service, dc, disco.unreachable)
+            raise _none(service, tags, dc, disco.unreachable)
         code = _staleness(printer, disco, stale_ok=stale_ok)
         return finish(printer, disco, code) if disco.remote is None else code
 
@@ -278,9 +288,13 @@ def _arranged(
     return in_order(found, prefer, members, near=near) if prefer or near else found
 
 
-def _none(service: str, dc: str | None, unreachable: tuple[str, ...]) -> DiscoError:
+def _none(
+    service: str, tags: Sequence[str], dc: str | None, unreachable: tuple[str, ...]
+) -> DiscoError:
     """Return the error of a `resolve` that has found nothing."""
     none = f"{service}: no usable instance with a port"
+    if tags:
+        none += f" and the tag{'s' if len(tags) > 1 else ''} {', '.join(tags)}"
     if unreachable:
         return DatacenterUnreachable(f"{none}; unreachable datacenters: {', '.join(unreachable)}")
     return NoInstance(f"{none}; `discoctl list {service} --all{_in(dc)}` lists all instances")

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 USABLE = 'port != null and state in ["passing", "warning"]'  # a watch has no overlays
 BATCH_SECONDS = 0.02  # events this close together go to one run of CMD
+FAILED_RUNS_MAX = 3  # in a row, until their events are given up
+FAILED_EVENTS_MAX = 10_000  # that are kept for the next run
 
 T = TypeVar("T")
 E = TypeVar("E", bound="AnyEvent")
@@ -74,7 +76,8 @@ E = TypeVar("E", bound="AnyEvent")
     "--from",
     "from_token",
     metavar="TOKEN",
-    help="Start with the changes since the event with this token, not with the current state.",
+    help="Start with the changes since the event with this token, not with the current state. "
+    "An empty TOKEN starts with the current state.",
 )
 @click.option(
     "--save-token",
@@ -110,9 +113,14 @@ def watch(
     CMD is run once after `synced` and again whenever there are new events, never twice at a time.
     It gets the events as jsonl on stdin, and the last token in DISCO_TOKEN.
 
+    With --save-token, the events of a failed run are given again in the next run, before the new
+    ones. After 3 failed runs in a row, or beyond 10,000 events, CMD gets each run's new events
+    separately. Those for which it still fails are given up, with a warning.
+
     Events of another datacenter have no token. Its instances stay while it is stale, and are
     removed once it is unreachable.
     """
+    from_token = from_token or None  # at the first start, no token has been saved
     for option, token in (("from", from_token), ("save-token", save_token)):
         if dc is not None and token is not None:
             usage(f"--{option}: events of another datacenter have no token; leave it out", option)
@@ -133,7 +141,8 @@ def watch(
         else:
             hook = Hook(command, quiet=options.quiet)
             events = reconnecting(options, lambda **how: batches(begin(**how)))
-            _run(hook, events, count, saved)
+            run = hook.run if saved is None else Backlog(hook, saved, quiet=options.quiet).run
+            _run(run, events, count)
     return PARTIAL if stale and count == 0 else 0
 
 
@@ -175,16 +184,14 @@ def _print(
 
 
 def _run(
-    hook: "Hook",
+    run: "Callable[[Sequence[AnyEvent]], object]",
     batches: "Iterable[Sequence[AnyEvent]]",
     count: int | None,
-    saved: "TokenFile | None",
 ) -> None:
     """Run CMD for each batch of events, until `count` events have followed `synced`."""
     for number, batch in enumerate(batches):
         events = batch[:count] if number else batch
-        if hook.run(events) and saved is not None:
-            saved.save(events[-1].token)
+        run(events)
         if number and count is not None:
             count -= len(events)
         if count == 0:
@@ -377,15 +384,15 @@ class Hook:
     def __init__(self, command: Sequence[str], *, quiet: bool) -> None:
         self._command = command
         self._quiet = quiet
-        self._token: str | None = None
+        self.token: str | None = None
 
     def run(self, events: "Sequence[AnyEvent]") -> bool:
         """Run the command to its end; return whether it succeeded. Report a failure on stderr."""
         from discoagent.cli.child import NotStartedError
 
         tokens = (event.token for event in reversed(events))
-        self._token = next(filter(None, tokens), self._token)
-        known = {} if self._token is None else {"DISCO_TOKEN": self._token}
+        self.token = next(filter(None, tokens), self.token)
+        known = {} if self.token is None else {"DISCO_TOKEN": self.token}
         lines = "".join(f"{dump(event.to_json())}\n" for event in events)
         try:
             failure = self._execute(known, lines)
@@ -408,6 +415,38 @@ class Hook:
         if not ending.code:
             return None
         return f"{self._command[0]} failed: {ending.cause}, for {lines.count(chr(10))} events"
+
+
+class Backlog:
+    """Keeps the events for which a command has failed, so that the saved token skips none."""
+
+    def __init__(self, hook: Hook, saved: TokenFile, *, quiet: bool) -> None:
+        self._hook = hook
+        self._saved = saved
+        self._quiet = quiet
+        self._batches: list[Sequence[AnyEvent]] = []
+
+    def run(self, new: "Sequence[AnyEvent]") -> None:
+        """Run the command for the kept events and these."""
+        self._batches.append(new)
+        events = [event for batch in self._batches for event in batch]
+        if not self._deliver(events):
+            if len(self._batches) < FAILED_RUNS_MAX and len(events) <= FAILED_EVENTS_MAX:
+                return
+            # Separately, or one event at which it always fails would take the others with it.
+            for batch in self._batches:
+                if not self._deliver(batch):
+                    text = f"giving up {len(batch)} events, for which the command keeps failing"
+                    info(text, quiet=self._quiet)
+        self._batches.clear()
+
+    def _deliver(self, events: "Sequence[AnyEvent]") -> bool:
+        before = self._hook.token
+        if succeeded := self._hook.run(events):
+            self._saved.save(events[-1].token)
+        else:
+            self._hook.token = before  # earlier events without a token must not get a later one
+        return succeeded
 
 
 def batches(watch: "WatchBase[E]") -> Iterator[list[E]]:

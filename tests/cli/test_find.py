@@ -363,3 +363,18 @@ def test_nonsense_is_7(stub_socket: str, ask: Ask) -> None:
         answer = ask("members", "-o", "json")
 
         assert (answer.code, answer.error["kind"]) == (7, "protocol")
+
+
+@pytest.mark.parametrize("more", [(), ("--key", "k"), ("--wait", "5s"), ("--failover",)])
+def test_resolve_by_tags(at_a: Agent, ask: Ask, more: tuple[str, ...]) -> None:
+    assert len(ask("resolve", "web", "--tag", "v2", *more).out.split()) == 2
+    assert ask("resolve", "web", "--tag", "blue", "--tag", "v2", *more).out == "127.0.0.1:8080\n"
+
+
+def test_resolve_by_a_tag_that_none_has(at_a: Agent, ask: Ask) -> None:
+    answer = ask("resolve", "web", "--tag", "v1")
+
+    assert (answer.code, answer.out) == (1, "")
+    assert "no usable instance with a port and the tag v1" in answer.err
+    assert ask("resolve", "web", "--tag", "v1", "--wait", "1h", "--timeout", "300ms").code == 124
+    assert ask("resolve", "web", "--tag", "", "--wait", "1h").code == 2

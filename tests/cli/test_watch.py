@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from discoagent.api.token import TEXT_CHARACTERS
-from discoagent.cli.watch import TokenFile
+from discoagent.cli.watch import Backlog, Hook, TokenFile
 from discoagent.client import Disco
 from discoagent.model.check import Check
 from tests.cli.agents import Agent
@@ -182,11 +182,12 @@ def test_a_restart_of_the_agent_does_not_end_wait(agent: Agent, own_disco: Disco
 
 
 def test_resolve_waits_for_the_first(a: Agent, disco: Disco) -> None:
-    """Only an instance with a port ends the wait."""
-    disco.register("db", id="portless", static=True)
-    with started("resolve", "db", "--wait", "1m", "--socket", a.socket) as resolve:
+    """Only an instance with a port and the tag ends the wait."""
+    disco.register("db", id="portless", tags=["v1"], static=True)
+    disco.register("db", id="untagged", port=1, static=True)
+    with started("resolve", "db", "--tag", "v1", "--wait", "1m", "--socket", a.socket) as resolve:
         others_asked(disco, 2)
-        disco.register("db", port=5432, static=True)
+        disco.register("db", port=5432, tags=["v1"], static=True)
 
         assert line(resolve) == "127.0.0.1:5432"
         assert resolve.wait(ANSWER_SECONDS) == 0
@@ -248,7 +249,7 @@ def test_from_a_token_over_a_restart(
         assert kinds(missed)[-2:] == [("added", "y"), ("synced", None)]
 
 
-@pytest.mark.parametrize("text", ["", "x", "1.AAAA", "1."])
+@pytest.mark.parametrize("text", ["x", "1.AAAA", "1."])
 def test_an_invalid_token_is_refused(disco: Disco, ask: Ask, text: str) -> None:
     assert ask("watch", "--from", text).code == 2
 
@@ -315,7 +316,7 @@ def notes(path: Path) -> list[tuple[str, list[tuple[str, str | None]]]]:
 
 
 def test_a_command(a: Agent, disco: Disco, tmp_path: Path) -> None:
-    """CMD runs once after `synced`, then for new events; a failure does not end the command."""
+    """CMD runs once after `synced`, then for new events; those of a failed run come again."""
     noted, file = tmp_path / "notes", tmp_path / "at"
     disco.register("web", id="w", static=True)
     arguments = ("--count", "3", "--save-token", str(file), "--socket", a.socket)
@@ -332,9 +333,67 @@ def test_a_command(a: Agent, disco: Disco, tmp_path: Path) -> None:
 
         assert watch.wait(ANSWER_SECONDS) == 0
     runs = notes(noted)
-    assert [events for _, events in runs][1:] == [[("added", it)] for it in ("x", "bad", "y")]
-    assert saved == f"{runs[1][0]}\n"
-    assert file.read_text() == f"{runs[3][0]}\n"
+    assert [events for _, events in runs][1:] == [
+        [("added", it) for it in run.split()] for run in ("x", "bad", "bad y")
+    ]
+    assert saved == file.read_text() == f"{runs[1][0]}\n"
+
+
+def test_without_a_token_file_no_event_comes_again(a: Agent, disco: Disco, tmp_path: Path) -> None:
+    disco.register("web", id="bad", static=True)
+    command = ("--", sys.executable, "-c", NOTING, str(tmp_path / "notes"))
+    with started("watch", "--socket", a.socket, *command) as watch:
+        assert line(watch) == "noted"
+        disco.register("web", id="y", static=True)
+        assert line(watch) == "noted"
+
+    assert notes(tmp_path / "notes")[1][1] == [("added", "y")]
+
+
+@pytest.mark.parametrize(
+    ("fails_if", "events_max", "handled"),
+    [
+        ('mkdir "$0.once"', 9, ["bad", "x", "y", "z"]),
+        ("""echo "$events" | grep -q '"bad"'""", 9, ["x", "y", "z"]),
+        ("""echo "$events" | grep -q '"bad"'""", 1, ["x", "y", "z"]),
+    ],
+    ids=["once", "always", "too many"],
+)
+def test_only_events_that_keep_failing_are_given_up(
+    *,
+    disco: Disco,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    fails_if: str,
+    events_max: int,
+    handled: list[str],
+) -> None:
+    monkeypatch.setattr("discoagent.cli.watch.FAILED_EVENTS_MAX", events_max)
+    noted, file = tmp_path / "notes", tmp_path / "at"
+    script = f'events=$(cat); ! {fails_if} && echo "$events" >> "$0"'
+    hook = Hook(("sh", "-c", script, str(noted)), quiet=False)
+    backlog = Backlog(hook, TokenFile(str(file)), quiet=False)
+    is_saved = []
+    with disco.watch("web") as watch:
+        assert next(watch).kind == "synced"
+        for name in ("bad", "x", "y", "z"):
+            disco.register("web", id=name, static=True)
+            backlog.run([event := next(watch)])
+            is_saved.append(file.exists() and file.read_text() == f"{event.token}\n")
+
+    assert [json.loads(it)["instance"]["id"] for it in noted.read_text().splitlines()] == handled
+    assert is_saved == [False, "bad" in handled or events_max == 1, True, True]
+    assert capsys.readouterr().err.count("giving up 1 events") == ("bad" not in handled)
+
+
+def test_an_empty_token_starts_with_the_present(disco: Disco, ask: Ask) -> None:
+    disco.register("web", id="w", static=True)
+
+    assert kinds(ask("watch", "--count", "0", "--from", "").lines) == [
+        ("added", "w"),
+        ("synced", None),
+    ]
 
 
 def test_a_command_that_is_slow_gets_all_that_came(a: Agent, disco: Disco, tmp_path: Path) -> None:
