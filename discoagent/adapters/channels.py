@@ -24,6 +24,7 @@ from discoagent.adapters.layer.station import Station
 from discoagent.adapters.transport.forks import PerProcess
 from discoagent.adapters.transport.names import checked_name
 from discoagent.adapters.transport.pieces import MESSAGE_BYTES_MAX
+from discoagent.api.socket_path import SocketPath
 from discoagent.system.extras import missing
 
 __all__ = ["ChannelLayer"]
@@ -56,7 +57,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         group_expiry: float = 86_400,
         capacity: int = 10_000,
         channel_capacity: Mapping[str | re.Pattern[str], int] | None = None,
-        socket: str | None = None,
+        socket: SocketPath | None = None,
         **unknown: object,
     ) -> None:
         if unknown:

@@ -15,6 +15,7 @@ from discoagent.adapters.manager.link import LoopLink, ThreadLink
 from discoagent.adapters.manager.messages import Fields
 from discoagent.adapters.transport.forks import PerProcess
 from discoagent.adapters.transport.names import checked_name
+from discoagent.api.socket_path import SocketPath
 from discoagent.system.extras import missing
 
 if (_problem := missing("socketio")) is not None:  # first, because old versions lack these modules
@@ -47,7 +48,7 @@ class _Common(Generic[L]):
         write_only: bool = False,
         logger: logging.Logger | None = None,
         json: Any = None,
-        socket: str | None = None,
+        socket: SocketPath | None = None,
     ) -> None:
         channel = checked_name(channel, "channel")
         # Made on use, because gunicorn forks and lets gevent patch after the application's import.

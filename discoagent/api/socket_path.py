@@ -23,6 +23,8 @@ CLIENT_VARIABLE = "DISCO_SOCKET"
 SYSTEM_DIRECTORY = "/run/discoagent"
 SOCKET_NAME = "agent.sock"
 
+SocketPath = str | os.PathLike[str]
+
 
 def candidate_paths(environ: Mapping[str, str] | None = None) -> list[str]:
     """Return the default socket paths, in order of precedence, without accessing them."""
@@ -39,8 +41,9 @@ def private_directory() -> str:
     return f"/tmp/discoagent-{os.geteuid()}"  # noqa: S108 - `daemon_path` makes it 0700, clients check its owner
 
 
-def check_path(path: str) -> str:
-    """Return `path` if it is valid for a Unix socket. Raises InvalidRequest."""
+def check_path(path: SocketPath) -> str:
+    """Return `path` as text if it is valid for a Unix socket. Raises InvalidRequest."""
+    path = os.fspath(path)
     size = len(os.fsencode(path))
     if not path or "\0" in path:
         raise InvalidRequest("socket: the path is empty or contains a NUL byte", field="socket")
@@ -106,7 +109,9 @@ def _not_private(directory: str) -> str | None:
 # -- the client ------------------------------------------------------------------------------------
 
 
-def client_paths(path: str | None = None, environ: Mapping[str, str] | None = None) -> list[str]:
+def client_paths(
+    path: SocketPath | None = None, environ: Mapping[str, str] | None = None
+) -> list[str]:
     """Return the paths that a client tries: `path`, else DISCO_SOCKET, else the default paths."""
     environ = os.environ if environ is None else environ
     if path is None:

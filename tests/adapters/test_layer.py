@@ -11,6 +11,7 @@ import threading
 import time
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import msgpack
 import pytest
@@ -239,7 +240,7 @@ async def test_flush_and_close_forget_only_this_process(a, b):
 
 def test_a_layer_that_is_dropped_ends_its_threads(cluster):
     before = set(threading.enumerate())
-    layer = ChannelLayer(prefix="dropped", socket=cluster["a"].socket)
+    layer = ChannelLayer(prefix="dropped", socket=Path(cluster["a"].socket))
     assert set(threading.enumerate()) <= before
     asyncio.run(layer.send("job", numbered(1)))
     assert len(set(threading.enumerate()) - before) == 3

@@ -176,7 +176,7 @@ def test_a_hanging_agent_stops_neither_the_loop_nor_local_clients(agent, new_sit
 def test_an_agent_that_is_absent_at_the_start(new_site, caplog):
     caplog.set_level(logging.INFO, "discoagent.client")
     with scratch_directory() as directory:
-        site = new_site(socket=str(directory / "a.sock"))
+        site = new_site(socket=directory / "a.sock")
         client = Client(site)
         site.emit("local")
         assert client.event() == ["local"]

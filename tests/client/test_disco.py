@@ -569,3 +569,8 @@ def test_a_value_of_a_wrong_type(disco: Disco, field: str, ask: Any) -> None:
         ask(disco)
     assert refused.value.field == field
     assert len(refused.value.message) < 200
+
+
+def test_the_socket_may_be_a_path(agent: AgentProcess, connect: Connect) -> None:
+    with connect(Path(agent.socket), timeout=30) as disco:
+        assert disco.list("none-of-this-name") == []

@@ -3,12 +3,14 @@
 import dis
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from types import FrameType
 from typing import Any
 
 import pytest
 
 from discoagent.client import Disco
+from discoagent.errors import DiscoError
 from tests.agent.harness import AgentProcess
 
 # After these instructions CPython runs signal handlers.
@@ -20,16 +22,22 @@ class Interrupted(BaseException):
     """Raised by the signal handler."""
 
 
-def interrupted(work: Callable[[], object], skipped: int) -> bool:
-    """Run `work`, and raise where the next signal after `skipped` ones would be handled.
+def interrupt() -> None:
+    raise Interrupted
+
+
+def interrupted(
+    work: Callable[[], object], skipped: int, handler: Callable[[], None] = interrupt
+) -> bool:
+    """Run `work`, and `handler` where the next signal after `skipped` ones would be handled.
 
     Returns False if it ended before.
     """
     places = iter(range(skipped + 1))
-    previous = 0
+    previous, handled = 0, False
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:
-        nonlocal previous
+        nonlocal previous, handled
         if not any(part in frame.f_code.co_filename for part in TRACED):
             return None
         frame.f_trace_opcodes = True
@@ -37,7 +45,8 @@ def interrupted(work: Callable[[], object], skipped: int) -> bool:
             before, previous = previous, frame.f_code.co_code[frame.f_lasti]
             if before in CHECKED and next(places, None) is None:
                 sys.settrace(None)
-                raise Interrupted
+                handled = True
+                handler()
         return trace
 
     before = sys.gettrace()
@@ -48,7 +57,7 @@ def interrupted(work: Callable[[], object], skipped: int) -> bool:
         return True
     finally:
         sys.settrace(before)
-    return False
+    return handled
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # unclosed sockets
@@ -69,3 +78,27 @@ def test_a_client_works_after_an_interrupted_call(agent: AgentProcess, name: str
             made.update(meta={"count": str(count)})
             assert disco.get(service).meta == {"count": str(count)}
         assert count > 50
+
+
+def test_a_handler_closes_the_client_within_an_update(agent: AgentProcess) -> None:
+    """The instance is gone when `close` returns, because the handler may never return."""
+
+    def closed_at(place: int) -> bool:
+        def update() -> None:
+            with suppress(DiscoError):
+                made.update(port=2)
+
+        def handler() -> None:
+            disco.close()
+            assert other.list("closed") == []
+
+        with Disco(agent.socket, timeout=30) as disco:
+            made = disco.register("closed", port=1, ttl="1h")
+            return interrupted(update, place, handler)
+
+    with Disco(agent.socket, timeout=30) as other:
+        count = 0
+        while closed_at(count):
+            count += 1
+            assert other.list("closed") == []
+    assert count > 50

@@ -14,6 +14,7 @@ from discoagent.adapters.layer.jobs import Jobs
 from discoagent.adapters.layer.mailboxes import Limits, Mailboxes
 from discoagent.adapters.transport.receiving import Received, Receiver
 from discoagent.adapters.transport.sending import Sender, outcome_of
+from discoagent.api.socket_path import SocketPath
 from discoagent.client._sync.handles import Track
 from discoagent.client._sync.watch import Listener
 from discoagent.client.reports import new_troubles
@@ -25,7 +26,7 @@ SWEEP_SECONDS_MAX = 5.0
 class Station:
     """`process` is the part of a channel's name that leads here. It starts nothing until used."""
 
-    def __init__(self, topics: Topics, limits: Limits, socket: str | None) -> None:
+    def __init__(self, topics: Topics, limits: Limits, socket: SocketPath | None) -> None:
         self.mailboxes = Mailboxes(limits)
         self._sender = Sender(socket)
         self.process = self._sender.id

@@ -14,6 +14,7 @@ from discoagent.adapters.manager.messages import Fields
 from discoagent.adapters.transport import sending
 from discoagent.adapters.transport.receiving import Receiver
 from discoagent.aio import AsyncDisco
+from discoagent.api.socket_path import SocketPath
 from discoagent.client.reports import new_troubles
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.message import Message
@@ -28,7 +29,7 @@ SWEEP_SECONDS = 5.0
 class Link:
     """The part that threads and coroutines have in common. It starts nothing until it is used."""
 
-    def __init__(self, topic: str, socket: str | None) -> None:
+    def __init__(self, topic: str, socket: SocketPath | None) -> None:
         self._topic = topic
         self._socket = socket
         self._sender = sending.Sender(socket)
@@ -91,7 +92,7 @@ class Link:
 class ThreadLink(Link):
     """Listens in a thread, which is a greenlet under gevent."""
 
-    def __init__(self, topic: str, socket: str | None) -> None:
+    def __init__(self, topic: str, socket: SocketPath | None) -> None:
         super().__init__(topic, socket)
         self._started = threading.Lock()  # taken for good by the call that starts the thread
         self._settled = threading.Event()
@@ -139,7 +140,7 @@ class ThreadLink(Link):
 class LoopLink(Link):
     """Listens in a task of the server's event loop, so a message needs no change of threads."""
 
-    def __init__(self, topic: str, socket: str | None) -> None:
+    def __init__(self, topic: str, socket: SocketPath | None) -> None:
         super().__init__(topic, socket)
         self._task: asyncio.Task[None] | None = None
         self._settled = asyncio.Event()

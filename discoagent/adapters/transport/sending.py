@@ -17,6 +17,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from discoagent.adapters.transport import pieces
+from discoagent.api.socket_path import SocketPath
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, InvalidRequest, TimeoutExpired
 
@@ -34,7 +35,7 @@ class Sender:
     `id` is random, and part of each piece.
     """
 
-    def __init__(self, socket: str | None) -> None:
+    def __init__(self, socket: SocketPath | None) -> None:
         self.id = secrets.token_hex(12)
         self.disco = Disco(socket, timeout=ANSWER_SECONDS)
         self._numbers = itertools.count(1)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from discoagent.api.socket_path import SocketPath
 from discoagent.client import calls
 from discoagent.client._async.broadcasting import AsyncBroadcastMethods
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool
@@ -64,7 +65,7 @@ class AsyncDisco(
     """
 
     def __init__(
-        self, socket: str | None = None, *, timeout: str | float = 2.0, require: bool = True
+        self, socket: SocketPath | None = None, *, timeout: str | float = 2.0, require: bool = True
     ) -> None:
         seconds = calls.timeout_seconds(timeout)
         super().__init__(AsyncConnectionPool(socket, seconds, require=require))

@@ -342,7 +342,9 @@ class AsyncConnectionPool:
     `timeout`: the longest time for one answer, in seconds.
     """
 
-    def __init__(self, socket: str | None, timeout: float, *, require: bool = True) -> None:
+    def __init__(
+        self, socket: socket_path.SocketPath | None, timeout: float, *, require: bool = True
+    ) -> None:
         self.require = require
         self.path = None if socket is None else socket_path.client_paths(socket)[0]
         self.timeout = timeout

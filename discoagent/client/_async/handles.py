@@ -166,7 +166,10 @@ class AsyncRegistrationRequests:
 
     async def end(self, held: HeldRegistration, cause: str | None = None) -> None:
         """End a registration for its handle: now, or when the agent is back."""
-        if held.over or held.closing or self._pool.closed or not self._pool.ours:
+        if held.closing or self._pool.closed or not self._pool.ours:
+            return
+        if held.over:
+            self.keeper.release(held)  # its successor may be of another client
             return
         self._pool.check()
         if not held.made:

@@ -165,6 +165,10 @@ class AsyncKeeper:
     def drop(self, held: HeldRegistration) -> None:
         """Stop holding a registration that has ended."""
         held.closing = True
+        self.release(held)
+
+    def release(self, held: HeldRegistration) -> None:
+        """Stop holding a registration."""
         self._held.remove(held)
 
     def end_later(self, held: HeldRegistration) -> bool:

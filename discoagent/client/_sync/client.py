@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from discoagent.api.socket_path import SocketPath
 from discoagent.client import calls
 from discoagent.client._sync.broadcasting import BroadcastMethods
 from discoagent.client._sync.connection import Closing, ConnectionPool
@@ -60,7 +61,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
     """
 
     def __init__(
-        self, socket: str | None = None, *, timeout: str | float = 2.0, require: bool = True
+        self, socket: SocketPath | None = None, *, timeout: str | float = 2.0, require: bool = True
     ) -> None:
         seconds = calls.timeout_seconds(timeout)
         super().__init__(ConnectionPool(socket, seconds, require=require))

@@ -336,14 +336,16 @@ class ConnectionPool:
     `timeout`: the longest time for one answer, in seconds.
     """
 
-    def __init__(self, socket: str | None, timeout: float, *, require: bool = True) -> None:
+    def __init__(
+        self, socket: socket_path.SocketPath | None, timeout: float, *, require: bool = True
+    ) -> None:
         self.require = require
         self.path = None if socket is None else socket_path.client_paths(socket)[0]
         self.timeout = timeout
         self.pid = os.getpid()
         self._process = this_process()
         self.closed = False
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may close while its thread has it
         self._idle: list[Connection] = []
         self._late_readers: set[threading.Thread] = set()
         self._last = threading.local()
@@ -546,8 +548,8 @@ class Waker:
         """Close the descriptor."""
         with self._lock:
             if self.descriptor >= 0:
-                os.close(self.descriptor)
-                self.descriptor = -1
+                descriptor, self.descriptor = self.descriptor, -1  # before a signal handler can run
+                os.close(descriptor)
 
 
 class Closing:

@@ -29,10 +29,12 @@ from discoagent.errors import DiscoError, NoInstance, TimeoutExpired
 T = TypeVar("T")
 
 POLL_SECONDS = 0.002
+LINGER_SECONDS = 1.0  # of an idle thread, if its client registers again and again
+STUCK_SECONDS = 2.0  # for which `close` waits for anything but the agent
 
 
 class Keeper:
-    """The held registrations of one `Disco`, and their thread, which starts with the first."""
+    """The held registrations of one `Disco`, and their thread, which runs while there are any."""
 
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool
@@ -43,11 +45,15 @@ class Keeper:
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._thread: threading.Thread | None = None
-        self._waker: Waker | None = None
+        self._waker: Waker | None = None  # None: the thread has ended, or is about to
+        self._reserved: dict[tuple[int, HeldRegistration], None] = {}  # by the calling thread
         self._closed = False
-        self._helpless = False  # the thread cannot reach the agent, or has ended
+        self._helpless = False  # the thread cannot reach the agent, or has crashed
+        self._asking = False  # the thread talks to the agent, which the timeout bounds
         self._resting = False  # the thread waits, and not for an answer
         self._planned: float | None = None  # the time of the renewal for which it will wake
+        self._lingers = False  # a new thread for each registration would cost more than its calls
+        self._stays_until = 0.0  # even if nothing is held; the thread wakes by then
 
     def hold(self, registrations: Collection[HeldRegistration]) -> None:
         """Hold registrations and drafts, in place of those of the same id."""
@@ -75,11 +81,12 @@ class Keeper:
         if self._waker is None:
             if self._held.idle:
                 return
-            self._waker = Waker()
-            self._thread = threading.Thread(
-                target=self._run, args=(self._waker,), name="discoagent-keeper", daemon=True
+            waker, self._lingers = Waker(), self._thread is not None
+            thread = threading.Thread(
+                target=self._run, args=(waker,), name="discoagent-keeper", daemon=True
             )
-            self._thread.start()
+            thread.start()
+            self._waker, self._thread = waker, thread  # last: a signal handler may raise before
         self._waker.wake()
 
     @contextmanager
@@ -89,17 +96,22 @@ class Keeper:
         Raises TimeoutExpired.
         """
         reserved = False
+        reservation, incarnation = (threading.get_ident(), held), held.incarnation
         try:
             with self._lock:
                 if not self._changed.wait_for(lambda: not held.busy, self._pool.timeout):
                     raise TimeoutExpired(f"{held.name}: another request for it is still under way")
                 reserved = held.busy = True
+                self._reserved[reservation] = None
             yield
         finally:
             if reserved:
                 held.busy = False  # before any call, in which a signal handler may raise
+                del self._reserved[reservation]
                 with self._lock:
                     self._changed.notify_all()
+                if self._closed and held.closing and held.incarnation != incarnation:
+                    self.end_late(held)  # the call has restored it, perhaps after `close`
 
     def wait_for_calls(self, others: Collection[HeldRegistration]) -> None:
         """Wait, at most for the timeout, until no client has a call for these under way."""
@@ -128,9 +140,22 @@ class Keeper:
 
     def drop(self, held: HeldRegistration) -> None:
         """Stop holding a registration that has ended."""
+        held.closing = True
+        self.release(held)
+
+    def release(self, held: HeldRegistration) -> None:
+        """Stop holding a registration, and let the thread end if it was the last."""
         with self._lock:
-            held.closing = True
             self._held.remove(held)
+            if not self._held.idle:
+                return
+            if self._lingers:
+                now = time.monotonic()
+                wakes, self._stays_until = now < self._stays_until, now + LINGER_SECONDS
+                if wakes:
+                    return
+            self._start()
+        self._settle()
 
     def end_later(self, held: HeldRegistration) -> bool:
         """End a registration when the agent answers again; return False if it is not held."""
@@ -159,21 +184,24 @@ class Keeper:
         """End all registrations that end with this client.
 
         If the agent cannot be reached, this returns earlier, and the thread continues as long as
-        this process runs and calls are left.
+        this process runs and calls are left. A signal handler may call this within any other call.
         """
         with self._lock:
             self._closed, self._helpless = True, False
             self._held.close_all()
-            thread = self._thread
-            if thread is None:
-                return
+            for caller, held in self._reserved.copy():
+                if caller == threading.get_ident():  # that call cannot end before this one
+                    held.busy = False
             self._start()
-            if thread is threading.current_thread():
+            thread = self._thread
+            if thread is None or thread is threading.current_thread():
                 return
-            self._changed.wait_for(lambda: self._held.idle or self._helpless)
+            while not (self._held.idle or self._helpless):
+                if not (self._changed.wait(STUCK_SECONDS) or self._asking):
+                    break
             idle = self._held.idle
         if idle:
-            thread.join()
+            thread.join(STUCK_SECONDS)  # it may need a lock that an interrupted call has
         else:
             self._settle()
 
@@ -211,22 +239,27 @@ class Keeper:
                     tries += 1
         except Exception as bug:  # noqa: BLE001 - the outermost frame
             self._reports.add_crash(bug)
+            self._give_up()
         finally:
             if connection is not None:
                 connection.close()
-            self._give_up()
 
     def _done(self, waker: Waker) -> bool:
         """Return whether the thread has nothing left to do; `_start` starts another one later."""
         waker.clear()  # before the calls are read, so that none is missed
         with self._lock:
-            self._held.forget(time.monotonic())
-            if not (self._closed and self._held.idle):
-                return False
-            self._waker = self._thread = None
-            self._changed.notify_all()
+            if waker is self._waker:  # else its start was interrupted
+                self._held.forget(time.monotonic())
+                if self._is_wanted(time.monotonic()):
+                    return False
+                self._waker = None
+                self._reports.outage.end()
+                self._changed.notify_all()
         waker.close()
         return True
+
+    def _is_wanted(self, now: float) -> bool:
+        return not self._held.idle or (not self._closed and now < self._stays_until)
 
     def _give_up(self) -> None:
         """Make `close` return, because the agent cannot be reached now."""
@@ -235,6 +268,7 @@ class Keeper:
             self._changed.notify_all()
 
     def _connect(self, waker: Waker) -> Connection:
+        self._asking = True
         connection = self._pool.dial()
         try:
             connection.greeting(self._pool.timeout)
@@ -249,18 +283,21 @@ class Keeper:
         incarnation = connection.greeting(self._pool.timeout).incarnation
         while pending := self._pending_calls(incarnation):
             self._call(connection, pending)
-        if self._closed and self._held.idle:
-            return
+        with self._lock:
+            now = time.monotonic()
+            if not self._is_wanted(now):
+                return
+            pause, self._planned = self._held.pause(now), self._held.next_renewal()
+            if (left := self._stays_until - now) > 0:
+                pause = left if pause is None else min(pause, left)
         if connection.lost:
             raise connection.gone()
-        with self._lock:
-            pause, self._planned = self._held.pause(time.monotonic()), self._held.next_renewal()
         self._rest(connection.wait, pause)
         while connection.receive() is not None:
             pass  # late answers
 
     def _rest(self, wait: Callable[[T], object], seconds: T) -> None:
-        self._resting = True
+        self._resting, self._asking = True, False
         wait(seconds)
         self._resting = False
 
@@ -269,11 +306,12 @@ class Keeper:
             return self._held.pending_calls(incarnation, time.monotonic())
 
     def _call(self, connection: Connection, pending: list[PendingCall]) -> None:
-        asked = time.monotonic()
+        asked, self._asking = time.monotonic(), True
         outcomes, broken = connection.exchange((it.call for it in pending), self._pool.timeout)
         with self._lock:
             self._held.settle(pending, outcomes, broken, asked)
-            supersede(connection.real_path, newly_made(pending))
+            if made := newly_made(pending):
+                supersede(connection.real_path, made)
             self._changed.notify_all()
         self._reports.add_outcomes(pending, outcomes, broken)
         if broken is not None:
