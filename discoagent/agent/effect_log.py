@@ -67,6 +67,8 @@ class EffectLog:
 
     def __init__(self, now: Callable[[], float], lately_overloaded: Callable[[], bool]) -> None:
         self.states = StateLog(now)
+        # Gets each refused Hello first, and returns whether it has dealt with it.
+        self.takes_refusal: Callable[[HelloRefused], bool] = lambda _: False
         self._lately_overloaded = lately_overloaded
         # By subject, and by whether this agent has connected: strangers get lines of their own.
         self._refusals = {
@@ -77,6 +79,7 @@ class EffectLog:
         self._unwanted: set[str] = set()  # former seeds, whose connections may still be open
         self._dropped = Troubles("mesh", now=now)
         self._reports = Troubles(None, now=now)  # `doctor` has the finding `advertise`
+        self._strays = Troubles(None, now=now)  # single attempts are no finding
         self._new_keys = Troubles(None, now=now)
 
     def close(self) -> None:
@@ -100,6 +103,10 @@ class EffectLog:
         remedy = REMEDIES["key"] if outbound else REMEDIES["key"] + _IF_UNKNOWN
         self._refusals["key", outbound].report(key, text, remedy, times=times, peer=peer)
 
+    def stray(self, peer: str, text: str) -> None:
+        """Log a refused attempt of a stranger, whose former peer may have had our address."""
+        self._strays.report(peer, text, "that is harmless unless it goes on trying", peer=peer)
+
     def key_accepted(self, peer: str, *, outbound: bool) -> None:
         """End the refusals of a host that has connected, or of an endpoint that has let us."""
         self._refusals["key", outbound].end_all(
@@ -110,7 +117,7 @@ class EffectLog:
         """End the refusals by the addresses that `join` no longer leads to."""
         self._unwanted = (self._unwanted | before) - after
         for endpoint in before - after:
-            self._end_refusals(endpoint)
+            self.end_refusals(endpoint)
 
     def log(self, effect: Effect) -> None:  # noqa: C901 - one case for each effect
         """Log one effect. Changes of instances are not logged; watches show them."""
@@ -142,6 +149,11 @@ class EffectLog:
 
     def _refused(self, effect: HelloRefused) -> None:
         node, subject = effect.peer.node, _SUBJECTS.get(effect.kind, "name")
+        if self.takes_refusal(effect):
+            return
+        if effect.is_stray:
+            self.stray(node, f"refused {node}: {effect.text}")
+            return
         who = "refused" if effect.by_us else "refused by"
         remedy = _NODE_KEY_REMEDY if effect.kind is RefusalKind.NODE_KEY else REMEDIES[subject]
         # Only an agent of this cluster gets as far as a dispute about a name.
@@ -150,15 +162,16 @@ class EffectLog:
 
     def _greeted(self, effect: Greeted) -> None:
         _log.debug("< welcome of %s at %s", effect.peer, effect.endpoint)
-        self._end_refusals(effect.endpoint)
+        self.end_refusals(effect.endpoint)
 
     def _disconnected(self, endpoint: str) -> None:
         _log.debug("= disconnect %s", endpoint)
         if endpoint in self._unwanted:
             self._unwanted.remove(endpoint)
-            self._end_refusals(endpoint)
+            self.end_refusals(endpoint)
 
-    def _end_refusals(self, endpoint: str) -> None:
+    def end_refusals(self, endpoint: str) -> None:
+        """End the refusals between this agent and the one at an endpoint."""
         for troubles in self._refusals.values():
             troubles.end(endpoint)
         # The sender of a heartbeat, or of an unreadable question, is known only by its host.

@@ -70,7 +70,7 @@ from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
-from discoagent.mesh.curve import KeyRefusal
+from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.mesh.transport import Transport
 from discoagent.store.store import Recalled, Store
 from discoagent.system.memory import return_free_memory
@@ -172,9 +172,17 @@ class Incarnation:
             ready_line=f"ready node={config.node} socket={self._socket.path} bind={self.bound}",
             caught_up=self._caught_up,
             accepted=self._transport.accepted,
+            host_answered=self._host_answered,
         )
         self._discovery.readiness.wait(WAIT_MS_MAX, self._events.begin)  # before any query
-        self._known_peers = KnownPeers(self._driver, self.persistence, self._discovery.awaited)
+        self._known_peers = KnownPeers(
+            driver=self._driver,
+            store=store,
+            stored=former.peers,
+            awaited=self._discovery.awaited,
+            is_seed=self._discovery.is_seed,
+            spawn=self.spawn,
+        )
         self._reachability = Reachability(
             driver=self._driver,
             address=address,
@@ -210,7 +218,7 @@ class Incarnation:
             driver=self._driver,
             keyring=keyring,
             privileges=self.privileges,
-            use=self._transport.use_keys,
+            use=self._use_keys,
         )
         self._wire()
         self._server = self._new_server()
@@ -232,12 +240,13 @@ class Incarnation:
         driver.on(Dial, lambda effect: self.spawn(self._dial(effect.endpoint)))
         driver.on(Greeted, self._discovery.greeted)
         driver.on(Greeted, self._settling.greeted)
+        driver.on(Greeted, self._known_peers.greeted)
+        driver.log.takes_refusal = self._known_peers.takes_hello_refusal
         driver.on(HelloRefused, self._discovery.refused)
         driver.on(Probed, self._operator.doctor.probed)
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self._known_peers.changed)
         driver.on(StateChanged, lambda _: self._discovery.peers_changed())
-        driver.on(StateChanged, self._discovery.retire)
         driver.on(NameConflict, self._end_for_namesake)
         driver.on(IncarnationTooLow, self._rise)
         driver.on(ReportedDown, self._reachability.reported)
@@ -438,11 +447,10 @@ class Incarnation:
         """Return the data for the next incarnation. Call it before `close`."""
         own = self._replica.own
         good = own.record is not None and own.record.settled
-        others = [view for view in self._driver.members() if view.replica != self._id]
         return replace(
             self._former,
             entries=self.persistence.rows(own),
-            peers=self.persistence.present(others, self._discovery.awaited()) or self._former.peers,
+            peers=self._known_peers.legacy(),
             good=good,
             incarnations=self._events.incarnations(),
         )
@@ -468,6 +476,7 @@ class Incarnation:
         self._events.close()
         self._driver.close()
         self._discovery.close()
+        self._known_peers.end_refusals()
         self._drop_log.close()
         self.registry.close()
         self._replication.close()
@@ -486,6 +495,7 @@ class Incarnation:
             return
         word = CauseWord.NODE_LEFT if parting is Parting.LEAVE else CauseWord.UPDATED
         cause = Cause(word, b"", self._clock.wall_ms())
+        self._settling.close()
         self._known_peers.store()
         self.persistence.release()
         if parting is Parting.LEAVE:
@@ -527,7 +537,7 @@ class Incarnation:
             next_tick = min(next_tick, TICK)
         self._stalls.check()
         self._events.record_positions()
-        self._known_peers.store()
+        self._known_peers.tick()
         self._later("tick", max(next_tick, TICK_MIN), self._tick)
 
     def _let_peers_in_first(self) -> None:
@@ -618,8 +628,18 @@ class Incarnation:
 
     def _on_key_refused(self, refusal: KeyRefusal) -> None:
         if not self.ended.done():
-            self._key_refusals.refused(refusal)
+            if self._known_peers.takes_key_refusal(refusal):
+                self._key_refusals.end(refusal.peer)
+            else:
+                self._key_refusals.refused(refusal)
         self._discovery.key_refused(refusal.peer, refusal.text)
+
+    def _use_keys(self, keys: Keys) -> None:
+        self._transport.use_keys(keys)
+        self._known_peers.keys_changed()
+
+    def _host_answered(self, endpoint: str) -> bool:
+        return self._known_peers.host_answered(endpoint)
 
     def _on_admitted(self, host: str) -> None:
         self._key_refusals.admitted(host)
@@ -629,7 +649,7 @@ class Incarnation:
         if self.ended.done():
             return
         if up:
-            self._key_refusals.connected(endpoint)
+            self._key_refusals.end(endpoint)
             self._driver.link_up(endpoint)
             if (broadcasts := self._messaging.running) is not None:
                 broadcasts.connected(endpoint)

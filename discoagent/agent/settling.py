@@ -91,14 +91,18 @@ class Settling:
             self._settle_after(0)
 
     def close(self) -> None:
-        """Stop the timer."""
+        """Stop waiting, without settling."""
+        self._awaits_welcome = False
+        self._stop_timer()
+
+    def _stop_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _settle_after(self, seconds: float) -> None:
         """Settle after so long, counted in ticks: no client can register during a pause."""
-        self.close()
+        self._stop_timer()
         if seconds > 0:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(min(seconds, TICK), self._settle_after, seconds - TICK)

@@ -137,7 +137,10 @@ class StateChanged:
 
 @dataclass(frozen=True, slots=True)
 class HelloRefused:
-    """A Hello was refused, by us (`by_us`) or by the peer: for the log and `discoctl join`."""
+    """A Hello was refused, by us (`by_us`) or by the peer: for the log and `discoctl join`.
+
+    `is_stray`: an agent of another cluster has tried only once, as it does at a former peer.
+    """
 
     kind: RefusalKind
     endpoint: str
@@ -145,6 +148,7 @@ class HelloRefused:
     cluster: str
     text: str
     by_us: bool
+    is_stray: bool = False
 
 
 @dataclass(frozen=True, slots=True)

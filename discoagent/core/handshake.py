@@ -46,8 +46,6 @@ WIRE = (1, 1)
 GREETING_TIMEOUT = 2.0  # after which a Hello without an answer is repeated
 ANSWER_SECONDS = 10.0  # for which a connection without an answer stays open
 LATE_SECONDS = 30.0  # for which the answer to a Hello that was repeated is still accepted
-FORGOTTEN_INTERVAL = 5.0  # interval of Hellos to the last forgotten nodes, in rotation
-FORGOTTEN_GREETED = 32
 NOTE_INTERVAL = 60.0
 NOTES_MAX = 1_000
 NO_MEMBERS = "no-members"  # a feature of a Hello: its Welcome need not list the members
@@ -75,8 +73,7 @@ class Handshake:
         self._greeted_back: dict[str, GreetedBack] = {}
         self._in_vain: set[str] = set()  # peers whose Hello in return got no answer
         self._noted: dict[str, float] = {}
-        self._next_forgotten = NEVER
-        self._turn = 0
+        self._strays: dict[ReplicaId, float] = {}  # agents of other clusters, and their last Hello
         self._lists_read, self._lists_sent = ReportBudget(), ReportBudget()
         self._list_length = 0  # of the longest list of members that has arrived
         self._first = FirstHellos(self._queue, self._said)
@@ -176,7 +173,7 @@ class Handshake:
             here = [it.endpoint for it in self._members.peers.values() if it.state in PRESENT]
             if here and not any(map(self.greets, here)):
                 effects += self.again(here[0], now)
-        effects += self._notify_hidden(now) + self._greet_forgotten(now) + self._pump(now)
+        effects += self._notify_hidden(now) + self._pump(now)
         return effects + self._give_up(now)
 
     def _end_hellos(self, now: float) -> list[Effect]:
@@ -230,16 +227,6 @@ class Handshake:
                 self._in_vain.add(replica.node)
                 effects.append(Answer(replica, hidden))
         return effects
-
-    def _greet_forgotten(self, now: float) -> list[Effect]:
-        """Send a Hello to one of the last forgotten nodes, which may return after a long split."""
-        if now < self._next_forgotten:
-            return []
-        self._next_forgotten = now + FORGOTTEN_INTERVAL
-        last = list(self._members.forgotten.values())[-FORGOTTEN_GREETED:]
-        endpoints = [former.endpoint for former in last if not former.closed and former.endpoint]
-        self._turn += 1
-        return self.greet([endpoints[self._turn % len(endpoints)]], now) if endpoints else []
 
     def _pump(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -346,14 +333,23 @@ class Handshake:
         return [Answer(members.id, refusal), *note]
 
     def _note(self, hello: Hello, sender: ReplicaId, refusal: Refusal, now: float) -> list[Effect]:
-        """Report a refused peer, at most once a minute."""
+        """Report a refused peer, at most once a minute, besides a first Hello that is stray."""
+        is_stray = refusal.kind is RefusalKind.CLUSTER and self._is_stray(sender, now)
         if now - self._noted.get(hello.endpoint, NEVER) < NOTE_INTERVAL:
             return []
         if len(self._noted) >= NOTES_MAX:
             self._noted.clear()
-        self._noted[hello.endpoint] = now
-        text = refusal.text
-        return [HelloRefused(refusal.kind, hello.endpoint, sender, hello.cluster, text, by_us=True)]
+        if not is_stray:
+            self._noted[hello.endpoint] = now
+        kind, at, text = refusal.kind, hello.endpoint, refusal.text
+        return [HelloRefused(kind, at, sender, hello.cluster, text, by_us=True, is_stray=is_stray)]
+
+    def _is_stray(self, sender: ReplicaId, now: float) -> bool:
+        """Record a Hello from another cluster; return whether its sender sent none lately."""
+        if len(self._strays) >= NOTES_MAX:
+            self._strays.clear()
+        before, self._strays[sender] = self._strays.get(sender, NEVER), now
+        return now - before >= NOTE_INTERVAL
 
     def _met(self, peer: Peer, endpoint: str, now: float) -> list[Effect]:
         """Process a repeated Hello. It may be late, so it is no evidence that its sender runs."""
@@ -473,7 +469,6 @@ class Handshake:
             HelloRefused(kind, endpoint, sender, refusal.cluster, text, by_us=False)
         ]
         if self._members.peer_at(endpoint) is None:
-            self._members.abandon(endpoint)
             effects.append(Disconnect(endpoint))
         else:
             self._said[endpoint] = asked._replace(number=0)  # the next Hello waits for the timeout

@@ -2,7 +2,6 @@
 
 from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
 
 from discoagent.core.chain import FORGOTTEN_GROUP, Chain
 from discoagent.core.digest import Digests
@@ -411,12 +410,6 @@ class Membership:
         if peer.state is NodeState.LEFT:
             return []
         return self.hide(peer, NodeState.LEFT, cause, "it left the cluster", now)
-
-    def abandon(self, endpoint: str) -> None:
-        """Stop dialling forgotten nodes at this endpoint, which now belongs to another cluster."""
-        for name, former in self.forgotten.items():
-            if former.endpoint == endpoint:
-                self.forgotten[name] = replace(former, endpoint="")
 
     def may_return(self, replica: ReplicaId) -> bool:
         """Return whether this incarnation was forgotten and may return with its own message."""

@@ -18,6 +18,8 @@ from discoagent.core.limits import FORGOTTEN_MAX
 from discoagent.core.membership import Membership
 from discoagent.core.peer import PRESENT, Peer
 
+BY_OPERATOR = "forgotten by an operator"  # how the evidence of such a change begins
+
 
 class PendingRemoval(NamedTuple):
     """A forget request that may still be applied here, and when it arrived."""
@@ -45,9 +47,7 @@ class MemberRemoval:
             self._drop(next(iter(self._issued)))
         members.own.put(forget_request(peer.replica), cause)
         self._issued[node] = now
-        return members.forget(
-            peer, "forgotten by an operator on this node", _hiding(cause.actor), now
-        )
+        return members.forget(peer, f"{BY_OPERATOR} on this node", _hiding(cause.actor), now)
 
     def apply_requests(self, now: float) -> list[Effect]:
         """Apply the requests that arrived since the last call."""
@@ -105,7 +105,7 @@ class MemberRemoval:
         if peer.state in PRESENT and silence < self._members.timing.down_after:
             return []
         del self.pending[node]
-        evidence = f"forgotten by an operator on {pending.by.node}"
+        evidence = f"{BY_OPERATOR} on {pending.by.node}"
         return self._members.forget(peer, evidence, _hiding(pending.actor), now)
 
     def _is_in_force(self, pending: PendingRemoval) -> bool:

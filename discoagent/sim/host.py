@@ -20,6 +20,7 @@ from discoagent.core.effects import (
     Redial,
     ReportedDown,
     Send,
+    StateChanged,
 )
 from discoagent.core.entry import (
     RANDOM_BELOW,
@@ -30,6 +31,7 @@ from discoagent.core.entry import (
     MemberRecord,
     new_incarnation,
 )
+from discoagent.core.former_peers import FormerPeers
 from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting
 from discoagent.core.removal import forget_request
 from discoagent.core.replica import Replica
@@ -100,6 +102,7 @@ class Host(Station):
         self.features: tuple[str, ...] = ()
         self.timing = world.profile.timing  # as configured when its agent last started
         self.observer = Observer()
+        self._former_peers = FormerPeers(self.node)
         self.advertise = ""  # as configured; else the agent looks its address up
         # The incarnation that its state directory holds. A full disk has an old one, from when the
         # clock was ahead: each start uses the next higher one, so the same again.
@@ -201,6 +204,7 @@ class Host(Station):
         self.life = world.model.begin(self.replica.id, world.now, self.boot)
         self.life.put(next(iter(self.replica.own)))
         self.observer = Observer()
+        self._former_peers = FormerPeers(self.node)
         self.left, self.unreachable = False, world.now
         self.newer = world.profile.mixed and not self.newer
         world.say(self.name, f"begins as {self.replica.id} with {len(restored)} entries")
@@ -282,6 +286,7 @@ class Host(Station):
             self.links.all(),
             self.flushed,
             dict(self.forget_requests),
+            deepcopy(self._former_peers),
         )
 
     def roll_back(self, to: Snapshot) -> None:
@@ -306,6 +311,7 @@ class Host(Station):
         self.behind += self.clock() - to.clock
         self.boot, self.stored, self.flushed = to.boot, to.store, to.flushed
         self.forget_requests = dict(to.forget_requests)
+        self._former_peers = deepcopy(to.former)
         self.left, self.unreachable = False, world.now
         for endpoint in to.links:
             self.links.connect(endpoint)
@@ -472,8 +478,19 @@ class Host(Station):
             return
         self._drain()
         self._turn("", partial(self.replica.tick, lag=self.lag()))
+        self._dial_former(self.replica)
         delay = max(0.001, self.replica.deadline() / self.rate)
         self.world.at(delay, lambda: self._tick(life))
+
+    def _dial_former(self, replica: Replica) -> None:
+        now = self.clock()
+        if self._former_peers.is_outdated(now_ms := round(now * 1000)):
+            self._former_peers.update(replica.members(now), now_ms)
+        for endpoint in self._former_peers.due(now):
+            outcome, delay = self.world.network.dial(self.name, endpoint)
+            if outcome is DialOutcome.OPEN:
+                label = f"a former peer answers at {endpoint}"
+                self.later(delay, partial(self._turn, label, replica.seeds, [endpoint]))
 
     def lag(self) -> float:
         """Return the seconds by which the I/O thread is behind."""
@@ -521,6 +538,8 @@ class Host(Station):
     def _run(self, effect: Effect) -> None:  # noqa: C901, PLR0912 - one case an effect
         if not isinstance(effect, Broadcast):
             self.world.say(self.name, effect)
+        if isinstance(effect, StateChanged):
+            self._former_peers.changed(effect)
         match effect:
             case Emit(event):  # the most frequent effect
                 self.world.trace.fold(self.world.now, self.name, described(event))

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, Kind, MemberRecord, ReplicaId
+from discoagent.core.former_peers import FormerPeers
 from discoagent.core.membership import Membership, member_entry
 from discoagent.core.replica import Replica
 
@@ -244,6 +245,7 @@ class Snapshot:
     links: list[str]
     flushed: int
     forget_requests: dict[Key, None]
+    former: FormerPeers
 
 
 def settled_entry(record: MemberRecord) -> Entry:

@@ -189,8 +189,10 @@ class Store(Reading):
 
     def know_peers(self, peers: Iterable[KnownPeer], gone: Iterable[str] = ()) -> None:
         """Store the endpoints of peers, and remove those at which no peer is expected any more."""
+        for endpoint in gone:
+            self._batch.peers.pop(endpoint, None)
+            self._batch.gone_peers.add(endpoint)
         self._batch.peers.update((peer.endpoint, peer) for peer in peers)
-        self._batch.gone_peers.update(gone)
         self._empty = False
 
     def append_events(self, events: Iterable[LoggedEvent]) -> None:

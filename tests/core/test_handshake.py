@@ -351,6 +351,13 @@ class TestRefusing:
 
         assert no.text == "node names c and b have the same hash: rename one of them"
 
+    def test_only_a_single_hello_from_another_cluster_is_stray(self, handshake: Handshake) -> None:
+        """A seed is greeted again and again, and a former peer's address only once."""
+        for now, is_stray in ((1.0, True), (11.0, False), (11.0 + NOTE_INTERVAL, True)):
+            _, (_, note) = handshake.hello(hello(1, "b:1", cluster="other"), B, now)
+            assert isinstance(note, HelloRefused)
+            assert note.is_stray == is_stray
+
     def test_a_refusal_is_logged_once_a_minute(self, handshake: Handshake) -> None:
         """The log stays readable however often the node tries; each Hello is answered."""
         said = hello(1, "b:1", cluster="other")
@@ -361,6 +368,7 @@ class TestRefusing:
             return len(effects) == 2
 
         assert said.cluster == "other"
+        assert noted(0.0)  # a stray one
         assert noted(1.0)
         assert not noted(30.0)
         assert noted(1.0 + NOTE_INTERVAL)

@@ -2,7 +2,6 @@
 the other files.
 """
 
-from collections import OrderedDict
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -18,11 +17,11 @@ from discoagent.core.effects import (
     EventKind,
     IncarnationTooLow,
     NodeState,
-    Send,
 )
 from discoagent.core.entry import UNKNOWN, Cause, Entry, ReplicaId
 from discoagent.core.failure_detector import FailureDetector
-from discoagent.core.handshake import FORGOTTEN_GREETED, FORGOTTEN_INTERVAL, WIRE, Handshake
+from discoagent.core.former_peers import FormerPeers
+from discoagent.core.handshake import WIRE, Handshake
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
     Delta,
@@ -40,9 +39,10 @@ from discoagent.core.sync import SnapshotAssembly, Sync
 from discoagent.core.third_party_reports import ThirdPartyReports
 from discoagent.core.timing import Timing
 from discoagent.sim.host import Host
+from tests.core import test_former_peers
 from tests.core.vocabulary import A, B, entry, forget, join, meet, snapshot
 from tests.sim import test_repair, test_restarts, test_silence, test_stories
-from tests.sim.mutation import Mutants, Story, seeds, seeds_from
+from tests.sim.mutation import Mutants, Story, rewrite, seeds, seeds_from
 from tests.sim.test_mutants_of_messages import scenario
 
 mutants = Mutants()
@@ -326,37 +326,10 @@ def a_restarting_node_defends_its_name(patch: pytest.MonkeyPatch) -> None:
 # ---- forgetting
 
 
-def greeted_after_a_split(forgotten: int = 40) -> None:
-    """Of many forgotten nodes the last ones are greeted in turn: these may be beyond a split."""
-    members = Membership(A, "home", "a:1", Timing())
-    handshake = Handshake(members)
-    for number in range(forgotten):
-        forget(members, meet(members, ReplicaId(f"n{number:02}", 1)))
-    greeted = {
-        endpoint
-        for turn in range(forgotten)
-        for effect in handshake.tick(100 + turn * FORGOTTEN_INTERVAL)
-        if isinstance(effect, Send)
-        for endpoint in effect.endpoints
-    }
-
-    last = range(forgotten - FORGOTTEN_GREETED, forgotten)
-    assert greeted == {f"n{number:02}:1" for number in last}
-
-
-@mutants.caught_by(greeted_after_a_split)
-def the_oldest_are_greeted(patch: pytest.MonkeyPatch) -> None:
-    """The oldest forgotten nodes get a Hello, not the latest."""
-
-    def greet_forgotten(self: Handshake, now: float) -> list[Effect]:
-        forgotten = self._members.forgotten
-        self._members.forgotten = OrderedDict(reversed(forgotten.items()))
-        effects = original(self, now)
-        self._members.forgotten = forgotten
-        return effects
-
-    original = Handshake._greet_forgotten
-    patch.setattr(Handshake, "_greet_forgotten", greet_forgotten)
+@mutants.caught_by(test_former_peers.test_a_start_dials_the_latest_first)
+def the_oldest_are_dialled(patch: pytest.MonkeyPatch) -> None:
+    """The oldest former peers are dialled, not the latest."""
+    rewrite(patch, FormerPeers, "_trim", "-item[1].seen_ms", "item[1].seen_ms")
 
 
 def forgotten_twice() -> None:
@@ -397,7 +370,6 @@ def test_a_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
         a_namesake_says_hello,
         a_namesake_is_told_of,
         a_restarting_node_has_moved,
-        greeted_after_a_split,
         forgotten_twice,
     ],
 )

@@ -1,4 +1,4 @@
-"""Discovery: contacts seeds and former peers, and decides when the agent is ready.
+"""Discovery: contacts the seeds, and decides when the agent is ready.
 
 An agent becomes ready early. Then it *catches up* with its previous incarnation: its former peers
 are known again, and the entries of all nodes have arrived. Entries that are still missing then are
@@ -7,14 +7,14 @@ gone.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import ALONE_AFTER, Readiness
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.seeds import NOT_OF_US, JoinOutcome, Joins, Seeds
-from discoagent.core.effects import Greeted, HelloRefused, NodeState, StateChanged
+from discoagent.core.effects import Greeted, HelloRefused
 from discoagent.errors import DiscoError
 from discoagent.store.rows import KnownPeer
 
@@ -25,7 +25,7 @@ _log = logging.getLogger("discoagent")
 
 
 class Discovery:
-    """Contacts seeds and former peers repeatedly, and sets `readiness`.
+    """Contacts the seeds repeatedly, and sets `readiness`.
 
     The agent waits for missing former peers until `down_after` or `settle_after` after the start,
     and no longer if they are down. If the host of a missing peer is up, its agent may be starting;
@@ -37,20 +37,21 @@ class Discovery:
         *,
         loop: asyncio.AbstractEventLoop,
         driver: Driver,
-        former: Iterable[KnownPeer],
+        former: Collection[KnownPeer],
         ready_line: str,
         caught_up: Callable[[], None],
         accepted: Callable[[str], bool] = lambda _: False,
+        host_answered: Callable[[str], bool] = lambda _: False,
     ) -> None:
         """`former` are the peers of the previous incarnation; `ready_line` is logged when ready.
 
-        `caught_up` is called once. `accepted`: see `Seeds`.
+        `caught_up` is called once. `accepted`: see `Seeds`. `host_answered`: see `KnownPeers`.
         """
         self._loop = loop
         self._driver = driver
         self._replica = driver.replica
-        self._former = tuple(former)
-        self._missed = last_present(self._former)
+        self._missed = last_present(former)
+        self._host_answered = host_answered
         self._caught_up = caught_up
         self._catching_up: asyncio.TimerHandle | None = None
         self._is_caught_up = False
@@ -67,25 +68,22 @@ class Discovery:
         self.readiness.awaits_peers = bool(self._missed)
 
     def use(self, seeds: Iterable[str], sources: Iterable[str] = ()) -> None:
-        """Contact these seeds and the former peers from now on. `sources` name those of `join`."""
+        """Contact these seeds from now on. `sources` name those of `join`."""
         self._configured = tuple(seeds)
-        former = [it.endpoint for it in self._former]
+        former = self._missed.values()
         self._tried = tuple(dict.fromkeys((*sources, *self._configured, *former)))
-        self._contact()
-
-    def _contact(self) -> None:
         before = self._seeds.addresses
-        self._seeds.use(self._configured, (*self._found, *(it.endpoint for it in self._former)))
+        self._seeds.use(self._configured, self._found)
         self._driver.log.use_seeds(before, self._seeds.addresses)
 
     def found(self, seeds: Iterable[str]) -> None:
         """Contact these seeds, which the sources have found, instead of those found before."""
         if (found := tuple(seeds)) != self._found:
             self._found = found
-            self._seeds.use(self._configured, (*found, *(it.endpoint for it in self._former)))
+            self._seeds.use(self._configured, found)
 
     async def run(self) -> None:
-        """Contact seeds and former peers until cancelled. Without any, become ready immediately."""
+        """Contact the seeds until cancelled. Without seeds and former peers, be ready at once."""
         timing = self._replica.timing
         patience = max(timing.down_after, timing.settle_after) + LATE
         grace = self._now() + max(patience, timing.restart_grace)
@@ -114,16 +112,9 @@ class Discovery:
         if self._is_unanswered:
             self.readiness.alone = not self._driver.present_peers()
 
-    def retire(self, change: StateChanged) -> None:
-        """Stop contacting a former peer that has left and is forgotten.
-
-        Its address may go to another cluster, whose refusals would never end. A peer that was only
-        down is still contacted, because that heals a long split.
-        """
-        node = change.replica.node
-        if (change.before, change.after) == (NodeState.LEFT, NodeState.FORGOTTEN):
-            self._former = tuple(it for it in self._former if it.node != node)
-            self._contact()
+    def is_seed(self, endpoint: str) -> bool:
+        """Return whether `join` leads to this endpoint."""
+        return endpoint in self._seeds
 
     def refused(self, effect: HelloRefused) -> None:
         """Process a refused Hello."""
@@ -142,12 +133,9 @@ class Discovery:
             self._be_caught_up()
         return self._is_caught_up and self.readiness.ready
 
-    def awaited(self) -> list[KnownPeer]:
-        """Return the former peers for which the agent still waits."""
-        unknown = set() if self._is_caught_up else self._unknown()
-        return [
-            it for it in self._former if it.node in unknown and it.endpoint == self._missed[it.node]
-        ]
+    def awaited(self) -> set[str]:
+        """Return the endpoints of the former peers for which the agent still waits."""
+        return set() if self._is_caught_up else {self._missed[node] for node in self._unknown()}
 
     def _knows_all(self) -> bool:
         if not (self.readiness.ready and self._replica.settled):
@@ -156,11 +144,14 @@ class Discovery:
 
     def _unknown(self) -> set[str]:
         """Return the peers of the previous incarnation that are not known again."""
-        return self._missed.keys() - {it.replica.node for it in self._driver.members()}
+        others = self._missed.keys() - {self._replica.id.node}
+        return {node for node in others if self._replica.peer(node) is None}
 
     def _lose_patience(self, grace: float) -> None:
         """Stop catching up, unless missing peers may still return; wait at most until `grace`."""
-        living = any(self._seeds.host_answered(self._missed[node]) for node in self._unknown())
+        living = any(
+            self._seeds.host_answered(it) or self._host_answered(it) for it in self.awaited()
+        )
         if self._now() < grace and (living or not self._replica.settled):
             self._catching_up = self._loop.call_later(LOOK_AGAIN, self._lose_patience, grace)
         else:

@@ -3,7 +3,8 @@
 An agent with several keys offers one after the other, and a node that missed a rotation has only
 the former key until a peer brings it the new one. So a refusal is held back for a while, and
 dropped if a connection with that host succeeds. A stranger at the address of a peer is reported
-nevertheless, because it goes on trying.
+nevertheless, because it goes on trying. One that gives up at once is only logged: it may have
+looked for a former peer whose address this host has got.
 """
 
 from collections.abc import Callable, Collection
@@ -26,6 +27,8 @@ LOOKS_IN_ROTATION = 7  # for a node to be greeted, get the new key, and connect 
 class _Held:
     looks_left: int
     times: int = 0
+    times_at_look: int = 0
+    has_paused: bool = False  # from one look to the next
 
 
 class _Members(NamedTuple):
@@ -67,8 +70,8 @@ class KeyRefusals:
         self._admitted.add(host)
         self._end(host, outbound=False)
 
-    def connected(self, endpoint: str) -> None:
-        """Process that the agent at an endpoint has accepted one of our keys."""
+    def end(self, endpoint: str) -> None:
+        """Process that an endpoint has accepted one of our keys, or is no longer contacted."""
         self._end(endpoint, outbound=True)
 
     def look(self) -> None:
@@ -77,8 +80,14 @@ class KeyRefusals:
         self._known = None
         for refusal, held in list(self._held.items()):
             held.looks_left -= 1
-            if not held.looks_left:
-                del self._held[refusal]
+            held.has_paused |= held.times == held.times_at_look
+            held.times_at_look = held.times
+            if held.looks_left:
+                continue
+            del self._held[refusal]
+            if held.has_paused and not refusal.outbound:
+                self._driver.log.stray(refusal.peer, refusal.text)
+            else:
                 self._driver.log.key_refused(refusal, held.times)
 
     def _hold(self, refusal: KeyRefusal, looks: int) -> None:

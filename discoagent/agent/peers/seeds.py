@@ -64,12 +64,12 @@ class Seeds:
         self.seeds: tuple[str, ...] = ()
         self.reached = False
 
-    def use(self, seeds: Sequence[str], former: Iterable[str] = ()) -> None:
-        """Set the seeds, and further endpoints such as those of former peers; contact them now."""
+    def use(self, seeds: Sequence[str], found: Iterable[str] = ()) -> None:
+        """Set the seeds of `join`, and those that its sources have found; contact them now."""
         for seed in set(self._configured).difference(seeds):
             self._lookups.end(seed)
         self._configured = frozenset(seeds)
-        self.seeds = tuple(dict.fromkeys((*seeds, *former)))
+        self.seeds = tuple(dict.fromkeys((*seeds, *found)))
         self._names = [it for it in self.seeds if not endpoints.is_literal(endpoints.host_of(it))]
         self._addresses = set(self.seeds).difference(self._names)
         known = {name: self._found[name] for name in self._names if name in self._found}
@@ -81,6 +81,11 @@ class Seeds:
         """The endpoints of all seeds, as far as their names are resolved."""
         return {each for seed in self.seeds for each in self._found.get(seed, ())}
 
+    def __contains__(self, endpoint: str) -> bool:
+        """Return whether this is a seed, or an address of one."""
+        named = (self._found.get(name, ()) for name in self._names)
+        return endpoint in self._found or any(endpoint in each for each in named)
+
     def greeted(self, effect: Greeted) -> None:
         """Record the node at an address, so that it gets no further Hello while it is present."""
         self._answered[effect.endpoint] = effect.peer.node
@@ -88,7 +93,7 @@ class Seeds:
 
     def host_answered(self, endpoint: str) -> bool:
         """Return whether the host of an endpoint answered the last dial, even without an agent."""
-        return endpoint in self._living
+        return not self._living.isdisjoint(self._found.get(endpoint, (endpoint,)))
 
     async def run(self) -> None:
         """Contact the seeds until cancelled."""
@@ -127,8 +132,8 @@ class Seeds:
             if seed in self._configured:
                 remedy = "correct or remove it in `join`, or check the resolver of this host"
                 self._lookups.report(seed, f"seed {seed}: {error}", remedy)
-            else:  # the name of a former peer may be gone with its host
-                _log.debug("former peer %s: %s", seed, error)
+            else:  # a name that a source has found may be gone with its host
+                _log.debug("found seed %s: %s", seed, error)
             return
         self._lookups.end(seed, f"seed {seed} can be looked up again")
         self._found[seed] = tuple(map(str, found))
@@ -158,7 +163,7 @@ class Seeds:
         nodes = set(reached.values())
         return [
             each
-            for each in sorted(endpoints)
+            for each in sorted(endpoints, key=lambda it: (it not in self._configured, it))
             if each not in reached and self._answered.get(each) not in nodes
         ]
 

@@ -8,8 +8,6 @@ import pytest
 from discoagent.agent.driver import Driver
 from discoagent.agent.peers import discovery as module
 from discoagent.agent.peers.discovery import Discovery
-from discoagent.core.effects import NodeState, StateChanged
-from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import Hello
 from discoagent.core.timing import Timing
 from discoagent.store.rows import KnownPeer
@@ -55,24 +53,6 @@ def test_once_all_former_peers_are_present_and_settled() -> None:
         assert told == [True]
         searching.cancel()
         finding.close()
-
-    asyncio.run(story())
-
-
-def test_a_former_peer_is_no_longer_contacted_once_it_has_left_and_is_forgotten():
-    async def story():
-        cluster = Cluster()
-        cluster.start("a")
-        finding = finding_of(cluster, lambda: None)
-        finding.use(())
-        for node, before, after in (
-            ("b", NodeState.LEFT, NodeState.FORGOTTEN),
-            ("c", NodeState.DOWN, NodeState.FORGOTTEN),
-            ("z", NodeState.ALIVE, NodeState.LEFT),
-        ):
-            finding.retire(StateChanged(ReplicaId(node, 1), before, after, ""))
-
-        assert finding._seeds.addresses == {FORMER[1].endpoint, LONG_GONE.endpoint}
 
     asyncio.run(story())
 
