@@ -55,7 +55,7 @@ def parse(text: str) -> Check:
         rule = "http:/PATH, a URL, tcp, tcp:HOST:PORT, grpc:HOST:PORT/NAME, exec:CMD or ttl:10s"
         refuse_discreetly("check", rule, text)
     if kind in ("exec", "ttl") and not rest:
-        missing = "a command, such as exec:pg_isready" if kind == "exec" else "a time: ttl:10s"
+        missing = "a command, such as exec:/opt/check" if kind == "exec" else "a time: ttl:10s"
         raise InvalidRequest(f"check: {kind} needs {missing}", field="check")
     if kind in ("http", "https"):
         check = from_table({"http": body, **options})

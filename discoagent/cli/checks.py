@@ -11,9 +11,9 @@ from discoagent.cli.views import NODE_CHECKS
 @subcommand(
     "check",
     example="discoctl check add web ttl:30s,id=warm,initial=passing\n"
-    "discoctl check add web 'exec:pg_isready -q' --check-id db\n"
+    "discoctl check add web 'exec:pg_isready -q || exit 2' --check-id db\n"
     "discoctl check remove web warm\n"
-    "discoctl check add --node 'exec:test -d /srv/data' --check-id disk",
+    "discoctl check add --node 'exec:test -d /srv/data || exit 2' --check-id fs",
     exits={**NOT_HERE, 2: "ID matches several instances, or the check is invalid or unknown"},
     formats=output.INSTANCE,
 )

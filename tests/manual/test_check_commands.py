@@ -12,8 +12,8 @@ from tests.agent.health.test_checker import STATIC, states
 from tests.agent.local_world import in_world
 from tests.house.project import ROOT
 
-SOURCES = ("README.md", "discoagent/manual/*.md", "discoagent/cli/*.toml", "examples/**/*.toml")
-EXAMPLE = re.compile(r"""'exec:([^']+)'|\bexec = "([^"]+)"|\bexec:([a-z/][\w/]*)""")
+SOURCES = ("README.md", "discoagent/manual/*.md", "discoagent/**/*.py", "examples/**/*.toml")
+EXAMPLE = re.compile(r"""'exec:([^']+)'|\bexec = "([^"]+)"|\bexec:([a-z]\w*)""")
 ASKS_FOR_ENCRYPTION = 8  # the length of such a request to PostgreSQL
 ASK_FOR_PASSWORD = b"R", struct.pack("!I", 3)
 REJECT = b"E", b"SFATAL\0C57P03\0Mstarting\0\0"
