@@ -21,11 +21,9 @@ from discoagent.agent.stored.rows import (
     tombstone_row,
 )
 from discoagent.core.chain import MEMBER_KEY, Chain
-from discoagent.core.effects import EntryEvent, NodeState
+from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Entry, Key
-from discoagent.core.peer import PRESENT
-from discoagent.core.replica import MemberView
-from discoagent.store.rows import PEERS_KEPT, KnownPeer, StoredEntry
+from discoagent.store.rows import StoredEntry
 from discoagent.store.store import Store
 from discoagent.system.troubles import Troubles
 
@@ -55,7 +53,6 @@ class Persistence:
         self._boot = boot_of(own)
         self._find = own.get
         self._loop = loop
-        self._wall_ms = wall_ms
         self._changed: dict[Key, StoredEntry | Entry | None] = {}
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
         self._impatience: asyncio.TimerHandle | None = None
@@ -123,26 +120,6 @@ class Persistence:
         """Release everything, at the end of the incarnation."""
         self.release()
         self._slow.clear()
-
-    def know(self, members: Iterable[MemberView], own: str, awaited: Iterable[KnownPeer]) -> None:
-        """Store the endpoints of the peers, so that the next start finds them without a seed.
-
-        It waits for those that were stored last, so the ones that are `awaited` now are among them.
-        """
-        views = [view for view in members if view.replica.node != own]
-        gone = [view.endpoint for view in views if view.state is NodeState.LEFT]
-        self._store.know_peers(self.present(views, awaited), gone)
-
-    def present(self, peers: Iterable[MemberView], awaited: Iterable[KnownPeer]) -> list[KnownPeer]:
-        """Return the endpoints of the peers that are present or awaited, as of now."""
-        at = self._wall_ms()
-        there = [
-            KnownPeer(view.endpoint, view.replica.node, at)
-            for view in peers
-            if view.state in PRESENT
-        ]
-        there += (peer._replace(seen_ms=at) for peer in awaited)
-        return there[:PEERS_KEPT]
 
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
         """Return the rows of these entries for the store, with the clock that they belong to."""
