@@ -28,9 +28,11 @@ def with_short_rings(seed: int) -> Profile:
     )
 
 
-@pytest.mark.parametrize("seeds", [range(3), in_soak(range(3, 150))], ids=["few", "many"])
+@pytest.mark.parametrize(
+    "seeds", [range(3), *(in_soak(range(it, it + 10)) for it in range(3, 153, 10))], ids=str
+)
 def test_no_check_fails(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Among the checks: a token resumes exactly or not at all, and the rings are within bounds."""
+    """Among the checks: a token resumes exactly or not at all, and the budget counts all rings."""
     original, dropped = Ring.shorten, []
 
     def shorten(self: Ring, arrival: int) -> None:
