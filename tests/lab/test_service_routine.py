@@ -57,6 +57,10 @@ ExecStart=sh -c 'until [ -e {RECOVERED} ]; do sleep 0.2; done; exec python3 -m h
 WantedBy=multi-user.target
 """
 FILES = {
+    # These hosts are containers, whose own boot id the sandbox would hide behind a new /proc.
+    f"{UNITS}/discoagent.service.d/boot.conf": (
+        "[Service]\nBindReadOnlyPaths=/proc/sys/kernel/random/boot_id\n"
+    ),
     f"{UNITS}/web.service": (ROOT / "examples/systemd/web.service").read_text(),
     f"{UNITS}/db.service": LATE_SERVER,
     f"{UNITS}/cache.service": SERVER.format(port=6379),
@@ -190,6 +194,7 @@ def fleet_of(packages, directory, *, release="first", joins=None, faster=1):
 
 
 def start_services(host):
+    host.do(f"mkdir -p {UNITS}/discoagent.service.d")
     for path, text in FILES.items():
         host.write(path, text)
     host.do(f"touch {RECOVERED}")
