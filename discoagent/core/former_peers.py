@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.effects import NodeState, StateChanged
 from discoagent.core.entry import ReplicaId
+from discoagent.core.failure_detector import DOWN_DIALS_PER_SECOND
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import NEVER, PRESENT
 from discoagent.core.removal import BY_OPERATOR
@@ -33,6 +34,7 @@ class _Address:
     is_stored: bool = True
     refuses: bool = False
     dialled: float = NEVER
+    down_until: float = NEVER  # when its node would be forgotten, but for our restart
 
 
 class FormerPeers:
@@ -72,7 +74,8 @@ class FormerPeers:
         self._is_changed |= not (stays and change.replica in self._replicas)
         if change.evidence.startswith(BY_OPERATOR):
             for it in self._table.values():
-                it.is_stored &= it.node != change.replica.node
+                if it.node == change.replica.node:
+                    it.is_stored, it.down_until = False, NEVER
 
     def is_outdated(self, now_ms: int) -> bool:
         """Return whether `update` is due."""
@@ -116,16 +119,24 @@ class FormerPeers:
 
     # ---- dialling
 
+    def resume(self, now: float, now_ms: int, forget_after: float) -> None:
+        """Let the stored peers count as down for the rest of their `forget_after`."""
+        for it in self._table.values():
+            it.down_until = now + forget_after - max(0, now_ms - it.seen_ms) / 1000
+
     def due(self, now: float, awaited: Collection[str] = ()) -> list[str]:
         """Return the endpoints to dial now, the latest first. One that answers gets a Hello.
 
-        At first these are all. Then each round has the `awaited` ones, and at most two others.
+        At first these are all. Then each round has the `awaited` ones, the latest that count as
+        down, and at most two others.
         """
         if now < self._next_round:
             return []
-        self._next_round = now + ROUND
+        is_on_time = now - self._next_round < ROUND  # then the ticks' delays must not add up
+        self._next_round = (self._next_round if is_on_time else now) + ROUND
         former = [at for at in self._former if not self._table[at].refuses]
-        due = [at for at in former if self._tries_all or at in awaited]
+        down = [at for at in former if now < self._table[at].down_until][:DOWN_DIALS_PER_SECOND]
+        due = [at for at in former if self._tries_all or at in awaited or at in down]
         self._tries_all = False
         others = [at for at in former if at not in due]
         for group in filter(None, (others[:LATEST], others[LATEST:])):

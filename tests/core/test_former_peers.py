@@ -41,7 +41,14 @@ def test_later_they_are_dialled_slowly_and_in_turn():
     assert {dials[f"n{it}:1"] for it in range(LATEST)} == {100 / DIAL_INTERVAL}
 
 
-def test_only_an_awaited_one_is_dialled_each_second():
+def test_a_restart_does_not_slow_the_dials_before_forget_after():
+    table = table_of(b=1)
+    table.resume(0, DAY + 7_000, forget_after=10)
+
+    assert [second for second in range(13) if table.due(second)] == [0, 1, 2, 7, 12]
+
+
+def test_an_awaited_one_is_dialled_each_second():
     table = table_of(b=1, c=1)
     dials = Counter(at for second in range(10) for at in table.due(second, {"b:1"}))
 

@@ -50,6 +50,7 @@ class KnownPeers:
         self._driver, self._store, self._spawn = driver, store, spawn
         self._awaited, self._is_seed = awaited, is_seed
         self._table = FormerPeers(driver.replica.id.node, stored)
+        self._table.resume(driver.now(), driver.wall_ms(), driver.replica.timing.forget_after)
         self._stored = {it.endpoint for it in stored}
         self._living = dict.fromkeys(self._stored, False)
         self._is_accepted = False  # by any peer, since the start
