@@ -22,9 +22,7 @@ def with_short_rings(seed: int) -> Profile:
         loss=profile.loss or 0.1,
         cuts=profile.cuts or 0.1,
         crashes=profile.crashes or 0.1,
-        knobs=replace(
-            profile.knobs, ring_steps=None, peer_rings_steps=steps, short_ring_steps=spared
-        ),
+        knobs=replace(profile.knobs, peer_rings_steps=steps, short_ring_steps=spared),
     )
 
 
