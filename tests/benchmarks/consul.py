@@ -6,26 +6,22 @@ host and reads to another. All run in a network namespace of their own, on its l
 Rows that need a missing program are left out (Debian: wrk, dnsperf; conda-forge: consul).
 """
 
-import json
-import os
 import re
 import shutil
 import statistics
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import count
-from pathlib import Path
 from typing import NamedTuple
 
 from tests.agent.harness import scratch_directory, wait_until
 from tests.benchmarks import growth
-from tests.benchmarks.kit import hosts, load, report
+from tests.benchmarks.kit import hosts, load, namespace
 from tests.benchmarks.kit.hosts import System, definition
-from tests.benchmarks.kit.processes import ROOT, alone, proportional, resident
+from tests.benchmarks.kit.processes import alone, proportional, resident
 from tests.benchmarks.kit.report import at_least, at_most, row, title
 
 LEAD = 3  # times as fast as Consul
@@ -48,20 +44,7 @@ class Load(NamedTuple):
 
 def main(much: Load = Load()) -> None:  # noqa: B008 - immutable
     """Measure in a network namespace, where Consul has its fixed ports and reaches nothing."""
-    unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
-    inside = [*unshare, "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-    if not shutil.which("unshare") or subprocess.run([*inside, "true"], check=False).returncode:
-        title("consul")
-        row("all rows", "needs ip, and a right to unshare")
-        return
-    with scratch_directory() as directory:
-        file = directory / "figures.json"
-        command = [*inside, sys.executable, "-m", __name__, str(file), json.dumps(much)]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
-            for line in process.stdout or ():
-                print(line, end="", flush=True)
-        assert process.returncode == 0
-        report.figures += json.loads(file.read_text())
+    namespace.run(__name__, much)
 
 
 def _measure(much: Load) -> None:
@@ -198,5 +181,4 @@ def _memory(systems: Sequence[System], when: str) -> None:
 
 
 if __name__ == "__main__":
-    _measure(Load(*json.loads(sys.argv[2])))
-    Path(sys.argv[1]).write_text(json.dumps(report.figures))
+    namespace.serve(lambda *much: _measure(Load(*much)))

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 
 from tests.benchmarks import (
     adapters,
+    ageing,
     broadcasts,
     browsers,
     cells,
@@ -176,6 +177,17 @@ def test_the_benchmark_of_datacenters(capsys: pytest.CaptureFixture[str]) -> Non
 
     printed = capsys.readouterr().out
     for figure in ("remote event", "held view", "first query", "a change", "idle poll", "cached"):
+        assert figure in printed
+
+
+def test_the_benchmark_of_ageing(capsys: pytest.CaptureFixture[str]) -> None:
+    """It fails by itself if a change or a new host does not reach the agent or its doors."""
+    ageing.main(ageing.Life(peers=3, changes=20, ages=2, waves=1, hosts=3, users=1, rest=0.1))
+
+    printed = capsys.readouterr().out
+    if "a right to unshare" in printed:
+        pytest.skip("needs a network namespace")
+    for figure in ("20 changes each", "6 hosts", "growth <= 64 MiB", "levels off", *ageing.NOISE):
         assert figure in printed
 
 

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from functools import lru_cache, partial
 from itertools import count
+from weakref import WeakSet
 
 import msgpack
 
@@ -71,6 +72,8 @@ class Peer:
         self.replica = ReplicaId(f"peer-{number}", time.time_ns() // 1000)
         self.view = View(shared.timing)
         self.is_dead = False
+        self.clock = 1
+        self.accepted: WeakSet[Connection] = WeakSet()  # the connections that the agent has made
         self._shared = shared
         self._beat = 0
         self._key = KeyPair.of(os.urandom(KEY_BYTES))
@@ -92,12 +95,12 @@ class Peer:
     @property
     def report(self) -> MemberReport:
         """The report of another peer on this one."""
-        return MemberReport(self.replica, self.endpoint, 1, Standing.ALIVE, 100, 1)
+        return MemberReport(self.replica, self.endpoint, self.clock, Standing.ALIVE, 100, 1)
 
     @property
     def delta(self) -> Delta:
         """The whole chain."""
-        return Delta(self.replica, 0, 1, {1: (self._entry, REGISTERED)}, {})
+        return Delta(self.replica, 0, self.clock, {1: (self._entry, REGISTERED)}, {})
 
     def subscribed(self, connection: Connection, _: bytes) -> None:
         """Send heartbeats over this connection from now on."""
@@ -108,7 +111,7 @@ class Peer:
         self._beat = beat
         if self._subscriber is not None and not self._subscriber.closed:
             incarnation, digests = self.replica.incarnation, self._shared.digests
-            mine = Heartbeat(self._hash, incarnation, beat, 1, *digests, self._chain_hash)
+            mine = Heartbeat(self._hash, incarnation, beat, self.clock, *digests, self._chain_hash)
             self._subscriber.send(self._shared.topic + encode(mine, None))
 
     def repeat(self) -> None:

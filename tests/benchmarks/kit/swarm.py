@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
@@ -24,6 +24,7 @@ import msgpack
 from discoagent.core.handshake import NO_MEMBERS as NO_LIST
 from discoagent.core.handshake import WIRE
 from discoagent.core.messages import (
+    Absent,
     Digest,
     DigestReply,
     Farewell,
@@ -79,6 +80,9 @@ class Swarm:
         self._named = {peer.replica.node: peer for peer in self.peers}
         self._reports = {it: msgpack.packb(*_pack_members((it.report,))) for it in self.peers}
         self._running = True
+        gap = shared.timing.heartbeat_interval / number
+        self._due = deque((gap * at, peer) for at, peer in enumerate(self.peers))  # heartbeats
+        self._began = time.monotonic()
         for listener, kind in ((router, b"ROUTER"), (publisher, b"PUB")):
             shared.poller.watch(listener.fileno(), partial(self._accept, listener, kind))
 
@@ -112,7 +116,9 @@ class Swarm:
                 end.close()
                 continue
             take = peer.subscribed if kind == b"PUB" else partial(self._question, peer)
-            Server(self._shared.poller, end, metadata(kind), take).start(self._shared.server)
+            server = Server(self._shared.poller, end, metadata(kind), take)
+            server.start(self._shared.server)
+            peer.accepted.add(server)
 
     def _question(self, peer: Peer, connection: Connection, frame: bytes) -> None:
         message, sender, *_ = decode(frame)
@@ -138,8 +144,11 @@ class Swarm:
     def _reply(self, message: Message) -> Message | None:
         match message:
             case SyncRequest():
-                wanted = [self._named[want.replica.node] for want in message.wants]
-                return SyncChunk(message.number, True, tuple(it.delta for it in wanted))
+                parts = tuple(
+                    self._named[it.node].delta if it.node in self._named else Absent(it)
+                    for it in (want.replica for want in message.wants)
+                )
+                return SyncChunk(message.number, True, parts)
             case Probe():
                 known = [self._named[name] for name in message.nodes if name in self._named]
                 return ProbeReply(
@@ -174,11 +183,12 @@ class Swarm:
     def run(self) -> None:
         """Serve until stdin is closed."""
         self._shared.poller.watch(sys.stdin.fileno(), self._command)
-        interval = self._shared.timing.heartbeat_interval
-        due = deque((interval * at / len(self.peers), peer) for at, peer in enumerate(self.peers))
-        began = time.monotonic()
-        while self._running:
-            now = time.monotonic() - began
+        self._serve_until(lambda: not self._running)
+
+    def _serve_until(self, done: Callable[[], bool]) -> None:
+        interval, due = self._shared.timing.heartbeat_interval, self._due
+        while not done():
+            now = time.monotonic() - self._began
             while due[0][0] <= now:
                 at, peer = due.popleft()
                 due.append((at + interval, peer))
