@@ -463,10 +463,21 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
         yield "Join", plain(_source_line(source, alone=it["alone"]))
     yield "Instances", f"{it['instances']['local']} local, {it['instances']['total']} in all"
     yield "Bind", plain(f"{it['bind']}, advertised as {it['advertise']}")
+    if timing := it.get("timing"):
+        yield "Timing", plain(_timing_line(timing))
     yield "Socket", plain(str(it["socket"]))
     yield "Main PID", str(it["pid"])
     yield "Uptime", span(it["uptime_ms"])
     yield "Incarnation", f"{it['incarnation']}, wire version {it['wire']}"
+
+
+def _timing_line(timing: JsonView) -> str:
+    """Return the settings that are not the default, unrounded so that hosts can be compared."""
+    from discoagent.core.timing import Timing
+
+    seconds = {name.removesuffix("_ms"): ms / 1000 for name, ms in timing.items()}
+    changed = [name for name in seconds if seconds[name] != getattr(Timing(), name, None)]
+    return ", ".join(f"{name} {seconds[name]:.15g}s" for name in changed) or "default"
 
 
 def _source_line(it: JsonView, *, alone: bool) -> str:

@@ -186,6 +186,7 @@ def status(*, ready_seconds: float = 0.0) -> "Call[results.StatusResult]":
         later = {"datacenter": body.get("datacenter"), "gateways": body.get("gateways", [])}
         # Agents up to 0.3.0 have neither, and those up to 0.4.0 lack the next two.
         later |= {"hide_after_ms": body.get("hide_after_ms"), "join": body.get("join", [])}
+        later["timing"] = body.get("timing")  # agents up to 0.6.0 lack it
         return {**body, **later}
 
     return Call("status", {"ready_ms": ready_ms}, read, extra_seconds=ready_seconds)

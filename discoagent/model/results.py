@@ -40,6 +40,7 @@ class StatusResult(TypedDict):
     datacenter: str | None
     gateways: list[str]
     hide_after_ms: int | None
+    timing: dict[str, int] | None
     version: str
     wire: int
     ready: bool

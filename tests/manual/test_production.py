@@ -1,7 +1,12 @@
 """The manual's timing for large clusters is the one that the simulator and `scale` run."""
 
+from dataclasses import asdict
+
+from discoagent.cli import views
 from discoagent.config import config
 from discoagent.sim.profile import UNHURRIED
+from tests.agent.harness import Cluster
+from tests.cli.test_output import WHEN
 from tests.manual.documents import BLOCK, MANUAL
 from tests.sim.test_large_timing import LIMITS_RAISED
 
@@ -16,3 +21,14 @@ def test_the_file_of_each_pass_gives_the_tested_timing(tmp_path):
     for text, timing in ((first, LIMITS_RAISED), (second, UNHURRIED)):
         (tmp_path / "agent.d" / "timing.toml").write_text(text)
         assert config.load(tmp_path / "agent.toml", {"node": "n"}, {}).timing == timing
+
+
+def test_the_status_of_an_agent_with_that_timing_has_the_line_of_the_manual():
+    settings = {f"timing.{name}": f"{it:g}s" for name, it in asdict(UNHURRIED).items()}
+    with Cluster("a", settings=settings) as cluster:
+        status = cluster["a"].status()
+
+    line = dict(views.status_lines(status, WHEN))["Timing"]
+
+    assert f"\nTiming: {line}\n" in (MANUAL / "production.md").read_text(encoding="utf-8")
+    assert status["timing"]["forget_after_ms"] == 3_600_000

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from discoagent import __version__
@@ -102,6 +103,10 @@ class AgentStatus:
             "datacenter": self._datacenter,
             "gateways": sorted(self._replica.gateways()),
             "hide_after_ms": round(self._hide_after() * 1000),
+            "timing": {
+                f"{name}_ms": round(seconds * 1000)
+                for name, seconds in asdict(self._replica.timing).items()
+            },
             "members": members,
             "instances": instances,
             "counters": self._counted(),
