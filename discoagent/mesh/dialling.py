@@ -50,24 +50,29 @@ async def pause_aware_timeout(until: float) -> AsyncIterator[None]:
     While this process is paused, on a busy machine for instance, it cannot take an answer that has
     arrived. So if the end comes late, as much time is added.
     """
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-
-    def end(until: float) -> None:
-        nonlocal timer
-        late = loop.time() - until
-        if late < LATE:
-            limit.reschedule(until)
-        else:
-            until = loop.time() + min(late, CONNECT_TIMEOUT)
-            timer = loop.call_at(until, end, until)
-
-    timer = loop.call_at(until, end, until)
-    try:
-        async with asyncio.timeout(None) as limit:
+    async with asyncio.timeout(None) as limit:
+        expiry = _Expiry(limit, until)
+        try:
             yield
-    finally:
-        timer.cancel()
+        finally:
+            expiry.timer.cancel()
+
+
+class _Expiry:
+    """The timer of a `pause_aware_timeout`. A closure that calls itself would leave a cycle."""
+
+    def __init__(self, limit: asyncio.Timeout, until: float) -> None:
+        self._limit = limit
+        self._loop = asyncio.get_running_loop()
+        self.timer = self._loop.call_at(until, self._end, until)
+
+    def _end(self, until: float) -> None:
+        late = self._loop.time() - until
+        if late < LATE:
+            self._limit.reschedule(until)
+        else:
+            until = self._loop.time() + min(late, CONNECT_TIMEOUT)
+            self.timer = self._loop.call_at(until, self._end, until)
 
 
 async def _dial_address(address: Endpoint, until: float) -> DialOutcome | None:

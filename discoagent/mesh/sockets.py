@@ -392,6 +392,7 @@ class Drain:
     def close(self) -> None:
         """Stop reading. Call it before closing the socket."""
         self._closed = True
+        self._take = lambda: None  # it refers to our owner, and cycles are rarely collected
         self._loop.remove_reader(self._descriptor)
         if self._next is not None:
             self._next.cancel()
