@@ -16,6 +16,7 @@ from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 3_600  # for each benchmark, except `soak`
 OPTIONS = {
+    "ageing": ("full_tables",),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
@@ -70,6 +71,7 @@ def descriptions() -> str:
     help="The servers of `browsers`; by default all.",
 )
 @click.option("--baseline", is_flag=True, help="Run `mesh` and `overload` also with 0.5.0.")
+@click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
 def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: object) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""

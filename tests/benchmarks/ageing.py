@@ -4,6 +4,9 @@ First each of 200 synthetic peers makes 10,000 changes. Then further hosts come 
 and a third of them die without leaving. Local users come and go too, each with a checked
 instance, a presence, a watch and a message; without root they are all the same user. No name is
 used twice. Each age is measured at rest, with no instance left. Nodes are forgotten after 10 s.
+
+The agent's tables of former nodes and users have a sixteenth of their size, so that they are
+full after a third of the churn. With --full-tables they have all of it, and the churn is longer.
 """
 
 import os
@@ -18,10 +21,10 @@ import dns.message
 import dns.query
 
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, AgentProcess, wait_until
+from tests.agent.harness import DAEMON, DEADLINE, AgentProcess, wait_until
 from tests.agent.keyed import KeyedCluster
 from tests.agent.users import as_user
-from tests.benchmarks.kit import namespace
+from tests.benchmarks.kit import namespace, small_tables
 from tests.benchmarks.kit.hosts import Host, doors_of
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of, resident
@@ -48,22 +51,22 @@ Figures = dict[str, float]
 
 
 class Life(NamedTuple):
-    """Each age has `waves` of so many `hosts` and `users`. It is measured for `rest` seconds.
-
-    The largest tables of former nodes hold 16,384, so they are full before the last age begins.
-    """
+    """Each age has `waves` of so many `hosts` and `users`. It is measured for `rest` seconds."""
 
     peers: int = 200
     changes: int = 10_000
     ages: int = 6
-    waves: int = 40
-    hosts: int = 99
-    users: int = 6
+    waves: int = 16
+    hosts: int = 33
+    users: int = 2
     rest: float = 10.0
+    agent: str = small_tables.__name__
 
 
-def main(life: Life = Life()) -> None:  # noqa: B008 - immutable
+def main(life: Life = Life(), *, full_tables: bool = False) -> None:  # noqa: B008 - immutable
     """Measure in a network namespace, where the kernel counts no other's connection attempts."""
+    if full_tables:
+        life = life._replace(waves=life.waves * small_tables.DIVISOR // 2, agent=DAEMON)
     namespace.run(__name__, life)
 
 
@@ -71,7 +74,7 @@ def _measure(life: Life) -> None:
     with ExitStack() as stack:
         others = stack.enter_context(program("churn", "test", life.peers))
         cluster = stack.enter_context(KeyedCluster())
-        agent = cluster.start("a", join=[others.greeting], settings=SETTINGS)
+        agent = cluster.start("a", join=[others.greeting], settings=SETTINGS, program=life.agent)
         wait_until(lambda: SwarmProcess(others).outcome().subscribed == life.peers)
         host = stack.enter_context(doors_of(agent))
         at_rest = partial(_at_rest, agent, host, life)

@@ -129,6 +129,9 @@ class Visitor(Worker):
             self.beat(self._beat + 1)
             self._shared.timers.enter(self._shared.timing.heartbeat_interval, 0, self._keep_beating)
 
+    def _take_heartbeat(self, _: Connection, frame: bytes) -> None:
+        """Ignore it: one that overtakes the Welcome would cause a second Hello."""
+
     def subscribed(self, connection: Connection, frame: bytes) -> None:
         """Send a heartbeat at once, because the visit may end before the next one."""
         super().subscribed(connection, frame)
