@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import zip_longest
 from typing import Any
@@ -176,7 +176,8 @@ class Checker:
             one.entry = entry
             entry.checks.append(one)
         self._entries[key] = entry
-        self._drop(it for it in formers if it not in entry.checks)
+        formers[:] = [it for it in formers if it not in entry.checks]
+        self._drop(formers)
         self._arm()
 
     def start_first_checks(
@@ -291,8 +292,9 @@ class Checker:
             self._scheduled[entry.uid] += 1
         return one
 
-    def _drop(self, checks: Iterable[ScheduledCheck]) -> None:
-        for one in list(checks):
+    def _drop(self, checks: list[ScheduledCheck]) -> None:
+        """End the checks of a former entry, and empty its list of them."""
+        for one in checks:
             self._words.end(one)
             self._deadlines.end(one)
             self._not_run.end(one)
@@ -303,6 +305,8 @@ class Checker:
                 one.cancel()
                 self._finished(one)
             self._count_out(one.slot.user)
+        while checks:  # the entry and the slot refer back to a check; cycles are rarely collected
+            checks.pop().slot = None
 
     def _count_out(self, uid: int) -> None:
         self._scheduled[uid] -= 1
@@ -445,7 +449,8 @@ class Checker:
 
     def _take(self, one: ScheduledCheck, outcome: CheckOutcome) -> None:
         """Process the outcome of a check."""
-        assert one.slot is not None
+        if one.slot is None:  # it was dropped in the turn in which its run ended
+            return
         now = self._loop.time()
         took = now - one.slot.due
         if outcome.state == UNKNOWN:

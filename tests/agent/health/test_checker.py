@@ -1,6 +1,7 @@
 """Health checks of entries: their effect on the entry's state, and the resulting events."""
 
 import asyncio
+import gc
 import pwd
 import socket
 import threading
@@ -13,6 +14,7 @@ from typing import Any
 import pytest
 
 from discoagent.agent.health import tcp_check
+from discoagent.agent.health.checker import ScheduledCheck
 from discoagent.agent.health.tcp_check import is_to_itself
 from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import WORKERS_MAX
@@ -255,6 +257,30 @@ def test_a_uid_that_goes_to_another_user(monkeypatch: pytest.MonkeyPatch) -> Non
             world.ask("deregister", STRANGER, id="x")
 
     in_world(story)
+
+
+def test_ended_checks_are_freed_without_the_garbage_collector() -> None:
+    """An agent almost never collects old objects, such as the checks of a long-lived instance."""
+
+    def checks() -> int:
+        return sum(type(it) is ScheduledCheck for it in gc.get_objects())
+
+    async def story(world: World) -> None:
+        before = checks()
+        for port in (1, 2):
+            check = Check.tcp(f"127.0.0.1:{port}", interval=0.1).packed()
+            world.ask("register", service="x", checks=[check], replace=True, **STATIC)
+            await until(lambda: output(world, "x"))
+        assert checks() > before
+        world.ask("deregister", id="x")
+
+        await until(lambda: checks() == before)
+
+    gc.disable()
+    try:
+        in_world(story)
+    finally:
+        gc.enable()
 
 
 def threads_named(name: str) -> int:
