@@ -472,12 +472,8 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
 
 
 def _timing_line(timing: JsonView) -> str:
-    """Return the settings that are not the default, unrounded so that hosts can be compared."""
-    from discoagent.core.timing import Timing
-
-    seconds = {name.removesuffix("_ms"): ms / 1000 for name, ms in timing.items()}
-    changed = [name for name in seconds if seconds[name] != getattr(Timing(), name, None)]
-    return ", ".join(f"{name} {seconds[name]:.15g}s" for name in changed) or "default"
+    """Return the settings unrounded, so that hosts can be compared."""
+    return ", ".join(f"{name.removesuffix('_ms')} {ms / 1000:.15g}s" for name, ms in timing.items())
 
 
 def _source_line(it: JsonView, *, alone: bool) -> str:
