@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import zmq
 
+from discoagent.agent.effect_log import REMEDIES
 from discoagent.client import Disco
 from tests.agent.harness import (
     DAEMON,
@@ -60,7 +61,7 @@ def test_each_line_is_one_record(talkative: AgentProcess) -> None:
         with start_agent(directory, "b", join=[here]) as b:
             b.stop()
         with start_agent(directory, "x", join=[here], cluster="other"):
-            agent.logged("refused x")
+            agent.logged(REMEDIES["cluster"])
         shout(here, b"\n\n", 1)
         agent.logged("dropped a message")
     agent.stop()
@@ -70,7 +71,8 @@ def test_each_line_is_one_record(talkative: AgentProcess) -> None:
     assert {record["level"] for record in records} >= {"debug", "info", "warning"}
     (known,) = [it for it in records if it["message"] == "node b: unknown -> alive"]
     assert (known["level"], known["peer"], known["state"]) == ("info", "b", "alive")
-    (refused,) = [it for it in records if it["message"].startswith("refused x")]
+    first, refused = [it for it in records if it["message"].startswith("refused x")]
+    assert "harmless unless it goes on trying" in first["message"]
     assert (refused["level"], refused["peer"]) == ("warning", "x")
 
 

@@ -51,7 +51,7 @@ class Door:
         return client
 
     def _take(self, name: bytes, peer: ClientCredentials, frame: bytes) -> None:
-        assert peer in ((os.getuid(), os.getgid(), os.getpid()), (STRANGER, STRANGER, peer.pid))
+        assert peer[:3] in ((os.getuid(), os.getgid(), os.getpid()), (STRANGER, STRANGER, peer.pid))
         self.asked.append((name, frame))
         self.answer(name, frame)
         self.stirred.set()
