@@ -436,8 +436,11 @@ class Backlog:
             # Separately, or one event at which it always fails would take the others with it.
             for batch in self._batches:
                 if not self._deliver(batch):
-                    text = f"giving up {len(batch)} events, for which the command keeps failing"
-                    info(text, quiet=self._quiet)
+                    info(
+                        f"giving up {len(batch)} events, for which the command keeps failing; "
+                        "to give it the whole state again, restart this watch without --from",
+                        quiet=self._quiet,
+                    )
         self._batches.clear()
 
     def _deliver(self, events: "Sequence[AnyEvent]") -> bool:

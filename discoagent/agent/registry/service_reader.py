@@ -143,9 +143,9 @@ def _read(field: str, value: object) -> Any:
 
 def _checks(value: object, field: str) -> Any:
     tables: list[Any] = value if isinstance(value, list) else [value]
-    if not all(isinstance(it, dict) for it in tables):
+    if wrong := [it for it in tables if not isinstance(it, dict)]:
         raise InvalidRequest(
-            f"{field}: must be tables such as {{ tcp = true }}, not {check_rules.shown(value)}",
+            f"{field}: must be tables such as {{ tcp = true }}, not {check_rules.shown(wrong[0])}",
             field=field,
         )
     if any(len(str(it.get("exec"))) > ENTRY_BYTES_MAX for it in tables):  # too slow to split

@@ -89,4 +89,5 @@ class AsyncBroadcastMethods:
         progress = ListenProgress(calls.listen(topics), on_link)
         listener = AsyncListener(state.pool, progress, calls.longest(timeout, "timeout"))
         state.watches.add(listener)
+        state.pool.check()  # a `close` during its start has missed it
         return listener

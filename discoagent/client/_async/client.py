@@ -381,6 +381,7 @@ class AsyncDisco(
             TimeoutExpired: there were not enough within `timeout`.
             InvalidRequest: a value breaks its rule; `field` names it.
             AgentUnavailable: the agent cannot be asked now.
+            DiscoError: the client was closed meanwhile.
 
         Example:
             db, *_ = await disco.wait("db", timeout="30s")
@@ -404,6 +405,8 @@ class AsyncDisco(
                 async for event in watch:
                     if found.apply(event) and met(found.all()):
                         break
+                else:
+                    self._pool.check()  # only `close` ends the watch
         except TimeoutExpired as error:
             counted = f"{len(found.usable())} usable instances, {len(found.all())} in all"
             raise TimeoutExpired(f"{service} has {counted}; {error.message}") from error
@@ -602,6 +605,7 @@ class AsyncDisco(
         limit = calls.longest(timeout, "timeout")
         watch = kind(self._pool, WatchProgress(kind.read, call, from_token, on_link), limit)
         self._state.watches.add(watch)
+        self._pool.check()  # a `close` during its start has missed it
         return watch
 
 

@@ -88,4 +88,5 @@ class BroadcastMethods:
         progress = ListenProgress(calls.listen(topics), on_link)
         listener = Listener(state.pool, progress, calls.longest(timeout, "timeout"))
         state.watches.add(listener)
+        state.pool.check()  # a `close` during its start has missed it
         return listener
