@@ -6,7 +6,7 @@ instance, a presence, a watch and a message; without root they are all the same 
 used twice. Each age is measured at rest, with no instance left. Nodes are forgotten after 10 s.
 
 The agent's tables of former nodes and users have a sixteenth of their size, so that they are
-full after a third of the churn. With --full-tables they have all of it, and the churn is longer.
+full after 1,024 hosts. With --full-tables they have all of it, and the churn is longer.
 """
 
 import os
@@ -35,6 +35,7 @@ from tests.benchmarks.kit.swarm import SwarmProcess
 SETTINGS = {"timing.restart_grace": "5s", "timing.forget_after": "10s", "socket_mode": "0666"}
 FIRST_UID = 61_184  # of systemd's dynamic users
 GROWTH_MIB = 64
+FULL_TABLES_WAVES = 80  # the largest tables hold 16,384 nodes
 MEMORY = "memory of the agent, MiB"
 NOISE = {  # by how much a figure that has levelled off may exceed its earlier maximum
     MEMORY: 1,
@@ -55,7 +56,7 @@ class Life(NamedTuple):
 
     peers: int = 200
     changes: int = 10_000
-    ages: int = 6
+    ages: int = 10
     waves: int = 16
     hosts: int = 33
     users: int = 2
@@ -66,7 +67,7 @@ class Life(NamedTuple):
 def main(life: Life = Life(), *, full_tables: bool = False) -> None:  # noqa: B008 - immutable
     """Measure in a network namespace, where the kernel counts no other's connection attempts."""
     if full_tables:
-        life = life._replace(waves=life.waves * small_tables.DIVISOR // 2, agent=DAEMON)
+        life = life._replace(waves=FULL_TABLES_WAVES, agent=DAEMON)
     namespace.run(__name__, life)
 
 
