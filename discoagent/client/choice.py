@@ -4,7 +4,9 @@ Also the condition for which a caller waits: a service has enough instances.
 """
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate
 
 from discoagent.errors import InvalidRequest, NoInstance
 from discoagent.model.instance import NO_META, Event, Instance, Member
@@ -41,8 +43,10 @@ def choose(
     *,
     near: bool = False,
 ) -> Instance:
-    """Return a random one of the best instances, so that clients are spread over them."""
-    return any_of(best(instances, prefer, members, near=near))
+    """Return a random one of the best instances, so that clients are spread by the weights."""
+    import random
+
+    return Shares(best(instances, prefer, members, near=near)).draw(random.random())  # noqa: S311
 
 
 def best(
@@ -60,10 +64,36 @@ def best(
 
 
 def any_of(instances: Sequence[Instance]) -> Instance:
-    """Return one of them at random."""
+    """Return one of them at random, whatever their weights."""
     import random
 
     return random.choice(instances)  # noqa: S311 - no secret
+
+
+def weight_of(instance: Instance) -> int:
+    """Return the weight of an instance's present state, as in its SRV record."""
+    weights = instance.weights
+    return weights["warning" if instance.state == "warning" else "passing"] if weights else 1
+
+
+class Shares:
+    """Instances with shares in proportion to their weights. If all have 0, each counts as 1.
+
+    `weights` and their running sums, `cumulative`, are in the order of `instances`.
+    """
+
+    __slots__ = ("cumulative", "instances", "total", "weights")
+
+    def __init__(self, instances: Iterable[Instance]) -> None:
+        self.instances = list(instances)
+        weights = [weight_of(it) for it in self.instances]
+        self.weights = weights if any(weights) else [1] * len(weights)
+        self.cumulative = list(accumulate(self.weights))
+        self.total = sum(self.weights)
+
+    def draw(self, u: float) -> Instance:
+        """Return the instance in whose share `u` lies, for 0 <= u < 1."""
+        return self.instances[bisect_right(self.cumulative, u * self.total)]
 
 
 def checked_key(key: object, *, near: bool = False) -> bytes | None:
