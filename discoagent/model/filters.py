@@ -384,7 +384,8 @@ def _within(member: Read, container: Read) -> Test:
 
 
 def _same(one: object, other: object) -> bool:
-    one, other = _alike(one, other)
+    if type(one) is not type(other):
+        one, other = _alike(one, other)
     return bool(one == other)
 
 

@@ -23,8 +23,10 @@ from discoagent.model.rows import (
     ID,
     NAME,
     NODE,
+    OVERLAY,
     OWNER,
     REASON,
+    REMOTE_NODE,
     SEEN_MS,
     EventRow,
     Row,
@@ -288,7 +290,10 @@ def packed_state(body: bytes) -> str:
 def packed_contact(body: bytes) -> tuple[str, str, int | None, list[str], Json, Json | None]:
     """Return the state, address, port, tags, meta and weights from a packed body."""
     it = msgpack.unpackb(body)
-    return it[0], it[1], it[2], it[3], it[4], it[11].get("weights") if it[11:] and it[11] else None
+    if type(it) is not list or len(it) < 10:
+        raise ValueError("a body is a list of at least ten fields")
+    weights = it[11].get("weights") if len(it) > 11 and it[11] else None
+    return it[0], it[1], it[2], it[3], it[4], weights
 
 
 def is_plain(body: bytes) -> bool:
@@ -325,8 +330,8 @@ class Weights(TypedDict):
 class Instance:
     """One instance of a service, as `discoctl list -o json` shows it.
 
-    An instance from the local API is unpacked when an attribute other than its name is first read.
-    So a list of thousands, of which the caller reads little, costs a quarter.
+    An instance from the local API is unpacked as it is read, in two parts: what a caller needs to
+    choose and reach it, and the rest. So a long list costs less if only its addresses are read.
 
     `maint` is the maintenance in effect: `own_maint`, else `node_maint`. `node_checks` are those of
     its node, without their targets and long notes.
@@ -419,11 +424,16 @@ class Instance:
     if not TYPE_CHECKING:  # so that mypy still reports misspelt names
 
         def __getattr__(self, name: str) -> object:
-            """Unpack the other attributes when the first of them is read."""
-            known = vars(self)
+            """Unpack the part that has this attribute."""
+            known = self.__dict__
             if (declared := Instance.__dataclass_fields__.get(name)) is not None:
                 if "_row" in known:
-                    known.update(_unpacked(known["_row"]))
+                    unpack = _contact if name in _CONTACT else _details
+                    try:
+                        known.update(unpack(known["_row"]))
+                    except Exception as error:  # msgpack and malformed values raise many types
+                        text = "the agent sent a malformed instance"
+                        raise DiscoError(text, kind="protocol") from error
                     return known[name]
                 if callable(declared.default_factory):  # pickled by a release without this field
                     return declared.default_factory()
@@ -441,44 +451,50 @@ def datacenter_of(row: Row) -> str:
     return (row[DATACENTER] if len(row) > DATACENTER else None) or DEFAULT_DATACENTER
 
 
-def _unpacked(row: Row) -> Json:
-    """Return all attributes of an instance except its name.
+_CONTACT = frozenset(
+    ("address", "port", "tags", "meta", "state", "weights", "node_address", "node_labels")
+)
 
-    Raises DiscoError (kind `protocol`) if they are malformed.
-    """
-    node, overlay, owner, body = row[NODE : BODY + 1]
-    why, datacenter, remote_node = (*row[REASON:], None, None, None)[:3]
-    try:
-        it = Body.unpack(body)
-        covered = bool(overlay) and it.state in OVERLAID_STATES
-        node_address, node_labels = msgpack.unpackb(remote_node)[:2] if remote_node else (None, {})
-        return {
-            "datacenter": datacenter or DEFAULT_DATACENTER,
-            "node_address": node_address,
-            "node_labels": node_labels,
-            "address": it.address,
-            "port": it.port,
-            "tags": it.tags,
-            "meta": it.meta,
-            "state": overlay if covered else it.state,
-            "lifetime": it.lifetime,
-            "owner": unpack_owner(owner),
-            "checks": it.checks,
-            "registered_at": rfc3339(it.registered_ms),
-            "updated_at": rfc3339(it.updated_ms),
-            "ref": f"{node}.{it.ref[0]}.{it.ref[1]}",
-            "maint": _maint(it.mode_in_effect),
-            "own_maint": _maint(it.mode),
-            "node_maint": _maint(it.node.maint),
-            "node_checks": it.node.checks,
-            "reason": why if covered else _reason(it),
-            "display_name": it.extras.get("display_name"),
-            "weights": it.extras.get("weights"),
-            "tagged_addresses": it.extras.get("tagged_addresses", {}),
-            "tag_override": it.extras.get("tag_override", False),
-        }
-    except Exception as error:  # msgpack and malformed values raise many types
-        raise DiscoError("the agent sent a malformed instance", kind="protocol") from error
+
+def _contact(row: Row) -> Json:
+    """Return the attributes in `_CONTACT`, by which a caller chooses and reaches an instance."""
+    state, address, port, tags, meta, weights = packed_contact(row[BODY])
+    remote_node = len(row) > REMOTE_NODE and row[REMOTE_NODE]
+    node_address, node_labels = msgpack.unpackb(remote_node)[:2] if remote_node else (None, {})
+    return {
+        "address": address,
+        "port": port,
+        "tags": tuple(tags),
+        "meta": meta,
+        "state": row[OVERLAY] if row[OVERLAY] and state in OVERLAID_STATES else state,
+        "weights": weights,
+        "node_address": node_address,
+        "node_labels": node_labels,
+    }
+
+
+def _details(row: Row) -> Json:
+    """Return the other attributes. One in both parts would replace a value that a caller holds."""
+    it = Body.unpack(row[BODY])
+    covered = row[OVERLAY] and it.state in OVERLAID_STATES
+    why = row[REASON] if len(row) > REASON else None
+    return {
+        "datacenter": datacenter_of(row),
+        "lifetime": it.lifetime,
+        "owner": unpack_owner(row[OWNER]),
+        "checks": it.checks,
+        "registered_at": rfc3339(it.registered_ms),
+        "updated_at": rfc3339(it.updated_ms),
+        "ref": f"{row[NODE]}.{it.ref[0]}.{it.ref[1]}",
+        "maint": _maint(it.mode_in_effect),
+        "own_maint": _maint(it.mode),
+        "node_maint": _maint(it.node.maint),
+        "node_checks": it.node.checks,
+        "reason": why if covered else _reason(it),
+        "display_name": it.extras.get("display_name"),
+        "tagged_addresses": it.extras.get("tagged_addresses", {}),
+        "tag_override": it.extras.get("tag_override", False),
+    }
 
 
 def _reason(it: Body) -> str | None:

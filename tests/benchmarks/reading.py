@@ -1,9 +1,9 @@
 """The cost of reads: in the agent, through the client library, and as a whole `discoctl list`.
 
 `list` of 10,000 instances in the agent (looked up, sorted and packed, without the socket), beside
-the same rows sorted as plain tuples and packed; then through the client, as instances, beside an
-echo of the same bytes; `services`, and `get` of one, beside an echo of a question. The command line
-is a whole process, beside `python -c "import zmq, msgpack, click"`.
+the same rows sorted as plain tuples and packed; then through the client, with each address and port
+read, beside an echo of the same bytes; `services`, and `get` of one, beside an echo of a question.
+The command line is a whole process, beside `python -c "import zmq, msgpack, click"`.
 """
 
 import os
@@ -88,14 +88,15 @@ def _through_the_client(
     name = f"{SERVICE}/{rows[0][1]}"
     question = load.request(1, "get", id=name)
     with Disco(agent.socket) as disco, bare.running("echo", address), load.Bare(address) as echo:
-        figure, floor = timed(partial(disco.list, SERVICE)), timed(partial(echo.ask, page))
+        figure = timed(lambda: [(it.address, it.port) for it in disco.list(SERVICE)])
+        floor = timed(partial(echo.ask, page))
         pair = in_turns(rounds, often.lists, figure, floor)
         what = f"list {len(rows):,} through the client"
         times(what, pair, at_most("p50", pair.figure.p50, 35, " ms"))
         pair = in_turns(rounds, often.lists, timed(disco.services), timed(partial(echo.ask, b"?")))
         what = f"services of {len(rows):,} through the client"
         times(what, pair, at_most("p50", pair.figure.p50, 5, " ms"))
-        figure, floor = timed(partial(disco.get, name)), timed(partial(echo.ask, question))
+        figure, floor = timed(lambda: disco.get(name).address), timed(partial(echo.ask, question))
         pair = in_turns(rounds, often.gets, figure, floor)
         times("get one through the client", pair, at_most("p50", pair.ratio, 1.8, "x floor"))
 
