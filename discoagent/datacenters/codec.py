@@ -14,7 +14,6 @@ epoch 0 for none. An optional time is one more than its value, or 0. A later ver
 fields to each array, and this one skips them.
 """
 
-import sys
 from collections.abc import Callable, Mapping
 from math import ceil
 from typing import Any, TypeVar
@@ -51,6 +50,7 @@ from discoagent.datacenters.messages import (
     Want,
 )
 from discoagent.wire.fields import Reader, WireError
+from discoagent.wire.interning import intern
 
 VERSION = 1
 _ASK, _TELL = 0, 1
@@ -234,13 +234,13 @@ def _read_change(reader: Reader, view: ViewKey) -> Change:
         owner = reader.blob("entry.owner", OWNER_BYTES_MAX)
         body = reader.blob("entry.body", BODY_BYTES_MAX)
         cause = Cause(
-            sys.intern(reader.text("cause.word", CAUSE_WORD_BYTES_MAX)),
+            intern(reader.text("cause.word", CAUSE_WORD_BYTES_MAX)),
             reader.blob("cause.actor", ACTOR_BYTES_MAX),
             reader.integer("cause.at"),
         )
         return key, (Entry(view.kind, name, key, owner, body) if present else None, cause)
 
-    name, node = sys.intern(read_name("change.name")), sys.intern(reader.name("change.node"))
+    name, node = intern(read_name("change.name")), intern(reader.name("change.node"))
     if view.name and view != ViewKey.of(view.datacenter, view.kind, name):
         raise WireError("reference", f"the view of {view.name} has a change of {name}")
     position = reader.integer("change.incarnation"), reader.integer("change.clock")

@@ -17,7 +17,6 @@ may append fields to each array; this one skips them. Appended fields are option
 releases do not send them: a record may end before its fingerprints.
 """
 
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from itertools import accumulate, repeat
 from typing import Any, NamedTuple
@@ -43,6 +42,7 @@ from discoagent.core.limits import (
 from discoagent.core.messages import Absent, Delta, Page, Part, Removal
 from discoagent.core.names import is_name
 from discoagent.wire.fields import Reader, WireError
+from discoagent.wire.interning import intern
 
 LABEL_VALUE_BYTES_MAX = 1_024
 STEPS_PER_PART_MAX = 10 * CHUNK_ENTRIES_MAX  # senders stop at a chunk, and may exceed it a little
@@ -212,7 +212,7 @@ def _read_columns(
     ):
         return None
     reader.advance(size)
-    fields = map(sys.intern, names), ids, map(owners.__getitem__, owned), bodies
+    fields = map(intern, names), ids, map(owners.__getitem__, owned), bodies
     return _Columns(
         list(accumulate(gaps, initial=span.start))[1:],
         list(map(Entry, repeat(Kind.SERVICE), *fields)),
@@ -277,7 +277,7 @@ def _read_cause(reader: Reader) -> Cause:
 
 def _read_cause_fields(reader: Reader) -> Cause:
     return Cause(
-        sys.intern(reader.text("cause.word", CAUSE_WORD_BYTES_MAX)),
+        intern(reader.text("cause.word", CAUSE_WORD_BYTES_MAX)),
         reader.blob("cause.actor", ACTOR_BYTES_MAX),
         reader.integer("cause.at"),
     )
@@ -307,7 +307,7 @@ def _read_entry(reader: Reader, owners: list[bytes], count: int) -> Entry:
 
 def _read_service_names(reader: Reader) -> tuple[str, str]:
     """Read a service and an instance. The service is interned, because it occurs often."""
-    return sys.intern(reader.name("entry.name")), reader.name("entry.id")
+    return intern(reader.name("entry.name")), reader.name("entry.id")
 
 
 def _read_presence_names(reader: Reader) -> tuple[str, str]:

@@ -6,7 +6,6 @@ four billion elements costs nothing, and the memory that a frame can use depends
 The exception is `peek_rows`: it unpacks a bounded number of bytes, which its caller validates.
 """
 
-import sys
 from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, TypeVar
@@ -16,6 +15,7 @@ import msgpack
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import MESSAGE_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX
 from discoagent.core.names import has_control, is_name
+from discoagent.wire.interning import intern
 
 _PEEK_BYTES_MAX = 64 * 1024
 _FIRST_BUFFER_BYTES = 512  # it grows; the default of 1 MiB would be allocated for each frame
@@ -151,7 +151,7 @@ class Reader:
 
     def replica(self, field: str) -> ReplicaId:
         """Read the two fields node and incarnation. Names occur often, so they are interned."""
-        return ReplicaId(sys.intern(self.name(field)), self.integer(field))
+        return ReplicaId(intern(self.name(field)), self.integer(field))
 
     def array(self, field: str, fields_min: int) -> int:
         """Open an array of different fields, return its length. Later versions may append some."""

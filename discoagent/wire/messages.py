@@ -22,7 +22,6 @@
 `chains.py` has the codecs of deltas and parts, `codec.py` the frame around these fields.
 """
 
-import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
@@ -92,6 +91,7 @@ from discoagent.wire.chains import (
     read_wire,
 )
 from discoagent.wire.fields import Reader
+from discoagent.wire.interning import intern
 
 DIGEST_MAX = 2**64 - 1
 
@@ -466,7 +466,6 @@ def read_one_change(frame: bytes | memoryview) -> Envelope | None:
         and is_name(identity)
     ):
         return None
-    intern = sys.intern
     entry = Entry(Kind.SERVICE, intern(name), identity, owner, body)
     change = {since + gap: (entry, Cause(intern(word), actor, at))}
     made = Delta(ReplicaId(intern(node), incarnation), since, until, change, {})
