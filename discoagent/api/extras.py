@@ -1,10 +1,13 @@
 """Validation of the optional arguments of `register` that an entry has in its extras. Pure."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from discoagent.api import rules
 from discoagent.api.rules import refuse
+
+if TYPE_CHECKING:
+    from discoagent.model.instance import Weights
 
 DISPLAY_NAME_BYTES_MAX = 512
 WEIGHT_MAX = 65_535  # as in SRV records
@@ -22,6 +25,16 @@ def _weights(value: object, field: str) -> dict[str, int]:
         state: rules.integer(value[state], field, least, WEIGHT_MAX, f"a weight for {state}")
         for state, least in (("passing", 1), ("warning", 0))
     }
+
+
+def weight(value: object, field: str) -> int:
+    """Validate a weight for the state `passing`."""
+    return rules.integer(value, field, 1, WEIGHT_MAX, "a weight")
+
+
+def with_passing(weights: "Weights | None", passing: int) -> "Weights":
+    """Return the weights of an instance with another one for `passing`."""
+    return {"passing": passing, "warning": weights["warning"] if weights else 1}
 
 
 def _tagged_addresses(value: object, field: str) -> dict[str, list[Any]]:

@@ -171,8 +171,8 @@ def services(options: GlobalOptions, dc: str | None) -> int:
 @click.option(
     "--one",
     is_flag=True,
-    help="Print one address, at random among the best or the first for --key; -o json prints no "
-    "array.",
+    help="Print one address, drawn by weight among the best, or the first for --key; -o json "
+    "prints no array.",
 )
 @click.option("--wait", type=DURATION, help="Wait up to DURATION for a usable instance.")
 @click.option(

@@ -27,7 +27,7 @@ from discoagent.cli.command import (
 from discoagent.cli.output import Printer
 from discoagent.cli.views import DRAINS, INSTANCES, NODE_CHECKS
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired, shorten
-from discoagent.model.instance import Instance, JsonView
+from discoagent.model.instance import Instance, JsonView, Weights
 
 if TYPE_CHECKING:
     from discoagent.client import Disco, Spec
@@ -50,7 +50,16 @@ def _node_count(text: str) -> str | int:
     return int(text)
 
 
+def _weights(weight: int | None) -> Weights | None:
+    if weight is None:
+        return None
+    from discoagent.api.extras import with_passing
+
+    return with_passing(None, weight)
+
+
 CHECK = ValueType("check", read_check)
+WEIGHT = whole_number(1, 65535)
 NOT_HERE = {
     1: "there is no such instance",
     2: "ID is not enough, because it matches several instances; the error lists them",
@@ -83,6 +92,14 @@ def instance_options(function: F) -> F:
             ),
             click.option(
                 "--meta", type=PAIR, multiple=True, help="Meta value; repeat it for several."
+            ),
+            click.option(
+                "--weight",
+                "weights",
+                type=WEIGHT,
+                callback=lambda _context, _option, weight: _weights(weight),
+                metavar="N",
+                help="Relative share of the calls while it is passing, 1 to 65535.  [default: 1]",
             ),
             click.option(
                 "--check",
@@ -226,7 +243,7 @@ def _report_replication(
 
 @subcommand(
     "update",
-    example="discoctl update web --tag canary --untag v1\n"
+    example="discoctl update web --tag canary --untag v1\ndiscoctl update web --weight 5\n"
     "discoctl update web/web-8080 --set zone=b --unset note --port 8081",
     exits=NOT_HERE,
     formats=output.INSTANCE,
@@ -234,6 +251,7 @@ def _report_replication(
 @click.argument("id", metavar="ID", shell_complete=completes("own instances"))
 @click.option("--port", type=PORT, metavar="P", help="New port.")
 @click.option("--address", metavar="A", help="New address.")
+@click.option("--weight", type=WEIGHT, metavar="N", help="New weight while passing, 1 to 65535.")
 @click.option("--tag", multiple=True, metavar="T", help="Add a tag.")
 @click.option("--untag", multiple=True, metavar="T", help="Remove a tag.")
 @click.option("--set", type=PAIR, multiple=True, help="Set a meta value.")
@@ -264,7 +282,8 @@ def update(
         usage("--check and --no-check exclude each other: give one of them", "check")
     if not (set or check or no_check or any(changes.values())):
         usage(
-            "nothing to change: give --port, --address, --tag, --untag, --set, --unset or --check"
+            "nothing to change: give --port, --address, --weight, --tag, --untag, --set, --unset "
+            "or --check"
         )
     checks = check if check or no_check else None
     with options.disco() as disco:

@@ -109,8 +109,8 @@ def render(
     """Write a file from a template whenever services change.
 
     TEMPLATE is a jinja2 template. It has service(NAME, tag=, node=, all=, dc=), services(),
-    members(), node, and the filters hostport, quote and resolvable. An instance has the fields of
-    `discoctl list -o json`.
+    members(), node, and the filters hostport, quote, resolvable and weighted. An instance has the
+    fields of `discoctl list -o json`.
 
     OUT is replaced by rename, at most twice a second, and never while the agent is away, not ready
     or isolated. If the template or the check fails, OUT stays as it is until the next change.

@@ -14,7 +14,7 @@ import jinja2
 from discoagent import endpoints
 from discoagent.cli import views
 from discoagent.cli.remote_services import RemoteServices
-from discoagent.client.choice import WatchedInstances
+from discoagent.client.choice import Shares, WatchedInstances
 from discoagent.model.instance import Instance, Json, Member
 from discoagent.system import text_files
 
@@ -126,7 +126,7 @@ class Template:
             node=node,
         )
         self._environment.filters.update(
-            hostport=hostport, quote=quote, resolvable=self._resolvable
+            hostport=hostport, quote=quote, resolvable=self._resolvable, weighted=weighted
         )
 
     def render(self) -> str:
@@ -199,6 +199,16 @@ class Template:
 def hostport(instance: Any) -> str:
     """Return `HOST:PORT` of an instance, IPv6 in brackets; without a port only the host."""
     return views.endpoint(instance.address, instance.port)
+
+
+def weighted(instances: Iterable[Instance], most: int | None = None) -> list[tuple[Instance, int]]:
+    """Pair each instance with its weight, scaled down to `most`; a positive one stays positive."""
+    if most is not None and (type(most) is not int or most < 1):
+        raise ValueError(f"weighted: the limit must be a whole number of at least 1, not {most!r}")
+    shares = Shares(instances)
+    scale = 1 if most is None else min(1, most / max(shares.weights, default=1))
+    weights = (max(1, round(it * scale)) if it else 0 for it in shares.weights)
+    return list(zip(shares.instances, weights, strict=True))
 
 
 def quote(value: object) -> str:

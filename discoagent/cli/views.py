@@ -554,6 +554,7 @@ def _differences(before: Instance, after: Instance) -> Iterator[str]:
         ("state", lambda it: it.state),
         ("tags", lambda it: words(it.tags)),
         ("meta", lambda it: pairs(it.meta)),
+        ("weight", lambda it: str(it.weights["passing"] if it.weights else 1)),
         ("lifetime", lambda it: lifetime(it.lifetime)),
     )
     for name, cell in shown:

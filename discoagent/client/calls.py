@@ -330,6 +330,7 @@ def update(
     set: Mapping[str, str] | None = None,  # noqa: A002 - the contract's word
     unset: str | Iterable[str] = (),
     check: "Check | Iterable[Check] | None" = None,
+    weight: int | None = None,
 ) -> Call[Row]:
     """Change an instance; the result is its row afterwards."""
     arguments: dict[str, Any] = {"id": target, "port": port, "address": address}
@@ -343,6 +344,10 @@ def update(
         arguments["set"] = text_map(set, "set")
     if check is not None:
         arguments["checks"] = packed_checks(check)
+    if weight is not None:
+        from discoagent.api import extras
+
+        arguments["weight"] = extras.weight(weight, "weight")
     said = {key: value for key, value in arguments.items() if value is not None}
     return Call("update", said, row_of)
 

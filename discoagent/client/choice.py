@@ -96,6 +96,17 @@ class Shares:
         return self.instances[bisect_right(self.cumulative, u * self.total)]
 
 
+def shuffled(instances: Iterable[Instance]) -> list[Instance]:
+    """Return them in a random order, in which any subset has its first one as `Shares` draws it."""
+    import random
+
+    def place(it: Instance) -> tuple[bool, float]:
+        weight = weight_of(it)
+        return not weight, random.expovariate(weight or 1)
+
+    return sorted(instances, key=place)
+
+
 def checked_key(key: object, *, near: bool = False) -> bytes | None:
     """Return a caller's key in UTF-8, or None for None. Raises InvalidRequest."""
     if key is None:

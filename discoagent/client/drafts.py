@@ -9,7 +9,7 @@ from copy import deepcopy
 from dataclasses import replace
 from time import time
 
-from discoagent.api import check_rules, rules
+from discoagent.api import check_rules, extras, rules
 from discoagent.client.registrations import HeldRegistration
 from discoagent.client.session import Call
 from discoagent.client.specs import LifetimeSpec, MetaSpec, Spec
@@ -48,6 +48,8 @@ def amend(held: HeldRegistration, call: Call[Row]) -> None:
             tags=rules.changed_tags(tags, rules.tags(said.get("tag", ()), "tag"), untag),
             meta=rules.changed_meta(meta, rules.meta(said.get("set", {}), "set"), unset),
         )
+        if "weight" in said:
+            spec = replace(spec, weights=extras.with_passing(spec.weights, said["weight"]))
     else:
         raise held.unmade()
     held.spec, held.row = _drafted(spec)
@@ -87,7 +89,9 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
     address = "" if spec.address is None else rules.address(spec.address, "address")
     tags, meta = rules.tags(said["tags"], "tags"), rules.meta(said["meta"], "meta")
     check_rules.read(_as_sent(said.get("checks", [])), "checks")
-    body = Body(address, port, tags, meta, "pending", lifetime, now, now, NO_REF)
+    body = Body(
+        address, port, tags, meta, "pending", lifetime, now, now, NO_REF, extras=spec.extras()
+    )
     checks = list(spec.checks) if isinstance(spec.checks, list) else spec.checks
     spec = replace(spec, tags=tags, meta=meta, checks=checks, **spec.extras())
     return spec, (service, name, "", "", owner, body.pack())

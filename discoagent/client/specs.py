@@ -207,6 +207,7 @@ class Spec(LifetimeSpec):
             port=body.port,
             tags=body.tags,
             meta=body.meta,
+            weights=body.extras.get("weights"),
             replace=False,
             keep_checks=False,  # the row has those that were kept
             checks=completed(held, calls.packed_checks(self.checks)),  # a row has no headers

@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 
 class AddressHandler(http.server.BaseHTTPRequestHandler):
-    """Answers each request with the address and port of the server."""
+    """Answers each request with the address and port of the server; 500 if the path names it."""
 
     protocol_version = "HTTP/1.1"
 
@@ -55,7 +55,7 @@ class AddressHandler(http.server.BaseHTTPRequestHandler):
         """Answer."""
         host, port = self.connection.getsockname()[:2]
         body = f"{host}:{port}".encode()
-        self.send_response(200)
+        self.send_response(500 if host in self.path.split("/") else 200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
@@ -64,11 +64,11 @@ class AddressHandler(http.server.BaseHTTPRequestHandler):
         """Log nothing."""
 
 
-def get(port: int) -> str:
+def get(port: int, path: str = "/") -> str:
     """Return the body of the answer to a request, or the error."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE)
     try:
-        connection.request("GET", "/")
+        connection.request("GET", path)
         answer = connection.getresponse()
         text = answer.read().decode()
     except (OSError, http.client.HTTPException) as error:

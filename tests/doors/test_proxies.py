@@ -7,13 +7,15 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
 
+from discoagent import Check
 from tests.agent.harness import scratch_directory, wait_until
 from tests.doors.programs import ProgramHost, get, missing
 from tests.house.project import ROOT
@@ -49,13 +51,14 @@ frontend web
 RENDER = (sys.executable, "-m", "discoagent.cli", "render")
 RELOADS = 4
 BACKENDS = ("127.0.0.2", "127.0.0.3")
+FOUR = (*BACKENDS, "127.0.0.4", "127.0.0.5")
 
 
 @pytest.fixture(scope="module")
 def host() -> Iterator[ProgramHost]:
-    """Return a host with two web servers, which no test has registered yet."""
+    """Return a host with four web servers, which no test has registered yet."""
     with scratch_directory() as directory, ProgramHost(directory) as host:
-        for address in BACKENDS:
+        for address in FOUR:
             host.serve(address, 8080)
         yield host
 
@@ -276,6 +279,75 @@ def test_haproxy_by_watch(host: ProgramHost) -> None:
         wait_until(lambda: host.get(8005) == "status 503")
         with host.running(*follow("haproxy/backend.sh", backend, reload)):
             usable_ones_arrive(host, 8005)
+
+
+@contextmanager
+def proxy(host: ProgramHost, example: str) -> Iterator[int]:
+    """Run the proxy of an example for the present instances; the value is its port."""
+    out = host.directory / "proxy.cfg"
+    if example.endswith(".j2"):
+        host.lab.run(1, [*RENDER, "--once", str(EXAMPLES / example), str(out)])
+    elif example.endswith(".sh"):
+        host.lab.run(1, follow(example, out, "true", "--count", "0"))
+        out.write_text(HAPROXY + out.read_text())
+    else:
+        out = EXAMPLES / example
+    port = int(re.findall(r"(?:listen |bind :)(\d+)", out.read_text())[0])
+    is_nginx = example.startswith("nginx")
+    with nginx(host, out) if is_nginx else host.running("haproxy", "-db", "-f", str(out)):
+        yield port
+
+
+def counted(host: ProgramHost, port: int, calls: int, failing: Sequence[str] = ()) -> Counter[str]:
+    """Count the answers to requests for which the `failing` servers have the status 500."""
+    return host.inside(lambda: Counter(get(port, "/" + "/".join(failing)) for _ in range(calls)))
+
+
+@pytest.mark.parametrize(
+    ("example", "unit"),
+    [
+        ("nginx/web.conf.j2", 1),
+        ("haproxy/haproxy.cfg.j2", 1),
+        ("haproxy/haproxy.cfg.j2", 3000),
+        ("haproxy/haproxy-dns.cfg", 256),
+    ],
+)
+def test_a_canary_gets_its_share(host: ProgramHost, example: str, unit: int) -> None:
+    """The weights are 19, 1 and 0. Both proxies go round the servers, so chance has no part."""
+    stable, canary = (f"{it}:8080" for it in BACKENDS)
+
+    def register(address, weight, **options):
+        weights = {"passing": weight * unit, "warning": 0}
+        return host.disco.register(
+            "web", port=8080, address=address, id=address, ttl="1h", weights=weights, **options
+        )
+
+    with (
+        register(FOUR[0], 19),
+        register(FOUR[1], 1),
+        register(FOUR[2], 9, check=Check.ttl("1h")) as idle,
+    ):
+        idle.ttl("warn")
+        with proxy(host, example) as port:
+            wait_until(lambda: counted(host, port, 25).keys() == {stable, canary})
+            found = counted(host, port, 200)
+
+    assert found.keys() == {stable, canary}
+    assert 8 <= found[canary] <= 12
+
+
+@pytest.mark.parametrize("example", ["haproxy.cfg.j2", "haproxy-dns.cfg", "backend.sh"])
+def test_errors_take_out_one_server_but_not_most(host: ProgramHost, example: str) -> None:
+    """Without a server, haproxy itself would answer with 503."""
+    with ExitStack() as stack:
+        for it in FOUR:
+            stack.enter_context(host.disco.register("web", port=8080, address=it, id=it, ttl="1h"))
+        port = stack.enter_context(proxy(host, f"haproxy/{example}"))
+        wait_until(lambda: host.answers(port) == {f"{it}:8080" for it in FOUR})
+
+        assert 3 <= counted(host, port, 100, FOUR[:1])["status 500"] <= 12
+        assert 15 < counted(host, port, 240, FOUR[:3])[f"{FOUR[3]}:8080"] < 120
+        assert counted(host, port, 40, FOUR) == {"status 500": 40}
 
 
 def change_until(host, done):

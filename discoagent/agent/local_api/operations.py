@@ -123,6 +123,7 @@ class UpdateCall(NamedTuple):
     set: Mapping[str, str] = {}
     unset: tuple[str, ...] = ()
     checks: tuple[HealthCheck, ...] | Keep = KEEP
+    weight: int | Keep = KEEP
 
 
 class RenewCall(NamedTuple):
@@ -529,6 +530,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "set": rules.meta,
             "unset": rules.names,
             "checks": check_rules.read,
+            "weight": extras.weight,
         },
     ),
     "renew": Operation(RenewCall, _ID),

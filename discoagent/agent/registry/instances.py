@@ -27,6 +27,7 @@ from discoagent.agent.registry.entries import Entries, Ownership, Stamp, check_e
 from discoagent.agent.stored.local_state import Private
 from discoagent.agent.stored.tombstones import deregistered, replaced
 from discoagent.api import rules
+from discoagent.api.extras import with_passing
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.core.limits import BODY_BYTES_MAX
@@ -449,6 +450,9 @@ class Instances:
             tags=rules.changed_tags(tags, call.tag, call.untag),
             meta=rules.changed_meta(meta, call.set, call.unset),
         )
+        if call.weight is not KEEP:
+            weights = with_passing(held.extras.get("weights"), call.weight)
+            changed = changed._replace(extras={**held.extras, "weights": weights})
         self._admission.check_tags(asker, entry.name, changed.tags, entry)
         private = self._entries.private.get(entry.key)
         if call.checks is not KEEP:

@@ -282,6 +282,7 @@ class AsyncRegistration(AsyncClosing):
         set: Mapping[str, str] | None = None,  # noqa: A002 - the contract's word
         unset: str | Iterable[str] = (),
         check: "Check | Iterable[Check] | None" = None,
+        weight: int | None = None,
     ) -> Instance:
         """Change the instance; what is not given stays as it is.
 
@@ -295,6 +296,7 @@ class AsyncRegistration(AsyncClosing):
             set: values of the meta to add or replace.
             unset: one or more keys of the meta to remove.
             check: the new health checks, in place of all present ones; [] removes them.
+            weight: the new `passing` weight, from 1 to 65,535.
 
         Returns: the instance afterwards. While it waits for the agent, that is what will be
             registered: its state is `pending` and its `node` is empty.
@@ -318,6 +320,7 @@ class AsyncRegistration(AsyncClosing):
             set=set,
             unset=unset,
             check=check,
+            weight=weight,
         )
         await self._requests.change(self._held.newest(), call)
         return self._instance(self._held.newest().row)

@@ -126,7 +126,7 @@ class AsyncRegistrationMethods:
                 those of `check` are added, or replace the ones with their ids.
             display_name: what Consul's clients call the service, such as "Order API". It counts
                 only if `name` is what that becomes in our alphabet.
-            weights: {"passing": 10, "warning": 1}, for keys, SRV records and Consul's clients.
+            weights: {"passing": 10, "warning": 1}, its share of the calls in each state.
             tagged_addresses: further addresses, such as {"wan": ["192.0.2.1", 80]}.
             tag_override: shown to Consul's clients as `EnableTagOverride`; it has no effect.
 
@@ -259,6 +259,7 @@ class AsyncRegistrationMethods:
         set: Mapping[str, str] | None = None,  # noqa: A002 - the contract's word
         unset: str | Iterable[str] = (),
         check: "Check | Iterable[Check] | None" = None,
+        weight: int | None = None,
     ) -> Instance:
         """Change an instance of this node; what is not given stays as it is.
 
@@ -271,6 +272,7 @@ class AsyncRegistrationMethods:
             set: values of the meta to add or replace.
             unset: one or more keys of the meta to remove.
             check: the new health checks, in place of all present ones; [] removes them.
+            weight: the new `passing` weight, from 1 to 65,535.
 
         Returns: the instance afterwards.
 
@@ -292,6 +294,7 @@ class AsyncRegistrationMethods:
             set=set,
             unset=unset,
             check=check,
+            weight=weight,
         )
         return Instance.from_row(await self._requests.change_by_name(call))
 

@@ -202,6 +202,8 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
     ) -> Instance:
         """Return one usable instance to connect to, at random among the best, or by a key.
 
+        The chance of each of the best is in proportion to the weight of its present state.
+
         With `require=False`, while the agent is away, not ready or hangs, it chooses from the last
         answer for this service, for up to 5 minutes; `stale` then has the age of that answer.
 
@@ -213,7 +215,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             near: of these, prefer the nearest node; this node is the nearest.
             key: a text such as "user:7", for which every host chooses the same instance. All
                 usable instances then count, whatever their state, by their `passing` weight;
-                `prefer` still comes first. Without a key, weights are ignored.
+                `prefer` still comes first.
             dc: the datacenter to ask; None: the own.
             failover: if the own datacenter has none, take one of another; see `list`.
 

@@ -4,7 +4,6 @@ The door answers queries from its memory, except `at`, `history`, `why`, the las
 checks, and those about other datacenters.
 """
 
-import random
 import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
@@ -200,8 +199,7 @@ class Api:
         if not found:
             raise choice.none_usable(service, self._remote.unreachable if remote else ())
         if key is None:
-            random.shuffle(found)
-            found = choice.in_order(found, pairs, self._follower.members)
+            found = choice.in_order(choice.shuffled(found), pairs, self._follower.members)
         else:
             found = choice.by_key(found, key, pairs, self._follower.members)
         response = answer([it.to_json() for it in found])
