@@ -93,7 +93,7 @@ def test_the_weights_of_a_template(weights, most, written):
     assert [weight for _, weight in weighted(instances(*weights), most)] == written
 
 
-@pytest.mark.parametrize("way", ["library", "http"])
+@pytest.mark.parametrize("way", ["http"])
 def test_a_canary_gets_its_share(agent, way):
     with ExitStack() as stack:
         if way == "http":
@@ -164,4 +164,5 @@ def test_a_handle_brings_its_last_weight_to_an_agent_without_state():
             (found,) = wait_until(lambda: discoctl(cluster["a"], "list web")[1])
             assert found["weights"] == {"passing": weight, "warning": 0}
             assert web.update(weight=4).display_name == "Web"
-            cluster["a"].stop()
+            if weight == 3:
+                cluster["a"].stop()

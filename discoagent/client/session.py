@@ -308,9 +308,12 @@ def error_of(body: Any) -> DiscoError:
 
 
 def _explained(call: Call[Any], error: DiscoError) -> DiscoError:
-    """Return the error; if the agent knows no broadcasts or datacenters, one that says so."""
+    """Return the error; if the agent is too old for the call, one that says so."""
     if call.operation in ("broadcast", "listen") and error.field == "operation":
         text = f"this agent is too old to {call.operation}: upgrade it to 0.5.0 or later"
+        return InvalidRequest(text, kind="old-agent", field=error.field)
+    if error.field == "weight" and " argument of " in error.message:
+        text = "this agent is too old to update a weight: upgrade it to 0.7.0 or later"
         return InvalidRequest(text, kind="old-agent", field=error.field)
     lacks_argument = error.field in ("dc", "failover") and " argument of " in error.message
     if lacks_argument or (call.operation == "datacenters" and error.field == "operation"):
