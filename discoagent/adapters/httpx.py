@@ -4,6 +4,7 @@ import asyncio
 import os
 import urllib.request
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 import httpcore
@@ -30,6 +31,7 @@ class Transport(httpx.BaseTransport):
 
     Args:
         disco: the client that asks the agent; None: one of its own.
+        balance: follow the weights, and avoid sick instances; False: choose evenly at random.
         options: those of `httpx.HTTPTransport`, such as `verify` and `limits`.
 
     Example:
@@ -37,8 +39,9 @@ class Transport(httpx.BaseTransport):
             client.get("http://api.service.disco.internal/items")
     """
 
-    def __init__(self, disco: Disco | None = None, **options: Any) -> None:
+    def __init__(self, disco: Disco | None = None, *, balance: bool = True, **options: Any) -> None:
         self._owns = disco is None
+        self._balance = balance
         self._disco = disco or Disco(require=False)
         self._pools = _Pools(httpx.HTTPTransport, options, os.getpid)
 
@@ -47,19 +50,22 @@ class Transport(httpx.BaseTransport):
         host = service_host(request.url.host)
         if host is None:
             return self._pools.for_others(request.url).handle_request(request)
-        attempts = Attempts(host, request.method, _key(request))
         resolver = self._disco._resolver  # noqa: SLF001 - not for users
-        while True:
-            try:
-                listing = resolver.of_host(host.names, fresh=attempts.failure is not None)
-                pool, routed = self._pools.route(request, host, attempts.choose(listing))
-            except DiscoError as error:
-                attempts.give_up(error, httpx.ConnectError)
-            try:
-                return pool.handle_request(routed)
-            except httpx.TransportError as error:
-                if not _may_retry(attempts, request, error):
-                    raise
+        with Attempts(host, request.method, _key(request), balance=self._balance) as attempts:
+            while True:
+                try:
+                    listing = resolver.of_host(host.names, fresh=attempts.failure is not None)
+                    pool, routed = self._pools.route(request, host, attempts.choose(listing))
+                except DiscoError as error:
+                    attempts.give_up(error, httpx.ConnectError)
+                try:
+                    response = pool.handle_request(routed)
+                except httpx.TransportError as error:
+                    if not _may_retry(attempts, request, error):
+                        raise
+                else:
+                    attempts.answered(response.status_code)
+                    return response
 
     def close(self) -> None:
         """Close all connections. A `disco` that was given stays open."""
@@ -75,6 +81,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
 
     Args:
         disco: the client that asks the agent; None: one of its own.
+        balance: follow the weights, and avoid sick instances; False: choose evenly at random.
         options: those of `httpx.AsyncHTTPTransport`, such as `verify` and `limits`.
 
     Example:
@@ -82,8 +89,11 @@ class AsyncTransport(httpx.AsyncBaseTransport):
             await client.get("http://api.service.disco.internal/items")
     """
 
-    def __init__(self, disco: AsyncDisco | None = None, **options: Any) -> None:
+    def __init__(
+        self, disco: AsyncDisco | None = None, *, balance: bool = True, **options: Any
+    ) -> None:
         self._owns = disco is None
+        self._balance = balance
         self._disco = disco or AsyncDisco(require=False)
         self._pools = _Pools(httpx.AsyncHTTPTransport, options, _process_and_loop)
 
@@ -92,19 +102,22 @@ class AsyncTransport(httpx.AsyncBaseTransport):
         host = service_host(request.url.host)
         if host is None:
             return await self._pools.for_others(request.url).handle_async_request(request)
-        attempts = Attempts(host, request.method, _key(request))
         resolver = self._disco._resolver  # noqa: SLF001 - not for users
-        while True:
-            try:
-                listing = await resolver.of_host(host.names, fresh=attempts.failure is not None)
-                pool, routed = self._pools.route(request, host, attempts.choose(listing))
-            except DiscoError as error:
-                attempts.give_up(error, httpx.ConnectError)
-            try:
-                return await pool.handle_async_request(routed)
-            except httpx.TransportError as error:
-                if not _may_retry(attempts, request, error):
-                    raise
+        with Attempts(host, request.method, _key(request), balance=self._balance) as attempts:
+            while True:
+                try:
+                    listing = await resolver.of_host(host.names, fresh=attempts.failure is not None)
+                    pool, routed = self._pools.route(request, host, attempts.choose(listing))
+                except DiscoError as error:
+                    attempts.give_up(error, httpx.ConnectError)
+                try:
+                    response = await pool.handle_async_request(routed)
+                except httpx.TransportError as error:
+                    if not _may_retry(attempts, request, error):
+                        raise
+                else:
+                    attempts.answered(response.status_code)
+                    return response
 
     async def aclose(self) -> None:
         """Close all connections. A `disco` that was given stays open."""
@@ -132,7 +145,20 @@ def _may_retry(attempts: Attempts, request: httpx.Request, error: httpx.Transpor
         failure = Failure.NOT_SENT
     elif isinstance(error, httpx.ReadError | httpx.WriteError | httpx.RemoteProtocolError):
         failure = Failure.BROKEN
-    return attempts.may_retry(error, failure, lambda: isinstance(request.stream, httpx.ByteStream))
+    return attempts.may_retry(
+        error,
+        failure,
+        lambda: isinstance(request.stream, httpx.ByteStream),
+        by_caller=_is_by_caller(error),
+    )
+
+
+def _is_by_caller(error: httpx.TransportError) -> bool:
+    with suppress(RuntimeError):  # an error of this attempt has no request yet
+        return bool(error.request)  # the body is read from another response, which has failed
+    return isinstance(
+        error, httpx.PoolTimeout | httpx.LocalProtocolError | httpx.UnsupportedProtocol
+    )
 
 
 class _Pools(Generic[T]):

@@ -2,6 +2,7 @@
 
 import os
 import threading
+from http.client import HTTPException
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -31,6 +32,7 @@ class Adapter(HTTPAdapter):
 
     Args:
         disco: the client that asks the agent; None: one of its own.
+        balance: follow the weights, and avoid sick instances; False: choose evenly at random.
         options: those of `requests.adapters.HTTPAdapter`, such as `pool_maxsize`.
 
     Raises:
@@ -39,15 +41,17 @@ class Adapter(HTTPAdapter):
     Example:
         with requests.Session() as session:
             session.mount("http://", Adapter())
-            session.get("http://api.service.disco.internal/items")
+            session.get("http://api.service.disco.internal/items", timeout=5)
     """
 
-    __attrs__ = [*HTTPAdapter.__attrs__, "_given"]  # noqa: RUF012 - what is pickled
+    __attrs__ = [*HTTPAdapter.__attrs__, "_given", "_balance"]  # noqa: RUF012 - what is pickled
+    _balance = True  # for a pickle that lacks it
 
-    def __init__(self, disco: Disco | None = None, **options: Any) -> None:
+    def __init__(self, disco: Disco | None = None, *, balance: bool = True, **options: Any) -> None:
         if problem := too_old("requests", requests.__version__):  # type: ignore[attr-defined]
             raise DiscoError(problem)
         self._given = disco
+        self._balance = balance
         self._begin()
         options.setdefault("pool_connections", POOLS)
         super().__init__(**options)
@@ -77,24 +81,32 @@ class Adapter(HTTPAdapter):
         host = service_host(urlsplit(request.url or "").hostname or "")
         if host is None:
             return super().send(request, stream, timeout, verify, cert, proxies)
-        attempts = Attempts(host, request.method or "", _key(request))
         resolver = self._disco._resolver  # noqa: SLF001 - not for users
-        while True:
-            try:
-                listing = resolver.of_host(host.names, fresh=attempts.failure is not None)
-                routed = _Routed(request, host, attempts.choose(listing))
-            except DiscoError as error:
-                attempts.give_up(error, lambda it: requests.ConnectionError(it, request=request))
-            _handshake.failed = False
-            try:
-                response = super().send(routed, stream, timeout, verify, cert, proxies=None)
-            except requests.RequestException as error:
-                error.request = request
-                if not attempts.may_retry(error, _failure(error), lambda: _rewind(request)):
-                    raise
-            else:
-                response.request = request  # redirects are made of it
-                return response
+        with Attempts(host, request.method or "", _key(request), balance=self._balance) as attempts:
+            while True:
+                try:
+                    listing = resolver.of_host(host.names, fresh=attempts.failure is not None)
+                    routed = _Routed(request, host, attempts.choose(listing))
+                except DiscoError as error:
+                    attempts.give_up(
+                        error, lambda it: requests.ConnectionError(it, request=request)
+                    )
+                _handshake.failed = False
+                try:
+                    response = super().send(routed, stream, timeout, verify, cert, proxies=None)
+                except requests.RequestException as error:
+                    error.request = request
+                    if not attempts.may_retry(
+                        error,
+                        _failure(error),
+                        lambda: _rewind(request),
+                        by_caller=_is_by_caller(error, request),
+                    ):
+                        raise
+                else:
+                    attempts.answered(response.status_code)
+                    response.request = request  # redirects are made of it
+                    return response
 
     def build_connection_pool_key_attributes(
         self, request: requests.PreparedRequest, verify: Any, cert: Any = None
@@ -157,9 +169,26 @@ def _key(request: requests.PreparedRequest) -> bytes | None:
     return value if isinstance(value, bytes) else checked_key(value)
 
 
-def _failure(error: requests.RequestException) -> Failure:
+def _reason(error: requests.RequestException) -> object:
     inner = error.args[0] if error.args else None
-    reason = inner.reason if isinstance(inner, urllib3.exceptions.MaxRetryError) else inner
+    return inner.reason if isinstance(inner, urllib3.exceptions.MaxRetryError) else inner
+
+
+def _is_by_caller(error: requests.RequestException, request: requests.PreparedRequest) -> bool:
+    reason = _reason(error)
+    if isinstance(reason, ProtocolError) and _is_streamed(request) and not _handshake.failed:
+        # urllib3 reports any OSError of the body as a broken connection.
+        of_network = HTTPException | ConnectionError | TimeoutError
+        return not any(isinstance(it, of_network) for it in reason.args)
+    return isinstance(error, ValueError) or isinstance(reason, urllib3.exceptions.ClosedPoolError)
+
+
+def _is_streamed(request: requests.PreparedRequest) -> bool:
+    return not isinstance(request.body, bytes | bytearray | str | None)
+
+
+def _failure(error: requests.RequestException) -> Failure:
+    reason = _reason(error)
     if _handshake.failed or isinstance(reason, NewConnectionError | ConnectTimeoutError):
         return Failure.NOT_SENT
     if isinstance(reason, ProtocolError) and any(type(it) is TimeoutError for it in reason.args):
@@ -169,7 +198,7 @@ def _failure(error: requests.RequestException) -> Failure:
 
 
 def _rewind(request: requests.PreparedRequest) -> bool:
-    if not isinstance(request.body, bytes | bytearray | str | None):
+    if _is_streamed(request):
         try:
             rewind_body(request)
         except UnrewindableBodyError:

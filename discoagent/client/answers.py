@@ -21,6 +21,14 @@ ANSWERS_MAX = 1_024
 CHOICES_MAX = 64  # for each listing, if each has all its instances; so more of narrower ones
 
 
+class Choices:
+    """The instances to which one can connect, and the shares of the best of them."""
+
+    def __init__(self, usable: list[Instance]) -> None:
+        self.usable = usable
+        self.best = choice.Shares(choice.best(usable))
+
+
 class Listing:
     """The instances of some services. What is derived from them is kept until they change."""
 
@@ -33,15 +41,13 @@ class Listing:
             for row in (tuple(it[: REMOTE_NODE + 1]) for it in rows)
         }
         self.services = {it.service for it in self._by_row.values()}
-        self._choices: dict[tuple[object, ...], tuple[list[Instance], list[Instance]]] = {}
+        self._choices: dict[tuple[object, ...], Choices] = {}
         self._chosen = 0  # the size of `_choices`: its keys and their instances
 
     def __len__(self) -> int:
         return len(self.rows)
 
-    def choices(
-        self, service: str, tags: Sequence[str], *, any_case: bool = False
-    ) -> tuple[list[Instance], list[Instance]]:
+    def choices(self, service: str, tags: Sequence[str], *, any_case: bool = False) -> Choices:
         """Return the instances with these tags to which one can connect, and the best of them."""
         key = (service, any_case, *tags)
         found = self._choices.get(key)
@@ -56,7 +62,7 @@ class Listing:
             if self._chosen >= CHOICES_MAX * (1 + len(self.rows)):
                 self._choices, self._chosen = {}, 0
             self._chosen += 1 + len(usable)
-            found = self._choices[key] = usable, choice.best(usable)
+            found = self._choices[key] = Choices(usable)
         return found
 
 
@@ -76,9 +82,10 @@ class Answer(NamedTuple, Generic[V]):
 
 
 class Recent(Generic[K, V]):
-    """The `ANSWERS_MAX` values that were stored last."""
+    """The values that were stored last: `most` of them, by default `ANSWERS_MAX`."""
 
-    def __init__(self) -> None:
+    def __init__(self, most: int | None = None) -> None:
+        self._most = most
         self._values: OrderedDict[K, V] = OrderedDict()
         self.get = self._values.get
 
@@ -87,5 +94,9 @@ class Recent(Generic[K, V]):
         self._values[key] = value
         with suppress(KeyError):  # another thread has dropped it
             self._values.move_to_end(key)
-        if len(self._values) > ANSWERS_MAX:
+        if len(self._values) > (self._most or ANSWERS_MAX):
             self._values.popitem(last=False)
+
+    def values(self) -> list[V]:
+        """Return the values, in no particular order."""
+        return list(dict.values(self._values))  # one step, unlike a walk in their order

@@ -22,10 +22,10 @@ def _verify(authority):
 
 
 @contextmanager
-def with_httpx(socket=None, authority=None):
+def with_httpx(socket=None, authority=None, **options):
     """Yield `call(method, url, body, timeout, headers)`. A `socket` gives the adapter a client."""
     with Disco(socket) as disco:
-        transport = Transport(disco if socket else None, verify=_verify(authority))
+        transport = Transport(disco if socket else None, verify=_verify(authority), **options)
         with httpx.Client(transport=transport, follow_redirects=True) as client:
             yield lambda method, url, body=None, timeout=30, headers=None: client.request(
                 method, url, content=body, timeout=timeout, headers=headers
@@ -33,9 +33,9 @@ def with_httpx(socket=None, authority=None):
 
 
 @contextmanager
-def with_async_httpx(socket=None, authority=None):
+def with_async_httpx(socket=None, authority=None, **options):
     disco = AsyncDisco(socket)
-    transport = AsyncTransport(disco if socket else None, verify=_verify(authority))
+    transport = AsyncTransport(disco if socket else None, verify=_verify(authority), **options)
     client = httpx.AsyncClient(transport=transport, follow_redirects=True)
 
     async def streamed(parts):
@@ -57,10 +57,10 @@ def with_async_httpx(socket=None, authority=None):
 
 
 @contextmanager
-def with_requests(socket=None, authority=None):
+def with_requests(socket=None, authority=None, **options):
     with Disco(socket) as disco, requests.Session() as session:
         for scheme in ("http://", "https://"):
-            session.mount(scheme, Adapter(disco if socket else None))
+            session.mount(scheme, Adapter(disco if socket else None, **options))
         yield lambda method, url, body=None, timeout=30, headers=None: session.request(
             method, url, data=body, timeout=timeout, headers=headers, verify=authority or True
         )

@@ -3,8 +3,11 @@
 import asyncio
 import gc
 import io
+import itertools
 import multiprocessing
 import pickle
+import random
+import re
 import socket
 import ssl
 import threading
@@ -20,7 +23,7 @@ import pytest
 import requests
 
 from discoagent import Disco, DiscoError, InvalidRequest
-from discoagent.adapters import attempts
+from discoagent.adapters import attempts, balancer
 from discoagent.adapters import httpx as httpx_adapter
 from discoagent.adapters.requests import Adapter
 from discoagent.client import choice
@@ -135,8 +138,8 @@ def call(caller):
 
 @pytest.fixture
 def in_order(monkeypatch):
-    """Try the instances in the order in which they were made."""
-    monkeypatch.setattr(choice, "any_of", lambda instances: instances[0])
+    """Try the instances in the order in which they were made, unless they are ejected."""
+    monkeypatch.setattr(attempts, "random", lambda: 0.0)
 
 
 def reuse_for(seconds, monkeypatch):
@@ -212,15 +215,19 @@ class TestRetries:
         call("POST", API, iter([b"one ", b"stream"]))
         assert [it.body for it in good.seen] == [b"one stream"]
 
+    @pytest.mark.parametrize(("does", "action"), [("refuse", "ejecting"), ("break", "trying")])
     def test_a_failure_that_the_caller_does_not_see_is_logged_once(
-        self, call, serve, caplog, monkeypatch
+        self, call, serve, caplog, monkeypatch, *, does, action
     ):
         monkeypatch.setattr(attempts, "_retries", Troubles(None))
-        bad, _ = serve("refuse"), serve()
+        monkeypatch.setattr(attempts, "_ejections", Troubles(None))
+        bad, _ = serve(does), serve()
 
-        assert [call("GET", API).status_code for _ in range(3)] == [200] * 3
+        assert [call("GET", API).status_code for _ in range(2)] == [200] * 2
         (line,) = caplog.messages
-        assert f"api/i00@test at 127.0.0.1 port {bad.port} failed: Connect" in line
+        assert re.search(
+            rf"{action} .* api/i00@test at 127.0.0.1 port {bad.port} failed: \w+Error", line
+        )
 
     def test_also_if_connecting_times_out(self, call, serve):
         full, good = serve("refuse"), serve()
@@ -249,7 +256,10 @@ class TestRetries:
             call("GET", API)
         assert len(only.seen) == 1
 
-    def test_idempotent_requests_are_repeated_if_the_connection_breaks(self, call, serve):
+    def test_idempotent_requests_are_repeated_if_the_connection_breaks(
+        self, call, serve, monkeypatch
+    ):
+        monkeypatch.setattr(balancer, "FAILURES_MAX", 6)
         _, good = serve("break"), serve()
 
         for method in ("GET", "HEAD", "OPTIONS", "PUT", "DELETE"):
@@ -462,3 +472,119 @@ def test_an_empty_key_is_refused(call, key):
         call("GET", API, headers={"X-Disco-Key": key})
 
     assert raised.value.field == "key"
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The time of the balancer, which passes only if the test says so."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(attempts, "time", clock)
+    return clock
+
+
+@pytest.mark.usefixtures("clock")
+class TestBalancing:
+    @pytest.mark.usefixtures("in_order")
+    def test_new_clients_avoid_an_instance_until_it_is_mended(self, caller, serve, clock):
+        sick, _ = serve(500), serve(404)
+
+        def status():
+            with caller() as call:
+                return call("GET", API).status_code
+
+        assert [status() for _ in range(7)] == [500] * 3 + [404] * 4
+        sick.does, clock.now = 200, 1.0
+        assert [status(), status()] == [200, 200]
+
+    @pytest.mark.usefixtures("in_order")
+    def test_timeouts_eject(self, call, serve):
+        serve("hang"), serve()
+        for _ in range(3):
+            with pytest.raises(NO_ANSWER):
+                call("GET", API, timeout=(30, 0.02))
+
+        assert call("GET", API).status_code == 200
+
+    def test_a_key_waits_only_once_for_a_silent_instance(self, call, serve, disco):
+        silent, _ = serve("refuse"), serve(202)
+        key = next(it for it in map(str, range(99)) if disco.resolve("api", key=it).id == "i00")
+        silent.socket.listen(0)
+        with socket.create_connection(silent.server_address):  # fills the backlog
+            call("GET", API, timeout=(0.2, 30), headers={"X-Disco-Key": key})
+        silent.socket.listen(5)  # a further attempt would connect, and get no answer
+
+        assert call("GET", API, headers={"X-Disco-Key": key}).status_code == 202
+
+    def test_the_time_of_a_cancelled_call_counts(self, serve, clock, monkeypatch):
+        monkeypatch.setattr(attempts, "random", random.Random(1).random)
+        hung, _ = serve("hang"), serve()
+
+        async def calls():
+            async with httpx.AsyncClient(transport=httpx_adapter.AsyncTransport()) as client:
+                for _ in range(30):
+                    before, task = len(hung.seen), asyncio.create_task(client.get(API))
+                    while not task.done() and len(hung.seen) == before:
+                        await asyncio.sleep(0.001)
+                    clock.now += 5 * task.cancel()
+                    await asyncio.wait([task])
+
+        asyncio.run(calls())
+        assert len(hung.seen) == 3
+
+    @pytest.mark.usefixtures("in_order")
+    def test_the_wrong_authority_of_one_client_ejects_nothing(self, caller, call, serve):
+        serve(201, tls=True)
+        with caller(authority=requests.certs.where()) as wrong, pytest.raises(NO_CONNECTION):
+            wrong("GET", SECURE)
+        serve(202, tls=True)
+
+        assert call("GET", SECURE).status_code == 201
+
+    @pytest.mark.usefixtures("in_order")
+    @pytest.mark.parametrize(
+        "error",
+        [OSError("disk"), httpx.ReadError("upstream", request=httpx.Request("GET", API))],
+        ids=str,
+    )
+    def test_a_body_that_raises_ejects_nothing(self, call, serve, error):
+        serve(201), serve(202)
+
+        def body():
+            yield b"x"
+            raise error
+
+        for _ in range(3):
+            with pytest.raises((OSError, httpx.ReadError)):
+                call("POST", API, body())
+        assert call("GET", API).status_code == 201
+
+    @pytest.mark.usefixtures("in_order")
+    def test_a_full_pool_ejects_nothing(self, serve):
+        serve(201), serve(202)
+        transport = httpx_adapter.Transport(limits=httpx.Limits(max_connections=1))
+        with httpx.Client(transport=transport) as client:
+            with client.stream("GET", API):
+                for _ in range(3):
+                    with pytest.raises(httpx.PoolTimeout):
+                        client.get(API, timeout=0.001)
+            assert client.get(API).status_code == 201
+
+    def test_a_canary_gets_its_share(self, call, serve, disco, monkeypatch):
+        steps = itertools.cycle(range(40))
+        monkeypatch.setattr(attempts, "random", lambda: (next(steps) + 0.5) / 40)
+        main, canary = serve(service=None), serve()
+        disco.register("api", port=main.port, weights={"passing": 19, "warning": 1})
+
+        for _ in range(40):
+            call("GET", API)
+        assert (len(main.seen), len(canary.seen)) == (38, 2)
+
+    def test_without_it_neither_weights_nor_errors_count(self, caller, serve, disco, monkeypatch):
+        monkeypatch.setattr(random, "choice", random.Random(1).choice)
+        main, sick = serve(service=None), serve(503)
+        disco.register("api", port=main.port, weights={"passing": 99, "warning": 1})
+
+        with caller(balance=False) as call:
+            for _ in range(40):
+                call("GET", API)
+        assert 12 <= len(sick.seen) <= 28

@@ -104,7 +104,7 @@ def test_a_listing_keeps_its_choices_for_many_narrow_tags_within_a_bound() -> No
     first = [listing.choices("web", [tag]) for tag in tags]
 
     assert all(listing.choices("web", [tag]) is it for tag, it in zip(tags, first, strict=True))
-    assert [usable[0].id for usable, _ in first] == tags
+    assert [it.usable[0].id for it in first] == tags
     small = Listing([row()])
     for tag in tags:
         small.choices("web", [tag])

@@ -37,7 +37,7 @@ def test_rows_with_and_without_a_datacenter():
 
 
 def test_copies_keep_the_datacenter():
-    (listed,) = Listing([remote(zone="a")]).choices("web", ())[0]
+    (listed,) = Listing([remote(zone="a")]).choices("web", ()).usable
     copies = (
         listed,
         Instance.from_row(Rows().put(remote(zone="a"))),

@@ -1,5 +1,6 @@
 """Queries for a choice of instances. They can go on while the agent gives no answer."""
 
+import random
 import time
 from collections.abc import Iterable, Sequence, Sized
 from contextlib import suppress
@@ -83,12 +84,12 @@ class AsyncResolver:
             listing = await ask((names, "failover", *tags), asked)
         else:  # the last answer serves all tags, so the agent does not see them
             listing = await ask(*_question(names, dc))
-        usable, best = listing.choices(service, tags)
-        if best and not prefer and not near and hashed is None:
-            return choice.any_of(best)
+        choices = listing.choices(service, tags)
+        if choices.usable and not prefer and not near and hashed is None:
+            return choices.best.draw(random.random())  # noqa: S311 - no secret
         unasked = self.pool.quality.unreachable
         return choice.resolved(
-            service, usable, prefer, members, near=near, key=hashed, unreachable=unasked
+            service, choices.usable, prefer, members, near=near, key=hashed, unreachable=unasked
         )
 
     async def _present_listing(self, key: Key, asked: Call[list[Instance]]) -> Listing:

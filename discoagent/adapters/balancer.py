@@ -1,0 +1,241 @@
+"""Load balancing and outlier ejection for calls by name. Pure: time and randomness are arguments.
+
+Threads share a balancer without a lock, which a fork could leave locked. A race can at worst
+miscount a failure, or send a second probe.
+"""
+
+import enum
+import weakref
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from discoagent.client.answers import Choices, Recent
+from discoagent.client.choice import Shares, by_key, weight_of
+from discoagent.model.instance import Instance
+
+FAILURES_MAX = 3  # in a row; they eject an instance
+EJECTION_SECONDS = 1.0  # doubles with each failed probe
+SLOW_SECONDS = 5.0  # until a slow instance is tried again
+PAUSE_FACTOR = 10  # times the length of a bad call, so that a caller spends little time on probes
+PAUSE_SECONDS_MAX = 30.0
+TIMES_KEPT = 3
+SLOW_FACTOR, SLOW_MARGIN_SECONDS = 3, 0.02
+BUSY_FACTOR = 2
+BUSY_CALLS_MIN = 3  # fewer calls overlap by chance, and a canary would lose a part of its share
+DRAWS_MAX = 16  # for a second instance that differs from the first
+RECORDS_MAX = 4_096
+
+Random = Callable[[], float]
+
+
+class Outcome(enum.Enum):
+    """What the end of a call says about its instance."""
+
+    SUCCEEDED = enum.auto()
+    FAILED = enum.auto()
+    UNREACHABLE = enum.auto()
+    CANCELLED = enum.auto()  # the answer would have taken at least this long
+    UNKNOWN = enum.auto()  # the fault may be the caller's
+
+
+@dataclass(slots=True)
+class _Record:
+    """What this process has seen of an instance."""
+
+    # The references are weak, so that the count also ends if a signal interrupts `Balancer.end`.
+    calls: "set[weakref.ref[Call]]" = field(default_factory=set)
+    times: tuple[float, ...] = ()
+    slow_until: float = 0.0
+    failures: int = 0
+    ejected: Outcome | None = None  # FAILED or UNREACHABLE
+    backoff: float = EJECTION_SECONDS
+    probe_at: float = 0.0
+
+    def is_slower_than(self, seconds: float) -> bool:
+        bound = SLOW_FACTOR * seconds + SLOW_MARGIN_SECONDS
+        return len(self.times) == TIMES_KEPT and min(self.times) > bound
+
+    def is_slow_beside(self, other: "_Record") -> bool:
+        return bool(other.times) and self.is_slower_than(max(other.times))
+
+    def add_time(self, seconds: float, now: float) -> None:
+        self.times = (*self.times, seconds)[-TIMES_KEPT:]
+        self.slow_until = now + _pause(SLOW_SECONDS, seconds)
+
+
+@dataclass(eq=False)
+class Call:
+    """A call that is under way. Pass it to `Balancer.end`."""
+
+    instance: Instance
+    record: _Record
+    began: float
+    is_probe: bool
+    was_ejected: bool
+
+
+class _View(NamedTuple):
+    """Where the calls go while some of the best instances are ejected."""
+
+    serving: Shares
+    ignored: tuple[Outcome, ...] = ()  # instances that were ejected for these reasons serve too
+    fallback: Choices | None = None  # if only instances other than the best are reachable
+
+
+def _pause(least: float, call_seconds: float) -> float:
+    return min(max(least, PAUSE_FACTOR * call_seconds), PAUSE_SECONDS_MAX)
+
+
+def _identity(instance: Instance) -> tuple[object, ...]:
+    """With the ref, a new registration at an old address starts with a clean record."""
+    return instance.address, instance.port, instance.ref
+
+
+def _weight(instance: Instance) -> int:
+    """Return the weight of a drawn instance. One with 0 is drawn only if all have 0."""
+    return weight_of(instance) or 1
+
+
+class Balancer:
+    """Chooses the instance for each call, by the outcomes of earlier ones."""
+
+    def __init__(self) -> None:
+        self._records: Recent[tuple[object, ...], _Record] = Recent(RECORDS_MAX)
+        # A view takes a scan of all instances, so it is kept until an ejection begins or ends.
+        self._views: weakref.WeakKeyDictionary[Choices, _View] = weakref.WeakKeyDictionary()
+
+    def begin(
+        self, choices: Choices, now: float, random: Random, *, may_probe: bool = True
+    ) -> Call:
+        """Begin a call to one of `choices`, which must not be empty."""
+        shares = choices.best
+        first = shares.draw(random())
+        record = self._record(first)
+        if reason := record.ejected:
+            shares, ignored, fallback = self._view(choices)
+            if reason not in ignored:
+                if may_probe and now >= record.probe_at:
+                    return self._begin(first, now, is_probe=True)
+                if fallback is not None:
+                    return self.begin(fallback, now, random, may_probe=may_probe)
+                first = shares.draw(random())
+                record = self._record(first)
+        if len(record.calls) >= BUSY_CALLS_MIN or record.is_slower_than(0):
+            second = _another(first, shares, random)
+            if self._ejected(second):
+                shares = self._view(choices).serving
+                second = _another(first, shares, random)
+            if self._is_clearly_worse(first, second, shares.total, now):
+                return self._begin(second, now)
+        return self._begin(first, now)
+
+    def begin_by_key(self, choices: Choices, key: bytes, now: float) -> Call:
+        """Begin a call to the first reachable instance of a key.
+
+        Errors and slowness move no key, because hosts would then disagree.
+        """
+        order = by_key(choices.usable, key)
+        for instance in order:
+            record = self._record(instance)
+            unreachable = record.ejected is Outcome.UNREACHABLE
+            if not unreachable or now >= record.probe_at:
+                return self._begin(instance, now, is_probe=unreachable)
+        return self._begin(order[0], now)
+
+    def end(self, call: Call, outcome: Outcome, now: float) -> bool:
+        """End a call. Return whether it has failed, and its instance is ejected."""
+        record, seconds = call.record, now - call.began
+        record.calls.discard(weakref.ref(call))
+        if outcome in (Outcome.FAILED, Outcome.UNREACHABLE):
+            self._fail(call, outcome, now)
+            return record.ejected is not None
+        if outcome is Outcome.SUCCEEDED:
+            record.add_time(seconds, now)
+            if call.was_ejected or not record.ejected:  # a call from before proves no recovery
+                record.failures, record.backoff = 0, EJECTION_SECONDS
+                self._set_ejected(record, None)
+        elif outcome is Outcome.CANCELLED:  # giving up early must not make it look quicker
+            record.add_time(max(seconds, min(record.times, default=0)), now)
+        if call.is_probe:
+            record.probe_at = now + _pause(0, seconds)
+        return False
+
+    def forget_calls(self) -> None:
+        """Forget the calls that are under way. In the child of a fork they would never end."""
+        for record in self._records.values():
+            record.calls.clear()
+
+    def _begin(self, instance: Instance, now: float, *, is_probe: bool = False) -> Call:
+        record = self._record(instance)
+        call = Call(instance, record, now, is_probe, record.ejected is not None)
+        record.calls.add(weakref.ref(call, record.calls.discard))
+        if is_probe:  # a deadline and no flag, because a probe without a timeout may never end
+            record.probe_at = now + PAUSE_SECONDS_MAX
+        elif record.ejected is Outcome.UNREACHABLE:
+            # None is reachable. When the network is back, the first to answer must not get all.
+            record.probe_at = now
+        if record.times and now >= record.slow_until:  # only one call tries a slow one again
+            record.slow_until = now + _pause(SLOW_SECONDS, record.times[-1])
+        return call
+
+    def _fail(self, call: Call, outcome: Outcome, now: float) -> None:
+        record = call.record
+        record.failures += 1
+        is_enough = outcome is Outcome.UNREACHABLE or record.failures >= FAILURES_MAX
+        if call.is_probe or (is_enough and not record.ejected):
+            record.probe_at = now + _pause(record.backoff, now - call.began)
+            record.backoff = min(2 * record.backoff, PAUSE_SECONDS_MAX)
+            self._set_ejected(record, outcome)
+        elif record.ejected and (call.was_ejected or outcome is Outcome.UNREACHABLE):
+            self._set_ejected(record, outcome)
+
+    def _is_clearly_worse(self, first: Instance, second: Instance, total: int, now: float) -> bool:
+        """To take the better one always would undo the weights."""
+        one, other = self._record(first), self._record(second)
+        if other.failures or other.is_slow_beside(one):  # one that fails fast always looks idle
+            return False
+        if now < one.slow_until and 2 * _weight(first) <= total and one.is_slow_beside(other):
+            return True
+        load, other_load = len(one.calls) / _weight(first), (len(other.calls) + 1) / _weight(second)
+        return len(one.calls) >= BUSY_CALLS_MIN and load > BUSY_FACTOR * other_load
+
+    def _record(self, instance: Instance) -> _Record:
+        identity = _identity(instance)
+        record = self._records.get(identity) or _Record()
+        self._records.put(identity, record)
+        return record
+
+    def _ejected(self, instance: Instance) -> Outcome | None:
+        record = self._records.get(_identity(instance))
+        return None if record is None else record.ejected
+
+    def _set_ejected(self, record: _Record, reason: Outcome | None) -> None:
+        if record.ejected is not reason:
+            record.ejected = reason
+            self._views = weakref.WeakKeyDictionary()
+
+    def _view(self, choices: Choices) -> _View:
+        views = self._views  # if another thread replaces them meanwhile, this view is not kept
+        return views.get(choices) or views.setdefault(choices, self._new_view(choices))
+
+    def _new_view(self, choices: Choices) -> _View:
+        best = choices.best
+        drawn = [it for it, weight in zip(best.instances, best.weights, strict=True) if weight]
+        if reachable := [it for it in drawn if self._ejected(it) is not Outcome.UNREACHABLE]:
+            everyone = Shares(reachable)
+            healthy = Shares(it for it in reachable if not self._ejected(it))
+            # If most fail, the cause is the request or a shared database: do not overrun the rest.
+            is_panic = 2 * healthy.total < everyone.total
+            return _View(everyone, (Outcome.FAILED,)) if is_panic else _View(healthy)
+        lost = set(map(_identity, drawn))
+        rest = [it for it in choices.usable if _identity(it) not in lost]
+        if any(self._ejected(it) is not Outcome.UNREACHABLE for it in rest):
+            return _View(best, fallback=Choices(rest))
+        return _View(best, (Outcome.FAILED, Outcome.UNREACHABLE))
+
+
+def _another(first: Instance, shares: Shares, random: Random) -> Instance:
+    """Draw among the others. The result may be `first` if that has nearly all the weight."""
+    draws = (shares.draw(random()) for _ in range(DRAWS_MAX))
+    return next((it for it in draws if it is not first), first)
