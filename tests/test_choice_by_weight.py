@@ -93,7 +93,7 @@ def test_the_weights_of_a_template(weights, most, written):
     assert [weight for _, weight in weighted(instances(*weights), most)] == written
 
 
-@pytest.mark.parametrize("way", ["http"])
+@pytest.mark.parametrize("way", ["library", "http"])
 def test_a_canary_gets_its_share(agent, way):
     with ExitStack() as stack:
         if way == "http":
