@@ -193,6 +193,7 @@ DEAR = {
     "sim/test_versions.py": (),
     "store/test_broken_disks.py": (),
     "test_choice_by_key.py": ("test_every_way_gives_the_same_instance[b]",),
+    "test_choice_by_weight.py": ("test_a_canary_gets_its_share_from_discoctl",),
     "test_crashes.py": (),
     "test_tiers.py": ("test_the_table_names_tests_that_exist",),
     "test_typed_values.py": (),
