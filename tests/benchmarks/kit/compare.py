@@ -1,0 +1,138 @@
+"""`python -m tests.benchmarks.kit.compare COMMIT`: long lists and a start, beside that commit.
+
+The agent, the client and the door of each side run that side's code, and the sides take turns. Each
+figure is a median, of the elapsed time and of the processor time of all processes that take part.
+"""
+
+import compileall
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
+from functools import partial
+
+import click
+
+from tests.agent.harness import wait_until
+from tests.benchmarks.kit import lister, load
+from tests.benchmarks.kit.hosts import Client
+from tests.benchmarks.kit.processes import ran, resident
+from tests.benchmarks.kit.release import baseline
+from tests.benchmarks.kit.report import Machine, row, title
+from tests.processes import Running
+from tests.releases.running import TODAY, Code, Site
+
+IN_ZONE_B = 100  # one instance of so many matches the filter
+
+Costs = dict[str, float]  # by unit
+
+
+class Side:
+    """One code's agent with instances of one service, every second with an address of its own."""
+
+    def __init__(self, stack: ExitStack, code: Code, count: int) -> None:
+        self._code, self._count = code, count
+        self._site = stack.enter_context(Site())
+        self._host = self._site.host("a").start(code)
+        self._client: Running | None = None
+        frames = [load.request(it, "register", **_record(it)) for it in range(count)]
+        with load.Bare(self._host.socket) as asker:
+            for answer in asker.pipeline(frames):
+                load.done(answer)
+
+    def read(self, what: str) -> Costs:
+        """Measure one of the reads of `lister`."""
+        if self._client is None:
+            argv = [sys.executable, "-P", lister.__file__, self._host.socket]
+            self._client = Running(argv, self._code.environment, subprocess.PIPE)
+            self._site.enter_context(self._client)
+            self.read(what)  # it waits for the client's start
+        client = self._client
+        expected = len(range(0, self._count, IN_ZONE_B if what == "filter" else 1))
+
+        def ask() -> None:
+            answers = len(client.lines)
+            print(what, file=client.process.stdin, flush=True)
+            assert int(client.line(r"^\d+$", after=answers)[0]) == expected
+
+        return self._costs(ask, client)
+
+    def first_list(self) -> Costs:
+        """Measure the first whole list of a new HTTP door."""
+        flags = ["--socket", self._host.socket, "--listen", "127.0.0.1:0"]
+        with Running(
+            [*self._code.command("discoagent-http"), *flags], self._code.environment
+        ) as door:
+            port = int(door.line(r"^ready listen=\S+:(\d+)$")[1])
+            with closing(Client(("127.0.0.1", port))) as client:
+                wait_until(lambda: b"web" in client.get("catalog/services"))
+                return self._costs(partial(client.get, "health/service/web"), door)
+
+    def start(self) -> Costs:
+        """Measure a start until the agent is ready, and stop it again."""
+        host, began = self._host, time.perf_counter()
+        pid = host.start(self._code).agent.process.pid
+        costs = _times(began, ran(pid)) | {"MiB": resident(pid) / 2**20}
+        assert host.ask("status")["instances"]["total"] == self._count
+        self.stop()
+        return costs
+
+    def stop(self) -> None:
+        """Stop the agent."""
+        self._host.stop()
+
+    def _costs(self, work: Callable[[], object], other: Running) -> Costs:
+        pids = self._host.agent.process.pid, other.process.pid
+        before, began = sum(map(ran, pids)), time.perf_counter()
+        work()
+        return _times(began, sum(map(ran, pids)) - before)
+
+
+def _times(began: float, processor: float) -> Costs:
+    return {"ms elapsed": (time.perf_counter() - began) * 1000, "ms of processor": processor * 1000}
+
+
+def _record(number: int) -> dict[str, object]:
+    address = f"10.1.{number // 256 % 256}.{number % 256}" if number % 2 else None
+    meta = {"zone": "a" if number % IN_ZONE_B else "b", "weight": "10"}
+    return load.record(number, "web") | {"address": address, "meta": meta}
+
+
+def _compare(
+    figure: str, sides: Sequence[Side], turns: int, measure: Callable[[Side], Costs]
+) -> None:
+    both = list(zip(*([measure(side) for side in sides] for _ in range(turns)), strict=True))
+    for unit in both[0][0]:
+        ours, theirs = (statistics.median(it[unit] for it in side) for side in both)
+        row(figure, f"{ours:,.0f} {unit}", f"{theirs:,.0f} {unit}", ratio=ours / theirs)
+
+
+@click.command(context_settings={"show_default": True})
+@click.argument("commit")
+@click.option("--listed", type=click.IntRange(0), default=10_000, help="Instances; 0: no lists.")
+@click.option("--stored", type=click.IntRange(0), default=100_000, help="Instances; 0: no starts.")
+@click.option("--turns", type=click.IntRange(1), default=5, help="Measurements of each figure.")
+def main(commit: str, listed: int, stored: int, turns: int) -> None:
+    """Measure long lists and a start, by turns with the code of COMMIT."""
+    compileall.compile_dir(TODAY.root / "discoagent", quiet=1)
+    machine = Machine()
+    title(f"lists and a start; the floor is {commit}")
+    with baseline(commit) as earlier, ExitStack() as stack:
+        if listed:
+            sides = [Side(stack, code, listed) for code in (TODAY, earlier)]
+            for what in lister.READS:
+                _compare(f"list {listed:,}: {what}", sides, turns, partial(Side.read, what=what))
+            _compare("the first list of an HTTP door", sides, turns, Side.first_list)
+            stack.close()
+        if stored:
+            sides = [Side(stack, code, stored) for code in (TODAY, earlier)]
+            for side in sides:
+                side.stop()
+            _compare(f"start with {stored:,}", sides, turns, Side.start)
+    print(machine.note())
+
+
+if __name__ == "__main__":
+    main()
