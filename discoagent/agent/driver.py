@@ -145,9 +145,9 @@ class Driver:
         """Register an entry, or update the one with its key."""
         self._perform(self.replica.put(entry, cause, self.now()))
 
-    def restore(self, entry: Entry, cause: Cause) -> None:
-        """Restore an entry of the previous incarnation. There is no event: peers still show it."""
-        self.replica.put(entry, cause, self.now())
+    def restore(self, entries: Iterable[Entry], cause: Cause) -> None:
+        """Restore entries of the previous incarnation. There is no event: peers still show them."""
+        self.replica.restore([(entry, cause) for entry in entries], self.now())
 
     def withdraw(self, key: Key, cause: Cause) -> None:
         """Remove the entry with this key, if there is one."""

@@ -109,9 +109,9 @@ class Incarnation:
     ) -> None:
         """Open the local socket and the ports; `address` is the one at which peers reach us.
 
-        `former` has the data of the previous incarnation. `may_rise` returns whether peers may make
-        this agent begin another one now. `next_start` judges the files for `doctor`. Raises
-        DiscoError if something is not available.
+        `former` has the data of the previous incarnation; `start` empties its `entries`. `may_rise`
+        returns whether peers may make this agent begin another one now. `next_start` judges the
+        files for `doctor`. Raises DiscoError if something is not available.
         """
         self._config, self._store, self._former = config, store, former
         self._keyring, self._may_rise, self._address = keyring, may_rise, address
@@ -434,6 +434,7 @@ class Incarnation:
             revive=self.registry.revive,
             losses=self.registry.instances.losses,
         )
+        self._former.entries.clear()  # else the store and the supervisor would hold them for ever
         self._events.open(restored.kept, self._settling.incomplete_until)
         self._driver.run(Emit(event) for event in restored.events)
         self.registry.revive_node()

@@ -9,7 +9,7 @@ Baquero, "Delta state replicated data types", JPDC 2018.)
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import accumulate, compress, repeat
 from typing import cast
@@ -160,6 +160,15 @@ class Chain:
         weight = self._add(segment, ((self.clock, (entry, cause)),))
         self.ring.grow(segment, self.clock, weight)
         return before
+
+    def extend(self, steps: Collection[tuple[Entry, Cause]]) -> None:
+        """Add entries with new keys, a segment at a time. The result is that of `put` for each."""
+        rest, end = iter(steps), self.clock + len(steps)
+        while self.clock < end:
+            segment = self.ring.open(self.clock, None)
+            weight = self._add(segment, enumerate(segment.take(rest), self.clock + 1))
+            self.clock = self._dots[-1]
+            self.ring.grow(segment, self.clock, weight)
 
     def withdraw(self, key: Key, cause: Cause) -> Entry | None:
         """Remove the entry with this key as the next step; return it, or None if there is none."""

@@ -291,6 +291,11 @@ class VisibleIndex:
             return [EntryEvent(EventKind.REMOVED, node.name, None, before, cause, clock)]
         return []
 
+    def restored(self, node: Node) -> None:
+        """Update the index after this node itself has added entries without events."""
+        for group in sorted(node.groups()):
+            self._names.setdefault(group, {})[node.name] = None
+
     def applied(self, node: Node, segments: list[Segment]) -> list[EntryEvent]:
         """Update the index after joins; end the handover if the node is settled or was rebooted."""
         events: list[EntryEvent] = []

@@ -136,6 +136,12 @@ class Replica:
         self.own.put(entry, cause)
         return emit(members.index.stepped(members.me, before, entry, cause))
 
+    def restore(self, steps: Collection[tuple[Entry, Cause]], now: float) -> None:
+        """Add the entries of the previous incarnation, before any other. There are no events."""
+        self._witness(now)
+        self.own.extend(steps)
+        self._members.index.restored(self._members.me)
+
     def withdraw(self, key: Key, cause: Cause, now: float) -> list[Effect]:
         """Remove the entry with this key, if there is one."""
         self._witness(now)

@@ -1,7 +1,7 @@
 """The ring of a chain: its latest changes, for pushes, repair and the causes of events."""
 
 from collections import OrderedDict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
 from discoagent.core.entry import Cause, Entry, MemberRecord, ReplicaId
@@ -82,6 +82,15 @@ class Segment:
     def full(self) -> bool:
         """True if the segment has reached the size of a message."""
         return self.weight >= CHUNK_BYTES_MAX or self.until - self.before >= CHUNK_ENTRIES_MAX
+
+    def take(self, steps: Iterator[tuple[Entry, Cause]]) -> Iterator[tuple[Entry, Cause]]:
+        """Yield the next of these additions, up to the one that would make the segment `full`."""
+        weight = self.weight
+        for count, step in enumerate(steps, self.until - self.before + 1):
+            yield step
+            weight += weight_of(*step)
+            if weight >= CHUNK_BYTES_MAX or count >= CHUNK_ENTRIES_MAX:
+                return
 
     @property
     def complete(self) -> bool:
@@ -184,10 +193,10 @@ class Ring:
         return last
 
     def grow(self, segment: Segment, clock: int, weight: int) -> None:
-        """Count one more step, which ends at `clock`, into the open segment."""
+        """Count further steps, which end at `clock`, into the open segment."""
+        self._steps += clock - segment.until
         segment.until = clock
         segment.weight += weight
-        self._steps += 1
         self._weight += weight
         self._trim()
 

@@ -174,6 +174,7 @@ def file_owner(uid: int) -> bytes:
     return pack_owner(Owner(uid), None, ("file", uid))
 
 
+@lru_cache(maxsize=1024)
 def is_of_a_file(owner: bytes) -> bool:
     """Return whether a packed owner is that of an instance from a service file."""
     return owner.startswith(file_owner(unpack_owner(owner).uid)[:OWNER_IDENTITY_BYTES])
@@ -297,8 +298,13 @@ def packed_contact(body: bytes) -> tuple[str, str, int | None, list[str], Json, 
 
 
 def is_plain(body: bytes) -> bool:
-    """Return whether this is the packed body of an instance without checks, mode and extras."""
-    return body[:1] == b"\x9a" and body[-1:] == b"\x90"
+    """Return whether a packed body certainly has no checks, mode and extras."""
+    return body[:1] == b"\x9a" and body.find(b"\xa4kind") < 0  # ten fields, and no key of a check
+
+
+def packed_address(body: bytes) -> str:
+    """Return the address from a packed body."""
+    return str(msgpack.unpackb(body)[1])
 
 
 def packed_tags(body: bytes) -> set[str]:

@@ -14,6 +14,8 @@ from discoagent.core.effects import (
     Disconnect,
     Effect,
     Emit,
+    EntryEvent,
+    EventKind,
     Greeted,
     IncarnationTooLow,
     NameConflict,
@@ -208,8 +210,8 @@ class Host(Station):
         self.left, self.unreachable = False, world.now
         self.newer = world.profile.mixed and not self.newer
         world.say(self.name, f"begins as {self.replica.id} with {len(restored)} entries")
-        for entry in restored:
-            self.put(entry, world.model.cause(CauseWord.REGISTERED))
+        if restored:
+            self._restore(self.replica, self.life, restored)
         if settled:
             self.settle()
         world.network.came(self.name)
@@ -218,6 +220,18 @@ class Host(Station):
         if not settled:
             patience = self.timing.settle_after / self.rate
             self.later(patience, self.settle)
+
+    def _restore(self, replica: Replica, life: ModelReplica, entries: list[Entry]) -> None:
+        """Restore entries. The replica makes no events for them, but the checks need some."""
+        steps = [(entry, self.world.model.cause(CauseWord.REGISTERED)) for entry in entries]
+        with self.world.profile.knobs.applied():
+            replica.restore(steps, self.clock())
+        shown: list[Effect] = []
+        for entry, cause in steps:
+            life.put(entry)
+            event = EntryEvent(EventKind.ADDED, self.node, entry, None, cause, life.clock)
+            shown.append(Emit(event))
+        self.done("restores its entries", shown)
 
     def next_incarnation(self, taken: int, clock_back: float = 0.0) -> int:
         """Return an incarnation for an agent that begins now, above `taken`."""

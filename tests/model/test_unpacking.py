@@ -7,7 +7,8 @@ import msgpack
 import pytest
 
 from discoagent.errors import DiscoError
-from discoagent.model.instance import Body, Instance, Lifetime, file_owner
+from discoagent.model.check import Check, held
+from discoagent.model.instance import Body, Instance, Lifetime, file_owner, is_plain
 
 NAMES = [it.name for it in fields(Instance)]
 WEIGHTS = {"passing": 19, "warning": 1}
@@ -51,3 +52,12 @@ def test_a_malformed_body_raises_the_same_error_in_both_parts(body, name) -> Non
         getattr(instance(body), name)
 
     assert raised.value.kind == "protocol"
+
+
+def test_a_body_with_checks_is_not_plain_whatever_it_ends_with() -> None:
+    """The last byte of this reason is also that of an empty list of checks."""
+    check = held(Check.ttl("1h"), "critical", reason="\N{LEFTWARDS ARROW}")
+    checked = PLAIN._replace(checks=(check,)).pack()
+
+    assert checked[-1] == PLAIN.pack()[-1]
+    assert [is_plain(it) for it in (PLAIN.pack(), checked, BODY)] == [True, False, False]

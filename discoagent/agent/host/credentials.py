@@ -9,6 +9,7 @@ import errno
 import os
 import re
 import socket
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -174,6 +175,7 @@ def user_owner(kind: str, owner: Owner) -> bytes:
     return pack_owner(owner, None, (kind, owner.uid))
 
 
+@lru_cache(maxsize=1024)
 def process_of(owner: bytes) -> tuple[int, int] | None:
     """Return pid and start time of the process in a packed owner; None if the owner is a user."""
     _, pid, start = msgpack.unpackb(owner[OWNER_IDENTITY_BYTES:])[:3]

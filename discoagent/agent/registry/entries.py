@@ -119,10 +119,11 @@ class Entries:
         """Return the entries of one service or topic, unsorted."""
         return [entry for _, entry in self._replica.own.group(group)]
 
-    def services(self) -> list[Entry]:
-        """Return all instances, sorted by service and id."""
-        entries = [entry for entry in self._replica.own if entry.kind is Kind.SERVICE]
-        return sorted(entries, key=lambda entry: entry.key)
+    def services(self, wanted: Callable[[Entry], bool] | None = None) -> list[Entry]:
+        """Return all instances, or the wanted ones, sorted by service and id."""
+        kind = Kind.SERVICE
+        entries = [entry for entry in self._replica.own if entry.kind is kind]
+        return sorted(filter(wanted, entries), key=lambda entry: entry.key)
 
     def row(self, entry: Entry) -> Row:
         """Return the row of an entry for the local API."""

@@ -44,7 +44,15 @@ from discoagent.model.check import (
     private_of,
     whole,
 )
-from discoagent.model.instance import DRAINING, NO_META, OWNER_EXTRAS, Body, JsonView, unpack_owner
+from discoagent.model.instance import (
+    DRAINING,
+    NO_META,
+    OWNER_EXTRAS,
+    Body,
+    JsonView,
+    packed_address,
+    unpack_owner,
+)
 from discoagent.model.rows import Row
 from discoagent.system.troubles import Troubles
 
@@ -510,10 +518,13 @@ class Instances:
     def follow_node(self) -> None:
         """Move the restored instances that were given no address to the node's present one."""
         cause = Cause(CauseWord.UPDATED, b"", self._entries.wall_ms())
-        for entry in self._entries.services():
-            body = Body.unpack(body_of(entry))
-            if body.address != self._address and entry.key not in self._entries.given.keys:
-                self.alter(entry, body._replace(address=self._address), cause)
+        given = self._entries.given.keys
+
+        def must_move(entry: Entry) -> bool:
+            return entry.key not in given and packed_address(body_of(entry)) != self._address
+
+        for entry in self._entries.services(must_move):
+            self.alter(entry, Body.unpack(body_of(entry))._replace(address=self._address), cause)
 
     def checked(self, key: Key, actor: bytes = b"") -> Row | None:
         """Update an entry after the state of one of its checks has changed."""

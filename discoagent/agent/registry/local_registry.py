@@ -45,7 +45,7 @@ from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
 from discoagent.endpoints import parse
 from discoagent.errors import DiscoError
 from discoagent.model.check import after_reboot
-from discoagent.model.instance import Body, is_plain, unpack_owner
+from discoagent.model.instance import HEALTHY, PACKED_PASSING, Body, is_plain, unpack_owner
 from discoagent.store.rows import StoredEntry
 from discoagent.system.troubles import Troubles
 
@@ -207,22 +207,23 @@ def restore(
     # down, the entries return.
     wall_ms = driver.wall_ms()
     back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
-    reader = RowReader(rows, driver.replica.own)
+    member = Kind.MEMBER
+    no_entries = [row for row in rows if row.kind == member]
+    reader = RowReader(no_entries, driver.replica.own)
     node = driver.replica.id.node
     local_state.rebooted = reader.rebooted
     if reader.node_row is not None:
         restored.kept.append(_restore_node(reader.node_row, local_state))
-    restored.kept.extend(_restore_tombstones(rows, local_state))
-    for row in rows:
-        if row.kind == Kind.MEMBER:
-            continue
+    restored.kept.extend(_restore_tombstones(no_entries, local_state))
+    entries: list[Entry] = []
+    for row in (it for it in rows if it.kind != member):
         former = reader.read(row)
-        entry = former.entry
+        entry, key = former.entry, former.entry.key  # all tables share this key, to save memory
         try:
-            bound = _bound(former, lifetimes, wall_ms)
+            bound = _bound(key, former, lifetimes, wall_ms)
         except DiscoError as error:  # the agent must start nevertheless
             text = f"{entry.name}/{entry.id} is not restored: {error}"
-            losses.report(entry.key, text, "it is missing until its program registers it again")
+            losses.report(key, text, "it is missing until its program registers it again")
             bound = False
         if bound:
             if reader.rebooted and (reset := _unchecked(entry, local_state.node, wall_ms)):
@@ -230,16 +231,18 @@ def restore(
                 event = EntryEvent(EventKind.UPDATED, node, reset, entry, cause, clock=0)
                 restored.events.append(event)  # for watches that resume from before the reboot
                 entry, former = reset, former._replace(entry=reset)
-            local_state.private.restore(entry.key, former.private)
-            driver.restore(entry, back)
-            revive(entry)
+            local_state.private.restore(key, former.private)
+            entries.append(entry)
             if former.address_given:
-                local_state.given.keys.add(entry.key)
+                local_state.given.keys.add(key)
             restored.kept.append(carried_over(row, former))
         else:
             cause = Cause(_ending(entry), b"", wall_ms)
-            restored.ended[entry.key] = cause
+            restored.ended[key] = cause
             restored.events.append(EntryEvent(EventKind.REMOVED, node, None, entry, cause, clock=0))
+    driver.restore(entries, back)
+    for entry in entries:
+        revive(entry)
     return restored
 
 
@@ -264,7 +267,10 @@ def _unchecked(entry: Entry, node: StoredNode, wall_ms: int) -> Entry | None:
     """Return an instance without the results of an earlier boot; None if nothing changes."""
     if entry.kind is not Kind.SERVICE:
         return None
-    stored = Body.unpack(body_of(entry))
+    raw = body_of(entry)
+    if node.copy == HEALTHY and is_plain(raw) and raw.startswith(PACKED_PASSING):
+        return None
+    stored = Body.unpack(raw)
     body = node.stamp(stored._replace(checks=tuple(map(after_reboot, stored.checks))))
     if body == stored:
         return None
@@ -278,21 +284,21 @@ def _ending(entry: Entry) -> str:
     return exit_status.cause(*named, None)
 
 
-def _bound(former: FormerEntry, lifetimes: Lifetimes, wall_ms: int) -> bool:
+def _bound(key: Key, former: FormerEntry, lifetimes: Lifetimes, wall_ms: int) -> bool:
     """Bind an entry to its process or lease; return False if the process has ended."""
     entry, lease = former.entry, former.lease
     named = credentials.process_of(entry.owner)
     if named is not None:
         process = lifetimes.processes.find(named[0], restored=True)
-        if process is None or process.identity != entry.owner[: len(process.identity)]:
+        if process is None or not entry.owner.startswith(process.identity):
             return False  # it has ended, and the pid may have been reused
-        lifetimes.bind(entry.key, process, _wrapper(former, lifetimes))
+        lifetimes.bind(key, process, _wrapper(former, lifetimes))
     elif lease is not None:
         if lease.deadline is not None:
             left = lease.deadline - lifetimes.leases.now
         else:  # after a reboot only the wall clock is left
             left = (lease.wall_ms - wall_ms) / 1000
-        lifetimes.leases.grant(entry.key, lease.ttl, left=max(min(left, lease.ttl), LEASE_LEFT_MIN))
+        lifetimes.leases.grant(key, lease.ttl, left=max(min(left, lease.ttl), LEASE_LEFT_MIN))
     return True
 
 

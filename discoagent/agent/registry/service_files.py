@@ -203,8 +203,8 @@ class ServiceFiles:
         """
         if self._directory in bad:  # the directory itself cannot be read
             return
-        for key in [entry.key for entry in self._entries.services()]:
-            entry = self._entries.get(key)
+        for key in [it.key for it in self._entries.services(lambda it: is_of_a_file(it.owner))]:
+            entry = self._entries.get(key)  # it may have changed in another turn
             gone = entry is not None and key not in wanted and is_of_a_file(entry.owner)
             if gone and bad:
                 origin = self._origins.get(key)

@@ -21,10 +21,11 @@ from discoagent.core.digest import name_hash
 from discoagent.core.entry import Entry, Key, Kind
 from discoagent.endpoints import host_of
 from discoagent.model.check import Json, of
-from discoagent.model.instance import HEALTHY, Body, Mode, NodeHealth
+from discoagent.model.instance import HEALTHY, Body, Mode, NodeHealth, is_plain
 from discoagent.store.rows import StoredEntry
 
 TOMBSTONE = (Kind.MEMBER, "tombstone")  # kind and name of such a row, which no entry can have
+_KINDS = {int(kind): kind for kind in Kind}  # quicker than calling `Kind`
 GRPC = "grpc"
 _PACKED_GRPC = b"\xa4grpc"  # as a kind or a key; it spares other bodies the unpacking
 
@@ -102,6 +103,7 @@ class RowReader:
     """Reads the rows of the previous incarnation."""
 
     def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
+        """Of `rows` it needs only those that are no entries."""
         self.node_row = next((row for row in rows if row.key == NODE_KEY), None)
         self._boot = boot_of(own)
         # Up to 0.6.0 `mark` lacks the boot, and an upgrade must cause no event.
@@ -111,8 +113,9 @@ class RowReader:
 
     def read(self, row: StoredEntry) -> FormerEntry:
         """Return what the row of an entry has."""
-        kind, body, lease = Kind(row.kind), row.body, None
-        if kind is Kind.SERVICE:
+        kind, body, lease = _KINDS[row.kind], row.body, None
+        is_service = kind is Kind.SERVICE
+        if is_service and not is_plain(body):
             body = _with_node_checks(_converted(body, _as_grpc), has_node=self.node_row is not None)
         if row.ttl_ms is not None:
             uptime_ms = row.uptime_ms if row.boot == self._boot else None
@@ -122,7 +125,7 @@ class RowReader:
             Entry(kind, row.name, row.id, row.owner, body),
             lease,
             None if row.wrapper_pid is None else (row.wrapper_pid, row.wrapper_start),
-            kind is Kind.SERVICE and (self._all_given or bool(row.address_given)),
+            is_service and (self._all_given or bool(row.address_given)),
             # The ledger returns its arrays as tuples, which differ from lists.
             tuple(msgpack.unpackb(msgpack.packb(row.private))) if row.private else (),
         )
@@ -134,7 +137,9 @@ def carried_over(row: StoredEntry, former: FormerEntry) -> StoredEntry:
     assert isinstance(body, bytes)
     if body is not row.body:
         row = row._replace(body=_without_node_checks(_converted(body, _as_tcp)))
-    return row._replace(address_given=True) if former.address_given else row
+    if former.address_given and not row.address_given:
+        row = row._replace(address_given=True)
+    return row
 
 
 def outlasts_leaving(row: StoredEntry) -> bool:
