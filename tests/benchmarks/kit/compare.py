@@ -12,12 +12,17 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
+from itertools import cycle
 
 import click
 
+from discoagent.agent.driver import Clock
+from discoagent.core.entry import Kind
+from discoagent.store.rows import Identity, StoredIncarnation
+from discoagent.store.store import Store
 from tests.agent.harness import wait_until
 from tests.benchmarks.kit import lister, load
-from tests.benchmarks.kit.hosts import Client
+from tests.benchmarks.kit.hosts import PATIENCE, Client
 from tests.benchmarks.kit.processes import ran, resident
 from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import Machine, row, title
@@ -76,12 +81,19 @@ class Side:
         pid = host.start(self._code).agent.process.pid
         costs = _times(began, ran(pid)) | {"MiB": resident(pid) / 2**20}
         assert host.ask("status")["instances"]["total"] == self._count
-        self.stop()
+        host.stop()
         return costs
 
-    def stop(self) -> None:
-        """Stop the agent."""
+    def multiply(self, count: int) -> None:
+        """Stop the agent, and copy its stored instances: registering so many takes minutes."""
         self._host.stop()
+        self._count = count
+        with closing(Store(self._host.state, Identity("a", "test"), wall_ms=Clock().wall_ms)) as it:
+            rows = [each for each in it.recalled.entries if each.kind != Kind.SERVICE]
+            models = cycle(each for each in it.recalled.entries if each.kind == Kind.SERVICE)
+            rows += (next(models)._replace(id=f"instance-{number}") for number in range(count))
+            life = StoredIncarnation(it.recalled.incarnation + 1, Clock().wall_ms())
+            it.begin(life, rows, PATIENCE)
 
     def _costs(self, work: Callable[[], object], other: Running) -> Costs:
         pids = self._host.agent.process.pid, other.process.pid
@@ -127,9 +139,9 @@ def main(commit: str, listed: int, stored: int, turns: int) -> None:
             _compare("the first list of an HTTP door", sides, turns, Side.first_list)
             stack.close()
         if stored:
-            sides = [Side(stack, code, stored) for code in (TODAY, earlier)]
+            sides = [Side(stack, code, 2) for code in (TODAY, earlier)]
             for side in sides:
-                side.stop()
+                side.multiply(stored)
             _compare(f"start with {stored:,}", sides, turns, Side.start)
     print(machine.note())
 
