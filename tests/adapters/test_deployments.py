@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from discoagent import Disco
+from discoagent.testing import Agent
 from tests.adapters.callers import API, CALLERS, NO_ANSWER
 from tests.agent.harness import Cluster, wait_until
 from tests.processes import Running, free_port
@@ -18,6 +19,16 @@ from tests.processes import Running, free_port
 pytestmark = pytest.mark.doors
 
 GETS = 1_000  # at least, through each adapter
+SERVER = r"""
+import socket, sys, threading, time
+def serve(end):
+    while end.recv(65_536):
+        time.sleep(0.02)
+        end.sendall(f"HTTP/1.1 204 OK\r\nPort: {sys.argv[1]}\r\n\r\n".encode())
+listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
+while True:
+    threading.Thread(target=serve, args=(listener.accept()[0],)).start()
+"""
 
 
 class Deployment:
@@ -102,6 +113,36 @@ def test_a_rolling_restart(deployment):
             server.code()
             deployment.start().line("got GET")
             go_on()
+
+
+def test_a_rolling_restart_with_drain_loses_no_post():
+    """Each server returns at its old port. No adapter would repeat a POST that has been sent."""
+    with Agent() as agent, ExitStack() as stack:
+        calls = [stack.enter_context(it()) for it in CALLERS.values()]
+
+        def start(port):
+            run = [sys.executable, "-m", "discoagent.cli", "run", "api", "--port", port]
+            flags = ["--address", "127.0.0.1", "--verify", "--drain", "1s"]
+            server = stack.enter_context(
+                Running(
+                    [*run, *flags, "--", sys.executable, "-c", SERVER, port],
+                    {"DISCO_SOCKET": agent.socket},
+                )
+            )
+            stack.callback(server.code)
+            stack.callback(server.signal, signal.SIGTERM)
+            return server
+
+        def answers():
+            return [call("POST", API).headers["Port"] for call in calls]
+
+        servers = {port: start(port) for port in (str(free_port()), str(free_port()))}
+        stack.enter_context(Disco()).wait("api", 2, timeout=30)
+        for port, server in servers.items():
+            server.signal(signal.SIGTERM)
+            wait_until(lambda it=server: answers() and it.process.poll() is not None)
+            start(port)
+            wait_until(lambda it=port: it in answers())
 
 
 def test_servers_that_are_killed_within_a_request(deployment):

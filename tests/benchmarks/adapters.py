@@ -1,11 +1,13 @@
 """What an adapter adds to a request, beside the bare library with the address in the URL.
 
-The processor time of the calling thread for a GET over an open connection, as the mean of a series
-without pauses. All instances have the address of one server, so both sides use one connection.
+The processor time of the calling thread for a GET, as the mean of a series without pauses. Each
+instance has an address of its own. The bare library draws among the same addresses, with pools of
+the same size, so both sides connect equally often.
 "after a pause": single requests, each of which has to ask the agent.
 """
 
 import asyncio
+import random
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -16,7 +18,7 @@ import httpx
 import requests
 
 from discoagent.adapters.httpx import AsyncTransport, Transport
-from discoagent.adapters.requests import Adapter
+from discoagent.adapters.requests import POOLS, Adapter
 from discoagent.client import Disco, Spec
 from discoagent.client._sync.resolver import REUSE_SECONDS
 from discoagent.testing import Agent
@@ -25,31 +27,38 @@ from tests.processes import Running
 
 ADDED_MS_MAX = 0.3
 SERVER = r"""
-import socket, threading
+import resource, selectors, socket, sys, threading
+resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
 def serve(end):
     while end.recv(65_536):
         end.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
-listener = socket.create_server(("127.0.0.1", 0))
-print("port", listener.getsockname()[1], flush=True)
+listeners = [socket.create_server((it, 0)) for it in sys.argv[1:]]
+selector = selectors.DefaultSelector()
+for it in listeners:
+    selector.register(it, selectors.EVENT_READ)
+print("ports", *(it.getsockname()[1] for it in listeners), flush=True)
 while True:
-    threading.Thread(target=serve, args=(listener.accept()[0],)).start()
+    for key, _ in selector.select():
+        threading.Thread(target=serve, args=(key.fileobj.accept()[0],)).start()
 """
 
-Series = Callable[[str, int], object]
-"""Requests a URL so many times."""
+Series = Callable[[list[str]], object]
+"""Requests each URL."""
 
 
 def main(*, rounds: int = 9, requests_each: int = 200, sizes: tuple[int, ...] = (3, 1_000)) -> None:
     """Measure, and print each figure beside its floor."""
     title("adapters: processor time of the caller for a GET")
-    with Agent(), Disco() as disco, Running([sys.executable, "-c", SERVER]) as server:
-        port = int(server.line(r"port (\d+)")[1])
+    addresses = [f"127.0.{it // 250}.{1 + it % 250}" for it in range(max(sizes))]
+    with Agent(), Disco() as disco, Running([sys.executable, "-c", SERVER, *addresses]) as server:
+        ports = [int(it) for it in server.line(r"ports (.*)")[1].split()]
         for size in sizes:
             service = f"api{size}"
             disco.register_many(
-                [Spec(service, port, id=f"i{it}", address="127.0.0.1") for it in range(size)]
+                [Spec(service, ports[it], id=f"i{it}", address=addresses[it]) for it in range(size)]
             )
-            named, plain = f"http://{service}.service.disco.internal/", f"http://127.0.0.1:{port}/"
+            named = [f"http://{service}.service.disco.internal/"]
+            plain = [f"http://{addresses[it]}:{ports[it]}/" for it in range(size)]
             for name, made in (("httpx", _httpx), ("async httpx", _async), ("requests", _requests)):
                 with made(adapted=True) as ours, made(adapted=False) as bare:
                     sides = partial(_ms, ours, named), partial(_ms, bare, plain)
@@ -67,18 +76,19 @@ def _compare(what: str, rounds: int, sides: tuple[Callable[[int], float], ...], 
     row(what, measured, f"{pair.floor.p50:.3f} ms", goal, ratio=pair.ratio)
 
 
-def _ms(series: Series, url: str, count: int) -> float:
+def _ms(series: Series, urls: list[str], count: int) -> float:
     if count == 1:
         time.sleep(REUSE_SECONDS)
+    drawn = random.choices(urls, k=count)
     began = time.thread_time()
-    series(url, count)
+    series(drawn)
     return (time.thread_time() - began) * 1000 / count
 
 
 @contextmanager
 def _httpx(*, adapted: bool) -> Iterator[Series]:
     with httpx.Client(transport=Transport() if adapted else httpx.HTTPTransport()) as client:
-        yield lambda url, count: [client.get(url).status_code for _ in range(count)]
+        yield lambda urls: [client.get(url).status_code for url in urls]
 
 
 @contextmanager
@@ -86,12 +96,12 @@ def _async(*, adapted: bool) -> Iterator[Series]:
     transport = AsyncTransport() if adapted else httpx.AsyncHTTPTransport()
     client = httpx.AsyncClient(transport=transport)
 
-    async def series(url: str, count: int) -> None:
-        for _ in range(count):
+    async def series(urls: list[str]) -> None:
+        for url in urls:
             await client.get(url)
 
     with asyncio.Runner() as runner:
-        yield lambda url, count: runner.run(series(url, count))
+        yield lambda urls: runner.run(series(urls))
         runner.run(client.aclose())
 
 
@@ -99,6 +109,5 @@ def _async(*, adapted: bool) -> Iterator[Series]:
 def _requests(*, adapted: bool) -> Iterator[Series]:
     with requests.Session() as session:
         session.trust_env = False  # a proxy of the environment would get the bare requests
-        if adapted:
-            session.mount("http://", Adapter())
-        yield lambda url, count: [session.get(url).status_code for _ in range(count)]
+        session.mount("http://", Adapter() if adapted else requests.adapters.HTTPAdapter(POOLS))
+        yield lambda urls: [session.get(url).status_code for url in urls]

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from tests.benchmarks import (
     adapters,
     ageing,
+    balancing,
     broadcasts,
     browsers,
     cells,
@@ -71,6 +72,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "adapters": (
         partial(adapters.main, rounds=1, requests_each=2, sizes=(20,)),
         ["async httpx, 20 instances", "requests, 20 instances", "after a pause"],
+    ),
+    "balancing": (
+        partial(balancing.main, calls=4, sicknesses=("503",)),
+        ["503: requests", "asyncio.timeout", "haproxy"],
     ),
     "broadcasts": (
         partial(broadcasts.main, rounds=1, samples=2, loop=5, listeners=3, sizes=(100,)),

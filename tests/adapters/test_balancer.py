@@ -1,0 +1,249 @@
+"""The rules of load balancing and outlier ejection, in simulated time."""
+
+import heapq
+import itertools
+import statistics
+import weakref
+from collections import Counter
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from discoagent.adapters.balancer import RECORDS_MAX, Balancer, Outcome
+from discoagent.client.answers import Choices
+from discoagent.client.choice import by_key
+from tests.benchmarks.kit.report import quantile
+
+QUICK, ERROR = (Outcome.SUCCEEDED, 0.004), (Outcome.FAILED, 0.001)
+SLOW, SILENT = (Outcome.SUCCEEDED, 0.3), (Outcome.UNREACHABLE, 5)
+SICKNESSES = {"error": ERROR, "slow": SLOW} | {
+    f"{outcome.name}-{deadline}": (outcome, deadline)
+    for outcome in (Outcome.UNREACHABLE, Outcome.FAILED, Outcome.CANCELLED)
+    for deadline in (0.3, 5)
+}
+
+
+def instance(port, weight=1, state="passing", ref="a.1.1"):
+    place = {"id": f"i{port}", "node": "a", "address": "10.0.0.1", "node_address": None}
+    weights = {"passing": weight, "warning": weight}
+    return SimpleNamespace(port=port, state=state, ref=ref, weights=weights, **place)
+
+
+class Caller:
+    """A process that calls instances, whose ports count from 0."""
+
+    def __init__(self, *weights):
+        self.choices = Choices([instance(*it) for it in enumerate(weights)])
+        self.balancer, self.random, self.now = Balancer(), Random(1).random, 0.0
+
+    def begin(self, key=None):
+        if key:
+            return self.balancer.begin_by_key(self.choices, key, self.now)
+        return self.balancer.begin(self.choices, self.now, self.random)
+
+    def draw_first(self):
+        """Begin a call whose draws are the first instance, and then the last one."""
+        draws = itertools.chain([0.0], itertools.repeat(0.999))
+        return self.balancer.begin(self.choices, self.now, draws.__next__)
+
+    def run(self, count, sick=None, *, at_once=1, key=None, healthy=lambda: QUICK):
+        """Make calls, and count them by port. `sick` has an outcome and seconds for some ports."""
+        ends, got = [], Counter()
+        for number in range(count):
+            call = self.begin(key)
+            got[call.instance.port] += 1
+            outcome, seconds = (sick or {}).get(call.instance.port) or healthy()
+            heapq.heappush(ends, (self.now + seconds, number, call, outcome))
+            while len(ends) >= (at_once if number < count - 1 else 1):
+                self.now, _, call, outcome = heapq.heappop(ends)
+                self.balancer.end(call, outcome, self.now)
+        return got
+
+
+def shares(got, size):
+    return [got[port] / got.total() for port in range(size)]
+
+
+@pytest.mark.parametrize("at_once", [1, 6])
+@pytest.mark.parametrize("sickness", SICKNESSES)
+def test_a_sick_instance_is_avoided_until_it_is_mended(sickness, at_once):
+    caller, sick = Caller(1, 1, 1, 1), {0: SICKNESSES[sickness]}
+    assert caller.run(400, sick, at_once=at_once)[0] <= 12
+    for _ in range(7):
+        caller.now += 30
+        assert caller.run(60, sick, at_once=at_once)[0] == 1
+
+    caller.now += 30
+    assert 75 <= caller.run(400, at_once=at_once)[0] <= 125
+
+
+@pytest.mark.parametrize("at_once", [1, 6])
+@pytest.mark.parametrize("dear", [0, 0.1, 0.5])
+@pytest.mark.parametrize("weights", [(1, 1, 1, 1), (19, 1)], ids=str)
+def test_healthy_instances_share_cheap_and_dear_calls_by_weight(weights, dear, at_once):
+    caller = Caller(*weights)
+    got = caller.run(
+        4_000, at_once=at_once, healthy=lambda: SLOW if caller.random() < dear else QUICK
+    )
+
+    assert shares(got, len(weights)) == pytest.approx(
+        [it / sum(weights) for it in weights], rel=0.08, abs=0.008
+    )
+
+
+@pytest.mark.parametrize(
+    ("weights", "sick", "expected"),
+    [
+        ((1, 1, 1, 1), [ERROR] * 2, [0, 0, 0.5, 0.5]),
+        ((1, 1, 1, 1), [ERROR] * 3, [0.25] * 4),
+        ((1, 1, 1, 1), [ERROR] * 4, [0.25] * 4),
+        ((1, 1, 1, 1), [SILENT] * 3, [0, 0, 0, 1]),
+        ((1, 1, 1, 1), [SILENT] * 4, [0.25] * 4),
+        ((1, 1, 1, 1), [SILENT, ERROR, ERROR], [0, 1 / 3, 1 / 3, 1 / 3]),
+        ((1, 1, 1, 1), [SILENT, SLOW], [0, 0, 0.5, 0.5]),
+        ((19, 1), [ERROR], [0.95, 0.05]),
+        ((19, 1), [SLOW], [0.95, 0.05]),
+        ((19, 1), [SILENT], [0, 1]),
+        ((19, 1), [QUICK, ERROR], [1, 0]),
+        ((1, 0), [ERROR], [1, 0]),
+        ((1, 0), [SILENT], [0, 1]),
+        ((0, 0, 0), [ERROR], [0, 0.5, 0.5]),
+    ],
+)
+@pytest.mark.parametrize("at_once", [1, 6])
+def test_the_shares_beside_sick_instances(weights, sick, expected, at_once):
+    got = Caller(*weights).run(1_500, dict(enumerate(sick)), at_once=at_once)
+
+    assert shares(got, len(weights)) == pytest.approx(expected, abs=0.03)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "pauses"), [(0, [1, 2, 4, 8, 16, 30, 30]), (0.5, [5, 5, 5, 8]), (5, [30])]
+)
+def test_the_length_of_ejections(seconds, pauses):
+    caller = Caller(1, 1)
+    for pause in pauses:
+        call = caller.draw_first()
+        assert call.instance.port == 0
+        caller.balancer.end(call, Outcome.UNREACHABLE, caller.now + seconds)
+        caller.now += seconds + pause - 0.25
+        assert caller.draw_first().instance.port == 1
+        caller.now += 0.25
+
+
+def test_only_failures_in_a_row_eject_and_an_earlier_call_does_not_undo_it():
+    caller = Caller(1, 1)
+    earlier = caller.draw_first()
+    outcomes = [Outcome.FAILED] * 2 + [Outcome.SUCCEEDED] + [Outcome.FAILED] * 3
+
+    assert [caller.balancer.end(caller.draw_first(), it, 0) for it in outcomes].index(True) == 5
+    caller.balancer.end(earlier, Outcome.SUCCEEDED, 0)
+    assert caller.draw_first().instance.port == 1
+
+
+def test_a_probe_that_never_ends_is_replaced():
+    caller, calls = Caller(1, 1), []
+    caller.balancer.end(caller.draw_first(), Outcome.UNREACHABLE, 0)
+    for caller.now in (1, 30, 31):
+        calls += [caller.draw_first()]
+
+    assert [it.instance.port for it in calls] == [0, 1, 0]
+
+
+def test_all_instances_return_together_after_an_outage_of_the_network():
+    caller = Caller(1, 1)
+    caller.run(6, {0: SILENT, 1: SILENT})
+
+    assert shares(caller.run(200), 2) == pytest.approx([0.5, 0.5], abs=0.1)
+
+
+@pytest.mark.parametrize(("sickness", "expected"), [(SILENT, {0: 1, 1: 49}), (ERROR, {0: 50})])
+def test_one_with_a_warning_serves_if_no_better_one_is_reachable(sickness, expected):
+    caller = Caller()
+    caller.choices = Choices([instance(0), instance(1, state="warning")])
+
+    assert caller.run(50, {0: sickness}) == expected
+    caller.now += 30
+    assert caller.run(50) == {0: 50}
+
+
+def test_a_key_moves_only_while_its_instance_is_unreachable():
+    caller = Caller(1, 1, 1)
+    first, second, _ = (it.port for it in by_key(caller.choices.usable, b"k"))
+
+    assert caller.run(20, {first: SILENT}, key=b"k") == {first: 1, second: 19}
+    caller.now += 30
+    for sickness in (ERROR, SLOW):
+        assert caller.run(20, {first: sickness}, key=b"k") == {first: 20}
+
+
+def test_a_new_registration_has_a_clean_record():
+    caller = Caller(1, 1)
+    caller.run(20, {0: SILENT})
+    for ref, port in (("a.1.1", 1), ("a.1.2", 0)):
+        caller.choices = Choices([instance(0, ref=ref), instance(1)])
+        assert caller.draw_first().instance.port == port
+
+
+@pytest.mark.parametrize("is_fork", [True, False])
+def test_calls_that_cannot_end_are_not_counted(is_fork):
+    caller = Caller(1, 1)
+    calls = [caller.draw_first() for _ in range(4)]
+    assert [it.instance.port for it in calls] == [0, 0, 0, 1]
+
+    calls.pop()
+    (caller.balancer.forget_calls if is_fork else calls.clear)()
+    assert caller.draw_first().instance.port == 0
+
+
+@pytest.mark.parametrize("count", [5_000, pytest.param(100_000, marks=pytest.mark.soak)])
+def test_instances_that_have_ended_are_forgotten(count):
+    caller, alive = Caller(), weakref.WeakSet()
+    for port in range(count):
+        caller.choices = Choices([instance(port)])
+        alive.add(caller.choices)
+        caller.run(2, {port: SILENT})
+
+    assert (len(caller.balancer._records.values()), len(alive)) == (RECORDS_MAX, 1)
+
+
+def fleet(seed, workers, *, balance):
+    """Simulate 200 callers of ten servers at 97 % of their capacity, for 100 s.
+
+    A server makes 20 calls a second, and answers 503 if one would wait for over a second. With more
+    workers each call takes longer, so a caller has more of them under way.
+    Return the errors, the 99th percentile, and the deviation of a server's calls in 5 s.
+    """
+    arrivals, further, now = Random(seed), iter(Random(seed + 1_000).random, None), 0.0
+    choices, callers = Choices([instance(it) for it in range(10)]), [Balancer() for _ in range(200)]
+    free_at, ends, times, got = [[0.0] * workers for _ in range(10)], [], [], Counter()
+    while (now := now + arrivals.expovariate(194)) < 100:
+        while ends and ends[0][0] <= now:
+            at, caller, call, outcome = heapq.heappop(ends)
+            caller.end(call, outcome, at)
+        caller, work = arrivals.choice(callers), arrivals.expovariate(20 / workers)
+        draw = itertools.chain([arrivals.random()], further).__next__  # the first is the same
+        call = caller.begin(choices, now, draw) if balance else None
+        port = (call.instance if call else choices.best.draw(draw())).port
+        got[port, now // 5] += 1
+        at, outcome = now + 0.001, Outcome.FAILED
+        if (start := max(now, free_at[port][0])) <= now + 1:
+            at, outcome = start + work, Outcome.SUCCEEDED
+            heapq.heapreplace(free_at[port], at)
+            times.append(at - now)
+        if call:
+            heapq.heappush(ends, (at, caller, call, outcome))
+    swing = statistics.pstdev(got[it] for it in itertools.product(range(10), range(20)))
+    return got.total() - len(times), quantile(times, 0.99), swing
+
+
+@pytest.mark.parametrize("workers", [1, 40])
+def test_many_callers_near_the_capacity_do_no_worse_than_at_random(workers):
+    """The margins are for chance."""
+    errors, p99, swing = fleet(1, workers, balance=True)
+    random_errors, random_p99, random_swing = fleet(1, workers, balance=False)
+
+    assert 0 < errors <= 1.02 * random_errors
+    assert p99 <= 1.02 * random_p99
+    assert swing <= 1.02 * random_swing
