@@ -6,7 +6,6 @@ Each change is a step of this node's chain.
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import zip_longest
-from sys import intern
 
 from discoagent.agent.health.checker import Checker
 from discoagent.agent.health.port_check import Look
@@ -55,6 +54,7 @@ from discoagent.model.instance import (
 )
 from discoagent.model.rows import Row
 from discoagent.system.troubles import Troubles
+from discoagent.wire.interning import intern
 
 _OPTIONS = slice(6, None)  # the fields of a registration from `lifetime` on
 _NO_OPTIONS = RegisterCall("")[_OPTIONS]
