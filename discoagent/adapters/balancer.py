@@ -47,13 +47,16 @@ class _Record:
     calls: "set[weakref.ref[Call]]" = field(default_factory=set)
     times: tuple[float, ...] = ()
     slow_until: float = 0.0
+    cancelled: int = 0  # calls since the last success
     failures: int = 0
     ejected: Outcome | None = None  # FAILED or UNREACHABLE
     backoff: float = EJECTION_SECONDS
     probe_at: float = 0.0
 
     def is_slower_than(self, seconds: float) -> bool:
-        bound = SLOW_FACTOR * seconds + SLOW_MARGIN_SECONDS
+        # A tight deadline cuts the times of a hung instance short, so they never reach the factor.
+        factor = SLOW_FACTOR if self.cancelled < TIMES_KEPT else 1
+        bound = factor * seconds + SLOW_MARGIN_SECONDS
         return len(self.times) == TIMES_KEPT and min(self.times) > bound
 
     def is_slow_beside(self, other: "_Record") -> bool:
@@ -152,11 +155,13 @@ class Balancer:
             return record.ejected is not None
         if outcome is Outcome.SUCCEEDED:
             record.add_time(seconds, now)
+            record.cancelled = 0
             if call.was_ejected or not record.ejected:  # a call from before proves no recovery
                 record.failures, record.backoff = 0, EJECTION_SECONDS
                 self._set_ejected(record, None)
         elif outcome is Outcome.CANCELLED:  # giving up early must not make it look quicker
             record.add_time(max(seconds, min(record.times, default=0)), now)
+            record.cancelled += 1
         if call.is_probe:
             record.probe_at = now + _pause(0, seconds)
         return False

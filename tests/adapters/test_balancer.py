@@ -78,6 +78,15 @@ def test_a_sick_instance_is_avoided_until_it_is_mended(sickness, at_once):
     assert 75 <= caller.run(400, at_once=at_once)[0] <= 125
 
 
+def test_a_hung_instance_is_avoided_under_a_deadline_near_the_usual_time():
+    hung, usual = (Outcome.CANCELLED, 0.2), (Outcome.SUCCEEDED, 0.1)
+    caller = Caller(1, 1, 1, 1)
+
+    assert caller.run(400, {0: hung}, healthy=lambda: usual)[0] <= 12
+    assert 75 <= caller.run(400, healthy=lambda: usual)[0] <= 125
+    assert shares(caller.run(2_000, healthy=lambda: hung), 4) == pytest.approx([0.25] * 4, abs=0.03)
+
+
 @pytest.mark.parametrize("at_once", [1, 6])
 @pytest.mark.parametrize("dear", [0, 0.1, 0.5])
 @pytest.mark.parametrize("weights", [(1, 1, 1, 1), (19, 1)], ids=str)
