@@ -16,13 +16,13 @@ from typing import Any
 from discoagent.adapters.refusals import Refusals
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
-from discoagent.channels import frames
-from discoagent.channels.faults import Faults
-from discoagent.channels.hub import Hub, close_client, patient_client
-from discoagent.channels.metas import Presence
-from discoagent.channels.policy import OWN_ID, Admission, Broadcast, Change, unknown_event
-from discoagent.channels.session import CLOSE_SECONDS, Session
 from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
+from discoagent.phoenix import frames
+from discoagent.phoenix.faults import Faults
+from discoagent.phoenix.hub import Hub, close_client, patient_client
+from discoagent.phoenix.metas import Presence
+from discoagent.phoenix.policy import OWN_ID, Admission, Broadcast, Change, unknown_event
+from discoagent.phoenix.session import CLOSE_SECONDS, Session
 
 __all__ = ["PresenceApp", "auth_token"]
 

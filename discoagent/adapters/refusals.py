@@ -1,7 +1,7 @@
 """Warnings about what `PresenceApp` refuses, for a browser shows its user no reason."""
 
-from discoagent.channels import frames
 from discoagent.errors import DiscoError, InvalidRequest
+from discoagent.phoenix import frames
 from discoagent.system.troubles import Troubles
 
 LIMITS = "`discoctl manual limits` has the limits"

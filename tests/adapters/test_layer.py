@@ -19,12 +19,11 @@ from asgiref.sync import async_to_sync
 from channels.exceptions import ChannelFull, MessageTooLarge
 
 from discoagent import Disco, InvalidRequest
-from discoagent.adapters.channels import ChannelLayer
-from discoagent.adapters.layer import mailboxes
-from discoagent.adapters.transport.pieces import EVENT, split
+from discoagent.adapters.channels import ChannelLayer, mailboxes
+from discoagent.adapters.messaging.pieces import EVENT, split
 from tests.adapters.layers import a, b, cluster, layer_at, member, numbered, rest  # noqa: F401
 from tests.agent.harness import wait_until
-from tests.channels.sockets import in_loop, until
+from tests.phoenix.sockets import in_loop, until
 from tests.soak import in_soak
 
 # ruff: noqa: F811 - fixtures

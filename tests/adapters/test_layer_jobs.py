@@ -8,12 +8,11 @@ import pytest
 from channels.exceptions import ChannelFull
 
 from discoagent import Disco, Refused
-from discoagent.adapters.channels import ChannelLayer
-from discoagent.adapters.layer import jobs
+from discoagent.adapters.channels import ChannelLayer, jobs
 from tests.adapters.layers import a, b, cluster, layer_at, numbered  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
-from tests.channels.sockets import in_loop, until
+from tests.phoenix.sockets import in_loop, until
 
 # ruff: noqa: F811 - fixtures
 

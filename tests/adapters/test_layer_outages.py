@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from discoagent import AgentUnavailable, Refused
-from discoagent.adapters.layer import jobs
-from discoagent.adapters.transport import sending
+from discoagent.adapters.channels import jobs
+from discoagent.adapters.messaging import sending
 from discoagent.core.timing import Timing
 from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
 from tests.agent.harness import Cluster
-from tests.channels.sockets import in_loop, until
+from tests.phoenix.sockets import in_loop, until
 
 # ruff: noqa: F811 - fixtures
 

@@ -10,13 +10,13 @@ import pytest
 
 from discoagent.adapters.phoenix import PresenceApp, auth_token
 from discoagent.aio import AsyncDisco
-from discoagent.channels import frames, hub, outbox, session, turns
 from discoagent.client import Disco
 from discoagent.errors import InvalidRequest, NoInstance
+from discoagent.phoenix import frames, hub, outbox, session, turns
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.test_lost_messages import FAST
-from tests.channels.sockets import OK, ClosedError, connected, error, in_loop, until
 from tests.loop_time import skip
+from tests.phoenix.sockets import OK, ClosedError, connected, error, in_loop, until
 from tests.processes import DEADLINE
 
 SECRET = "the password of the database"

@@ -9,12 +9,12 @@ import pytest
 from discoagent.adapters import phoenix
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
-from discoagent.channels import frames, hub, outbox, relays
 from discoagent.errors import AgentUnavailable, InvalidRequest, Refused
+from discoagent.phoenix import frames, hub, outbox, relays
 from tests.adapters.test_phoenix import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
-from tests.channels.sockets import OK, connected, error, in_loop, until
+from tests.phoenix.sockets import OK, connected, error, in_loop, until
 
 # ruff: noqa: F811 - fixtures
 

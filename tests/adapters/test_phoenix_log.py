@@ -10,11 +10,11 @@ import pytest
 from discoagent.adapters import phoenix
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco, AsyncTrack
-from discoagent.channels import hub, outbox, session, topics
 from discoagent.errors import Refused
+from discoagent.phoenix import hub, outbox, session, topics
 from discoagent.system.troubles import LINES_AT_ONCE
 from tests.adapters.test_phoenix import agent, app, authorize, disco  # noqa: F401
-from tests.channels.sockets import OK, ClosedError, connected, error, in_loop, until
+from tests.phoenix.sockets import OK, ClosedError, connected, error, in_loop, until
 
 # ruff: noqa: F811 - fixtures
 

@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from discoagent.adapters.transport import pieces
-from discoagent.adapters.transport.pieces import PIECE_BYTES, Joiner, Piece, split
+from discoagent.adapters.messaging import pieces
+from discoagent.adapters.messaging.pieces import PIECE_BYTES, Joiner, Piece, split
 from discoagent.api import rules
 
 

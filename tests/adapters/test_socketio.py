@@ -20,10 +20,9 @@ import pytest
 import socketio
 
 from discoagent import Disco
-from discoagent.adapters.manager import link
-from discoagent.adapters.socketio import AsyncManager, Manager
-from discoagent.adapters.transport import sending
-from discoagent.adapters.transport.pieces import MESSAGE_BYTES_MAX
+from discoagent.adapters.messaging import sending
+from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
+from discoagent.adapters.socketio import AsyncManager, Manager, link
 from discoagent.errors import InvalidRequest
 from tests.adapters.chats.sites import DEADLINE, URL, Client, LoopSite, ThreadSite
 from tests.agent.harness import scratch_directory, start_agent, wait_until

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.adapters.transport.sending import Sender
+from discoagent.adapters.messaging.sending import Sender
 from tests.agent.harness import Cluster, wait_until
 from tests.leaks import leaving_no_child
 from tests.processes import Running

@@ -10,9 +10,9 @@ from discoagent.client import calls
 from discoagent.client.session import PART_BYTES, PackedBatch, Session
 from discoagent.client.view import ROOM_BATCHES, Progress
 from discoagent.errors import DiscoError
-from tests.channels.sockets import in_loop
 from tests.client.specimens import SYNCED, added, row
 from tests.client.stub import Stub, friendly
+from tests.phoenix.sockets import in_loop
 
 ROWS = [[number, "x" * 100] for number in range(500)]
 

@@ -1,8 +1,8 @@
 """The HTTP door with low limits for clients that do not read, so that a test reaches them soon."""
 
-from discoagent.channels import outbox
 from discoagent.doors.http import long_answers, presence, server, streams
 from discoagent.doors.http.__main__ import main
+from discoagent.phoenix import outbox
 from tests.doors.small_buffers import listen_with_small_buffers
 
 if __name__ == "__main__":

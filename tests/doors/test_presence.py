@@ -10,8 +10,8 @@ import pytest
 
 from discoagent.model.check import CHECK_HEADER
 from tests.agent.harness import scratch_directory
-from tests.channels.sockets import OK, Client, ClosedError, error, in_loop, until
 from tests.doors.door import Host, HttpDoor
+from tests.phoenix.sockets import OK, Client, ClosedError, error, in_loop, until
 
 
 @asynccontextmanager

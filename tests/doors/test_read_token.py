@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 
 from discoagent.doors.http.access import OPEN
-from tests.channels.sockets import in_loop
 from tests.doors.test_presence import connected
 from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, trusting
+from tests.phoenix.sockets import in_loop
 from tests.processes import DEADLINE
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH")

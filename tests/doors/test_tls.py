@@ -17,7 +17,6 @@ from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.tls_listener import TLS_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX, TlsListener
 from tests.agent.harness import scratch_directory, wait_until
 from tests.agent.health.servers import SHOP
-from tests.channels.sockets import in_loop
 from tests.doors.door import Host
 from tests.doors.findings import warnings_of
 from tests.doors.test_load import first, is_reset, register_large, request, rows_read
@@ -33,6 +32,7 @@ from tests.doors.tls_door import (
     write_secret,
 )
 from tests.loop_time import skip
+from tests.phoenix.sockets import in_loop
 from tests.processes import DEADLINE, Running
 
 

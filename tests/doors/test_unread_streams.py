@@ -16,9 +16,9 @@ from discoagent.config.settings import HttpSettings
 from discoagent.doors.follower import Follower
 from discoagent.doors.http import server
 from tests.agent.harness import scratch_directory, start_agent
-from tests.channels.sockets import in_loop, until
 from tests.doors.payloads import NESTED_LISTS, SHAPES, filled
 from tests.doors.small_buffers import listen_with_small_buffers
+from tests.phoenix.sockets import in_loop, until
 from tests.processes import DEADLINE
 
 STREAM_BYTES_MAX = 4 * MIB

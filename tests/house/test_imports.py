@@ -13,7 +13,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("api", "checks", "mesh", "store"),
     ("broadcast", "client", "config", "consul", "sim"),
     ("agent", "aio"),
-    ("channels",),
+    ("phoenix",),
     ("adapters", "testing"),
     ("daemon", "doors"),
     ("cli",),

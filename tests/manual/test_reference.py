@@ -127,26 +127,26 @@ LIMITS = {
     "lines of one kind in a burst": "system/LINES_AT_ONCE",
     "time between further lines of that kind": "system/SECONDS_A_LINE",
     "findings of one kind that `doctor` shows; one more line counts the rest": "system/SHOWN_MAX",
-    "a frame of a client": "channels/FRAME_BYTES_MAX",
-    "nesting of a frame": "channels/FRAME_DEPTH_MAX",
-    "characters of a ref in a frame": "channels/REF_CHARACTERS_MAX",
+    "a frame of a client": "phoenix/FRAME_BYTES_MAX",
+    "nesting of a frame": "phoenix/FRAME_DEPTH_MAX",
+    "characters of a ref in a frame": "phoenix/REF_CHARACTERS_MAX",
     "channels of a socket of `PresenceApp`": "BROWSER_CHANNELS_MAX",
     "channels of a socket of `discoagent-http`": "SERVER_CHANNELS_MAX",
     "presence metas of a socket of `discoagent-http`": "SERVER_METAS_MAX",
     "silence until `discoagent-http` closes a socket": "SOCKET_IDLE_SECONDS",
-    "unanswered requests of a socket": "channels/OPEN_REQUESTS_MAX",
-    "the size of these requests": "channels/OPEN_BYTES_MAX",
-    "time without a reply, until further requests are refused": "channels/STUCK_SECONDS",
+    "unanswered requests of a socket": "phoenix/OPEN_REQUESTS_MAX",
+    "the size of these requests": "phoenix/OPEN_BYTES_MAX",
+    "time without a reply, until further requests are refused": "phoenix/STUCK_SECONDS",
     "a call of `authorize` or `on_push`": "AUTHORIZE_SECONDS_MAX",
-    "time for which a request waits for the agent": "channels/AGENT_WAIT_SECONDS",
-    "unsent replies and diffs of a socket; then it is closed": "channels/UNSENT_BYTES_MAX",
-    "unsent messages of a socket; then it gets `missed`": "channels/UNSENT_MESSAGE_BYTES_MAX",
-    "overhead that is added to the size of each unsent message": "channels/UNSENT_OVERHEAD",
+    "time for which a request waits for the agent": "phoenix/AGENT_WAIT_SECONDS",
+    "unsent replies and diffs of a socket; then it is closed": "phoenix/UNSENT_BYTES_MAX",
+    "unsent messages of a socket; then it gets `missed`": "phoenix/UNSENT_MESSAGE_BYTES_MAX",
+    "overhead that is added to the size of each unsent message": "phoenix/UNSENT_OVERHEAD",
     "time for which a join waits until the agent confirms that it may share a listener": (
-        "channels/PERMISSION_SECONDS"
+        "phoenix/PERMISSION_SECONDS"
     ),
     "time for a client to read enough for the next frame; then its socket is closed": (
-        "channels/SEND_SECONDS_MAX"
+        "phoenix/SEND_SECONDS_MAX"
     ),
     "connections to a door, if it has the file descriptors": "doors/CLIENTS_MAX",
     "HTTP: a request body": "doors/http/BODY_BYTES_MAX",

@@ -4,7 +4,7 @@ import pytest
 
 from discoagent.aio import AsyncDisco
 from tests.adapters.test_phoenix_broadcasts import chat
-from tests.channels.sockets import connected, error, in_loop
+from tests.phoenix.sockets import connected, error, in_loop
 from tests.releases.known import RELEASES
 from tests.releases.running import Site
 

@@ -24,11 +24,11 @@ from functools import lru_cache
 from aiohttp import web
 
 from discoagent import endpoints
-from discoagent.channels.frames import bearer_token
 from discoagent.config.settings import DnsSettings
 from discoagent.doors.http.consul.missing import REASONS
 from discoagent.doors.http.secret_files import Tokens
 from discoagent.errors import Refused
+from discoagent.phoenix.frames import bearer_token
 
 OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
 PRESENCE_SOCKET = "/v1/socket/websocket"  # a GET that leads to changes

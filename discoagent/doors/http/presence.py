@@ -15,12 +15,6 @@ from aiohttp import WebSocketError, WSMsgType, web
 
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
-from discoagent.channels import frames
-from discoagent.channels.hub import Hub, close_client, patient_client
-from discoagent.channels.metas import Presence
-from discoagent.channels.outbox import NotReadingError
-from discoagent.channels.policy import Admission, Change, unknown_event
-from discoagent.channels.session import CLOSE_SECONDS, Session
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import PRESENCE_SOCKET
 from discoagent.doors.http.answers import Query, answer
@@ -29,6 +23,12 @@ from discoagent.doors.http.datacenters import marked, other_datacenter
 from discoagent.doors.http.refusals import without_excerpts
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import DiscoError, InvalidRequest, shorten
+from discoagent.phoenix import frames
+from discoagent.phoenix.hub import Hub, close_client, patient_client
+from discoagent.phoenix.metas import Presence
+from discoagent.phoenix.outbox import NotReadingError
+from discoagent.phoenix.policy import Admission, Change, unknown_event
+from discoagent.phoenix.session import CLOSE_SECONDS, Session
 from discoagent.system.troubles import Troubles
 
 SOCKET_IDLE_SECONDS = 60.0

@@ -20,10 +20,10 @@ from discoagent.client._sync.connection import Connection
 from tests.agent.harness import DEADLINE, Cluster, Raw, scratch_directory, wait_until
 from tests.agent.keyed import KeyedCluster
 from tests.agent.users import STRANGER, as_user
-from tests.channels.sockets import connected, in_loop, until
 from tests.cli.ctl import remark, started
 from tests.doors.door import HttpDoor
 from tests.doors.test_api import Stream
+from tests.phoenix.sockets import connected, in_loop, until
 
 
 @contextmanager

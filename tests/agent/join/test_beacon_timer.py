@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from discoagent.agent.join.beacon import Beacon
 from discoagent.agent.join.beacon_schedule import ALONE_SECONDS
 from discoagent.config.join import BeaconEntry
-from tests.channels.sockets import in_loop
 from tests.loop_time import skip
+from tests.phoenix.sockets import in_loop
 
 
 class PortTaken(Beacon):

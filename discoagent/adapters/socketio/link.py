@@ -10,9 +10,9 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from discoagent.adapters.manager.messages import Fields
-from discoagent.adapters.transport import sending
-from discoagent.adapters.transport.receiving import Receiver
+from discoagent.adapters.messaging import sending
+from discoagent.adapters.messaging.receiving import Receiver
+from discoagent.adapters.socketio.messages import Fields
 from discoagent.aio import AsyncDisco
 from discoagent.api.socket_path import SocketPath
 from discoagent.client.reports import new_troubles

@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, TypeVar
 
 from discoagent.aio import AsyncDisco, AsyncTrack
-from discoagent.channels.faults import Faults
-from discoagent.channels.relays import Pace, Relay
-from discoagent.channels.shared import CLOSED, SharedStream
-from discoagent.channels.topics import Topic
-from discoagent.channels.turns import Turns
 from discoagent.errors import AgentUnavailable, DiscoError
+from discoagent.phoenix.faults import Faults
+from discoagent.phoenix.relays import Pace, Relay
+from discoagent.phoenix.shared import CLOSED, SharedStream
+from discoagent.phoenix.topics import Topic
+from discoagent.phoenix.turns import Turns
 
 AGENT_WAIT_SECONDS = 10.0  # of a request, for an agent that is away
 CALLS_AT_ONCE = 64  # further ones wait here, where their client's timeout does not run yet

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
-from discoagent.channels.metas import Presence
 from discoagent.errors import DiscoError, InvalidRequest, shorten
+from discoagent.phoenix.metas import Presence
 
 OWN_ID = ""  # of the meta that a join tracks
 

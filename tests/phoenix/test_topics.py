@@ -6,10 +6,10 @@ import json
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from discoagent.channels import frames
-from discoagent.channels.topics import Topic
 from discoagent.model.presence import TopicEvent
-from tests.channels.sockets import Client
+from discoagent.phoenix import frames
+from discoagent.phoenix.topics import Topic
+from tests.phoenix.sockets import Client
 
 # "toggle": a meta leaves, or returns with its last ref. "own": it changes and keeps its ref.
 STEPS = st.tuples(st.sampled_from("ab"), st.sampled_from(["toggle", "update", "own"]))

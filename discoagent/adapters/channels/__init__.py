@@ -6,6 +6,11 @@ CHANNEL_LAYERS = {
         "CONFIG": {"prefix": "shop"},
     }
 }
+
+envelopes   the messages between processes, and the names of their topics
+mailboxes   the channels and groups of this process
+jobs        passes a message for a name without `!` to one of its readers
+station     all of that for one process, with its listener and its threads
 """
 
 import re
@@ -18,12 +23,12 @@ from typing import Any
 from channels.exceptions import ChannelFull, MessageTooLarge
 from channels.layers import BaseChannelLayer
 
-from discoagent.adapters.layer.envelopes import Envelope, Topics, pack_body, process_of
-from discoagent.adapters.layer.mailboxes import Limits
-from discoagent.adapters.layer.station import Station
-from discoagent.adapters.transport.forks import PerProcess
-from discoagent.adapters.transport.names import checked_name
-from discoagent.adapters.transport.pieces import MESSAGE_BYTES_MAX
+from discoagent.adapters.channels.envelopes import Envelope, Topics, pack_body, process_of
+from discoagent.adapters.channels.mailboxes import Limits
+from discoagent.adapters.channels.station import Station
+from discoagent.adapters.messaging.forks import PerProcess
+from discoagent.adapters.messaging.names import checked_name
+from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
 from discoagent.api.socket_path import SocketPath
 from discoagent.system.extras import missing
 

@@ -3,13 +3,13 @@
 import asyncio
 from collections.abc import Callable
 
-from discoagent.channels import frames
-from discoagent.channels.frames import Ref, Request
-from discoagent.channels.hub import Hub, waiting_for_agent
-from discoagent.channels.metas import Metas
-from discoagent.channels.outbox import Kind, Outbox, Unsent
-from discoagent.channels.policy import Broadcast
-from discoagent.channels.relays import missed
+from discoagent.phoenix import frames
+from discoagent.phoenix.frames import Ref, Request
+from discoagent.phoenix.hub import Hub, waiting_for_agent
+from discoagent.phoenix.metas import Metas
+from discoagent.phoenix.outbox import Kind, Outbox, Unsent
+from discoagent.phoenix.policy import Broadcast
+from discoagent.phoenix.relays import missed
 
 
 class Channel:

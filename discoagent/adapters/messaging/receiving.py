@@ -3,7 +3,7 @@
 import time
 from typing import NamedTuple
 
-from discoagent.adapters.transport.pieces import EVENT, Joiner, Piece
+from discoagent.adapters.messaging.pieces import EVENT, Joiner, Piece
 from discoagent.client.reports import new_troubles
 from discoagent.model.message import Message
 

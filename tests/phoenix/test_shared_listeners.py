@@ -9,13 +9,13 @@ import pytest
 from discoagent import Disco
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
-from discoagent.channels import relays
 from discoagent.errors import InvalidRequest, Refused
+from discoagent.phoenix import relays
 from tests.adapters.test_phoenix import authorize
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
-from tests.channels.sockets import OK, connected, error, in_loop, until
 from tests.doors import test_presence
 from tests.doors.door import HttpDoor
+from tests.phoenix.sockets import OK, connected, error, in_loop, until
 
 REFUSED = Refused("uid 33 may not listen", kind="policy", field="topics")
 

@@ -14,10 +14,10 @@ from math import inf
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
-from discoagent.adapters.layer.envelopes import PROCESS, Envelope, Topics
-from discoagent.adapters.layer.mailboxes import Letter, Letters, Limits
-from discoagent.adapters.transport.receiving import Received
-from discoagent.adapters.transport.sending import Sender, running_future
+from discoagent.adapters.channels.envelopes import PROCESS, Envelope, Topics
+from discoagent.adapters.channels.mailboxes import Letter, Letters, Limits
+from discoagent.adapters.messaging.receiving import Received
+from discoagent.adapters.messaging.sending import Sender, running_future
 from discoagent.client.reports import new_troubles
 from discoagent.errors import DiscoError
 

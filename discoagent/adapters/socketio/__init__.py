@@ -2,6 +2,9 @@
 
 sio = socketio.AsyncServer(async_mode="asgi", client_manager=AsyncManager(channel="shop"))
 sio = flask_socketio.SocketIO(app, client_manager=Manager(channel="shop"))
+
+messages   packs the messages between servers, and checks those that arrive; pure
+link       sends and listens for one process, and logs what fails
 """
 
 import logging
@@ -10,11 +13,11 @@ import weakref
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from discoagent.adapters.manager import messages
-from discoagent.adapters.manager.link import LoopLink, ThreadLink
-from discoagent.adapters.manager.messages import Fields
-from discoagent.adapters.transport.forks import PerProcess
-from discoagent.adapters.transport.names import checked_name
+from discoagent.adapters.messaging.forks import PerProcess
+from discoagent.adapters.messaging.names import checked_name
+from discoagent.adapters.socketio import messages
+from discoagent.adapters.socketio.link import LoopLink, ThreadLink
+from discoagent.adapters.socketio.messages import Fields
 from discoagent.api.socket_path import SocketPath
 from discoagent.system.extras import missing
 

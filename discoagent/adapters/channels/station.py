@@ -9,11 +9,11 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from discoagent.adapters.layer.envelopes import PROCESS, Envelope, Topics, unpack_body
-from discoagent.adapters.layer.jobs import Jobs
-from discoagent.adapters.layer.mailboxes import Limits, Mailboxes
-from discoagent.adapters.transport.receiving import Received, Receiver
-from discoagent.adapters.transport.sending import Sender, outcome_of
+from discoagent.adapters.channels.envelopes import PROCESS, Envelope, Topics, unpack_body
+from discoagent.adapters.channels.jobs import Jobs
+from discoagent.adapters.channels.mailboxes import Limits, Mailboxes
+from discoagent.adapters.messaging.receiving import Received, Receiver
+from discoagent.adapters.messaging.sending import Sender, outcome_of
 from discoagent.api.socket_path import SocketPath
 from discoagent.client._sync.handles import Track
 from discoagent.client._sync.watch import Listener

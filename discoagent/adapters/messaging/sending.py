@@ -16,7 +16,7 @@ from math import inf
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
-from discoagent.adapters.transport import pieces
+from discoagent.adapters.messaging import pieces
 from discoagent.api.socket_path import SocketPath
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, InvalidRequest, TimeoutExpired

@@ -12,15 +12,15 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from discoagent.api import rules
-from discoagent.channels import frames
-from discoagent.channels.channel import Channel
-from discoagent.channels.deadline import deadline
-from discoagent.channels.frames import Request, SocketError
-from discoagent.channels.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
-from discoagent.channels.outbox import Outbox
-from discoagent.channels.policy import OWN_ID, Broadcast, Change, Policy
-from discoagent.channels.turns import Turn
 from discoagent.errors import DiscoError, InvalidRequest, shorten
+from discoagent.phoenix import frames
+from discoagent.phoenix.channel import Channel
+from discoagent.phoenix.deadline import deadline
+from discoagent.phoenix.frames import Request, SocketError
+from discoagent.phoenix.hub import AGENT_WAIT_SECONDS, Hub, waiting_for_agent
+from discoagent.phoenix.outbox import Outbox
+from discoagent.phoenix.policy import OWN_ID, Broadcast, Change, Policy
+from discoagent.phoenix.turns import Turn
 
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests

@@ -5,8 +5,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Generic, Protocol, TypeVar
 
-from discoagent.channels.faults import Faults
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.phoenix.faults import Faults
 
 RETRY_SECONDS = 0.25  # between two attempts to reach an agent that is away
 CLOSED = "closed"  # the kind of error of a client that was closed

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple, Self, TypeVar
 
 from discoagent.aio import AsyncTrack
 from discoagent.api import rules
-from discoagent.channels.hub import Hub
-from discoagent.channels.shared import RETRY_SECONDS
 from discoagent.errors import AgentUnavailable, NoInstance
+from discoagent.phoenix.hub import Hub
+from discoagent.phoenix.shared import RETRY_SECONDS
 
 T = TypeVar("T")
 

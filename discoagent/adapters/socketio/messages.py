@@ -8,7 +8,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import Any
 
-from discoagent.adapters.transport.pieces import MESSAGE_BYTES_MAX
+from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
 
 Fields = dict[str, Any]
 

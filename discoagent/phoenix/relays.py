@@ -11,12 +11,12 @@ import asyncio
 from typing import Protocol
 
 from discoagent.aio import AsyncDisco
-from discoagent.channels import frames
-from discoagent.channels.faults import Faults
-from discoagent.channels.outbox import MESSAGES_PER_PASS, Kind, Unsent
-from discoagent.channels.shared import Failing, SharedStream, opened
 from discoagent.errors import AgentUnavailable, DiscoError, Refused
 from discoagent.model.message import Message
+from discoagent.phoenix import frames
+from discoagent.phoenix.faults import Faults
+from discoagent.phoenix.outbox import MESSAGES_PER_PASS, Kind, Unsent
+from discoagent.phoenix.shared import Failing, SharedStream, opened
 
 MESSAGE_COST_BYTES = 1_024  # a larger message counts as several
 PERMISSION_SECONDS = 1.0  # for which joins wait for a `Permission`

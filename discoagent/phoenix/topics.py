@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from typing import Protocol
 
 from discoagent.aio import AsyncDisco, AsyncPresenceWatch
-from discoagent.channels import frames
-from discoagent.channels.shared import Failing, SharedStream, opened
 from discoagent.model.instance import Json
 from discoagent.model.presence import TopicEvent
+from discoagent.phoenix import frames
+from discoagent.phoenix.shared import Failing, SharedStream, opened
 
 DIFF_EVENTS_MAX = 200  # in one diff; then other tasks get their turn
 

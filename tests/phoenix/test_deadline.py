@@ -2,11 +2,11 @@
 
 import asyncio
 
-from discoagent.channels import outbox
-from discoagent.channels.deadline import deadline
-from discoagent.channels.outbox import Outbox
-from tests.channels.sockets import in_loop
+from discoagent.phoenix import outbox
+from discoagent.phoenix.deadline import deadline
+from discoagent.phoenix.outbox import Outbox
 from tests.loop_time import skip
+from tests.phoenix.sockets import in_loop
 
 
 def test_no_timer_fires_after_the_block():

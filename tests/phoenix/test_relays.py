@@ -6,16 +6,16 @@ from itertools import pairwise
 
 import pytest
 
-from discoagent.channels import frames
-from discoagent.channels.outbox import (
+from discoagent.phoenix import frames
+from discoagent.phoenix.outbox import (
     MESSAGES_PER_PASS,
     UNSENT_MESSAGE_BYTES_MAX,
     Kind,
     Outbox,
     Unsent,
 )
-from discoagent.channels.relays import Pace, Relay, missed
-from tests.channels.sockets import in_loop
+from discoagent.phoenix.relays import Pace, Relay, missed
+from tests.phoenix.sockets import in_loop
 
 
 class Tab:

@@ -7,8 +7,8 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import NamedTuple
 
-from discoagent.channels.deadline import Deadline, deadline
-from discoagent.channels.frames import POLICY_VIOLATION, SocketError
+from discoagent.phoenix.deadline import Deadline, deadline
+from discoagent.phoenix.frames import POLICY_VIOLATION, SocketError
 
 # Beyond this many bytes of replies and diffs, the socket is closed. The `presence_state` frames may
 # take as much again; beyond that, further joins wait.
