@@ -14,6 +14,7 @@ from tests.collection import OWN_RUNS
 TESTS = Path(__file__).parent
 # The dear files, each with those of its tests that stay quick.
 DEAR = {
+    "adapters/test_balancer.py": ("test_the_length_of_ejections",),
     "adapters/test_calls.py": (
         "test_each_request_chooses_and_sees_own_changes",
         "test_without_an_instance_the_error_names_the_service",
