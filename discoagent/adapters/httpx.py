@@ -2,9 +2,11 @@
 
 import asyncio
 import os
+import ssl
 import urllib.request
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache, partial
 from typing import Any, Generic, TypeVar
 
 import httpcore
@@ -24,6 +26,8 @@ T = TypeVar("T", httpx.HTTPTransport, httpx.AsyncHTTPTransport)
 TLS_NAMES_MAX = 256  # that get a pool; connections for further ones serve one request each
 # An older httpcore ignores `sni_hostname`, and would verify the address of the instance instead.
 TAKES_TLS_NAMES = numbers(httpcore.__version__) >= [0, 17, 3]
+CA_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
+_TRUSTS_NOBODY = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
 class Transport(httpx.BaseTransport):
@@ -171,14 +175,16 @@ class _Pools(Generic[T]):
     def __init__(self, kind: type[T], options: dict[str, Any], place: Callable[[], object]) -> None:
         """`place` returns where a request is made; connections of other places are left alone."""
         trust_env = options.get("trust_env", True)
-        context = httpx.create_ssl_context(  # once: it takes milliseconds
-            # By name: before httpx 0.28, `cert` is the first parameter.
-            verify=options.pop("verify", True),
-            cert=options.pop("cert", None),
-            trust_env=trust_env,
-        )
+        verify, cert = options.pop("verify", True), options.pop("cert", None)
+        # By name: before httpx 0.28, `cert` is the first parameter.
+        create = partial(httpx.create_ssl_context, verify=verify, cert=cert, trust_env=trust_env)
+        # Loading the default certificates blocks an event loop for many milliseconds. With a
+        # transport for each call, all instances would look slow. So that waits until it is needed.
+        self._context = cache(create)
+        if verify is not True or cert or (trust_env and any(map(os.getenv, CA_VARIABLES))):
+            self._context()
         self._kind: type[T] = kind
-        self._options: dict[str, Any] = options | {"verify": context}
+        self._options: dict[str, Any] = options | {"verify": _TRUSTS_NOBODY}
         kind(**self._options)  # a wrong option raises now
         # A client with a transport ignores the proxies of the environment.
         chosen = options.get("proxy") or options.get("uds")
@@ -212,7 +218,7 @@ class _Pools(Generic[T]):
         )
         name = ""
         if url.scheme == "https":
-            if not TAKES_TLS_NAMES and self._options["verify"].check_hostname:
+            if not TAKES_TLS_NAMES and self._context().check_hostname:
                 raise DiscoError(
                     f"httpx {httpx.__version__} cannot verify the name of a service, "
                     f"0.25 or later is needed: run {install_command('httpx')}"
@@ -239,4 +245,6 @@ class _Pools(Generic[T]):
 
     def _pool(self, key: tuple[str, str], **changes: Any) -> T:
         pools = self._here()
+        if key != ("service", ""):  # that one has no TLS
+            changes["verify"] = self._context()
         return pools.get(key) or pools.setdefault(key, self._kind(**self._options | changes))

@@ -588,3 +588,26 @@ class TestBalancing:
             for _ in range(40):
                 call("GET", API)
         assert 12 <= len(sick.seen) <= 28
+
+
+def test_a_plain_call_loads_no_certificates(serve, monkeypatch):
+    serve()
+    loaded = []
+    monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", lambda *_, **__: loaded.append(1))
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    with httpx.Client(transport=httpx_adapter.Transport()) as client:
+        assert client.get(API).status_code == 200
+        assert not loaded
+        with pytest.raises(httpx.TransportError):
+            client.get(SECURE, timeout=0.1)
+        assert loaded
+
+
+def test_the_certificates_of_the_environment_are_read_at_once(serve, monkeypatch):
+    serve(tls=True)
+    with monkeypatch.context() as patch:
+        patch.setenv("SSL_CERT_FILE", PEM)
+        transport = httpx_adapter.Transport()
+    with httpx.Client(transport=transport) as client:
+        assert client.get(SECURE).status_code == 200

@@ -3,7 +3,7 @@
 Four instances answer in 4 ms, and one of them is sick. A call has met it if it got its answer,
 failed, or took as long as a timeout: 0.4 s in haproxy, and 0.5 s in the callers. On an overloaded
 machine healthy calls do that too.
-"new": a client for each call, with a shared SSL context.
+"new": a client for each call.
 """
 
 import asyncio
@@ -11,7 +11,6 @@ import json
 import logging
 import shutil
 import socket
-import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -74,8 +73,6 @@ listen api
     default-server check observe layer7 error-limit 3 on-error mark-down
 """
 
-_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-
 
 def main(*, calls: int = 400, sicknesses: tuple[str, ...] = SICKNESSES) -> None:
     """Measure each sickness in a process of its own, at the same time: they mostly wait."""
@@ -95,6 +92,8 @@ def _measure(sickness: str, calls: int) -> dict[str, list[int]]:
     callers = {
         "httpx": partial(_in_threads, _httpx),
         "requests": partial(_in_threads, _requests),
+        "httpx, new": partial(_in_threads, _httpx, new=True),
+        "requests, new": partial(_in_threads, _requests, new=True),
         "async httpx": _in_tasks,
         "async httpx, new": partial(_in_tasks, new=True),
         "async httpx, asyncio.timeout": partial(_in_tasks, cancels=True),
@@ -131,11 +130,11 @@ def _haproxy(ports: list[int]) -> Iterator[str]:
 
 
 def _httpx() -> httpx.Client:
-    return httpx.Client(transport=Transport(verify=_context))
+    return httpx.Client(transport=Transport(trust_env=False))
 
 
 def _async() -> httpx.AsyncClient:
-    return httpx.AsyncClient(transport=AsyncTransport(verify=_context))
+    return httpx.AsyncClient(transport=AsyncTransport(trust_env=False))
 
 
 def _requests() -> requests.Session:
@@ -145,15 +144,20 @@ def _requests() -> requests.Session:
     return session
 
 
-def _in_threads(make: Callable[[], Any], url: str, calls: int, at_once: int) -> int:
+def _in_threads(
+    make: Callable[[], Any], url: str, calls: int, at_once: int, *, new: bool = False
+) -> int:
     def meets(_: int) -> bool:
-        with suppress(httpx.TransportError, requests.RequestException):
+        with (
+            suppress(httpx.TransportError, requests.RequestException),
+            make() if new else nullcontext(shared) as client,
+        ):
             began = time.monotonic()
             status = client.get(url, timeout=TIMEOUT_SECONDS).status_code
             return status != 200 or time.monotonic() - began > LATE_SECONDS
         return True
 
-    with make() as client, ThreadPoolExecutor(at_once) as threads:
+    with make() as shared, ThreadPoolExecutor(at_once) as threads:
         return sum(threads.map(meets, range(calls)))
 
 
