@@ -4,13 +4,16 @@
 such as those of conda-forge, use old ones.
 """
 
+import errno
 import os
+import select
 import socket
 import struct
 from typing import IO
 
 SYS_PIDFD_OPEN = 434  # the same on all architectures but Alpha and MIPS
 MFD_CLOEXEC = 1
+SO_PEERPIDFD = 77  # the same on all architectures but PA-RISC and SPARC
 _UCRED = struct.Struct("3i")  # unix(7)
 
 
@@ -21,6 +24,13 @@ def pidfd_open(pid: int) -> int:
     from ctypes import c_long
 
     return _call("syscall", c_long(SYS_PIDFD_OPEN), c_long(pid), c_long(0))
+
+
+def has_ended(pidfd: int) -> bool:
+    """Return whether the process of a pidfd has ended."""
+    poll = select.poll()
+    poll.register(pidfd, select.POLLIN)
+    return bool(poll.poll(0))
 
 
 def memory_file(name: str) -> IO[bytes]:
@@ -38,6 +48,23 @@ def memory_file(name: str) -> IO[bytes]:
 def peer_credentials(connection: socket.socket) -> tuple[int, int, int]:
     """Return pid, uid and gid of the other end of a local connection. Raises OSError."""
     return _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+
+
+def peer_has_ended(connection: socket.socket) -> bool:
+    """Return whether the process that made a local connection has ended.
+
+    Raises OSError if the kernel does not tell, as before Linux 6.5.
+    """
+    try:
+        pidfd = connection.getsockopt(socket.SOL_SOCKET, SO_PEERPIDFD)
+    except OSError as error:
+        if error.errno in (errno.EINVAL, errno.ESRCH):  # some kernels give none once it is reaped
+            return True
+        raise
+    try:
+        return has_ended(pidfd)
+    finally:
+        os.close(pidfd)
 
 
 def _call(function: str, *arguments: object) -> int:

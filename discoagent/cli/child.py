@@ -402,7 +402,7 @@ class ChildRegistration:
         first = True
         while not self._ended.is_set():
             try:
-                self.register()
+                self._report_exit = self._register(self._pid)
             except REJECTED as error:
                 if first:
                     self._rejection = error
@@ -412,7 +412,9 @@ class ChildRegistration:
             except UNREACHABLE as error:
                 self._warn("not registered yet, retrying until the agent answers", error)
             except DiscoError as error:
-                self._warn("the command runs unregistered", error)
+                # NoInstance: the child has ended, or else the agent does not find it.
+                if not (isinstance(error, NoInstance) and self._ended.wait(RETRY_SECONDS)):
+                    self._warn("the command runs unregistered", error)
             else:
                 return
             first = False

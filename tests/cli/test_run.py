@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from discoagent.client import Disco, Watch
-from discoagent.errors import Conflict, Refused
+from discoagent.errors import Conflict, NoInstance, Refused
 from discoagent.model.instance import Event
 from tests.agent.harness import scratch_directory
 from tests.cli.agents import Agent, clear
@@ -220,8 +220,10 @@ def test_an_agent_that_starts_later(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("command", [("run", "web"), ("track", "room", "alice")])
 def test_each_kind_of_reason_is_printed_once(stub_socket: str, command: tuple[str, ...]) -> None:
-    """A refusal and a conflict that come after the wait for the agent are not hidden."""
-    errors = iter([Refused("not yours")] * 2 + [Conflict("it is taken")] * 100)
+    """Errors that come after the wait for the agent are not hidden."""
+    errors = iter(
+        [Refused("not yours")] * 2 + [Conflict("it is taken")] + [NoInstance("not found")] * 100
+    )
 
     def refusing(operation: str, number: int, _: object) -> list[Reply]:
         is_hello = operation == "hello"
@@ -232,6 +234,7 @@ def test_each_kind_of_reason_is_printed_once(stub_socket: str, command: tuple[st
         with Stub(stub_socket, refusing):
             assert remark(wrapper).endswith("the command runs unregistered: not yours")
             assert remark(wrapper).endswith("the command runs unregistered: it is taken")
+            assert remark(wrapper).endswith("the command runs unregistered: not found")
 
 
 def test_a_drain_that_is_refused(stub_socket: str) -> None:

@@ -185,14 +185,11 @@ def test_a_mounted_directory_outlasts_the_agent() -> None:
 
 
 def test_a_container() -> None:
-    """In another pid namespace a lease stands for the process, and nothing else will do."""
+    """The entry script keeps a lease for as long as its container runs."""
     script = (EXAMPLES / "container" / "entrypoint.sh").read_text(encoding="utf-8")
     with installed(tree={"/opt/container/entrypoint.sh": script}) as host:
         host.check("systemctl", "start", "discoagent")
         inside = ["unshare", "--pid", "--fork", "--mount-proc"]
-        refused = host.run(*inside, f"{BIN}/discoctl", "run", "x", "--", "sleep", "60")
-        assert "ttl" in refused.stderr
-
         setting = [f"--setenv=PATH={BIN}:/usr/bin:/bin", "--setenv=SERVICE=web"]
         setting += ["--setenv=PORT=8080", "--setenv=ADDRESS=10.0.0.5", "--setenv=LEASE=2"]
         command = [*inside, "/opt/container/entrypoint.sh", "sleep", "infinity"]

@@ -9,6 +9,7 @@ import errno
 import os
 import re
 import socket
+from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -19,7 +20,7 @@ from discoagent.core.entry import Entry
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import DiscoError, Refused
 from discoagent.model.instance import Owner, pack_actor, pack_owner, unpack_owner
-from discoagent.syscalls import peer_credentials
+from discoagent.syscalls import peer_credentials, peer_has_ended
 from discoagent.system.proc import Stat, Status
 
 _is_unit = re.compile(r"_?[^/]+\.(?:service|scope|socket|mount|swap)").fullmatch
@@ -31,12 +32,15 @@ class ClientCredentials(NamedTuple):
     """The client that sent a request. pid 0 means that the agent cannot see its process.
 
     `in_container` is decided once, when it connects: a connection can outlive its first process.
+    `start` is the start time of a container's process, which tells it from a later one with its
+    pid; None if the agent did not see it.
     """
 
     uid: int
     gid: int
     pid: int
     in_container: bool
+    start: int | None = None
 
     @classmethod
     def of(cls, connection: socket.socket) -> "ClientCredentials":
@@ -48,9 +52,12 @@ class ClientCredentials(NamedTuple):
         """
         pid, uid, gid = peer_credentials(connection)
         in_container = not in_our_pid_namespace(pid)
+        start = start_time(pid) if in_container else None
+        if _has_lost_its_process(connection):  # so /proc may have shown another one
+            in_container, start = True, None
         if in_container and uid in (0, os.geteuid()):
             uid = gid = NOBODY
-        return cls(uid, gid, pid, in_container)
+        return cls(uid, gid, pid, in_container, start)
 
 
 class ProcessFacts(NamedTuple):
@@ -80,6 +87,15 @@ def no_descriptor(error: Exception) -> DiscoError | None:
     return None
 
 
+def _has_lost_its_process(connection: socket.socket) -> bool:
+    try:
+        return peer_has_ended(connection)
+    except OSError as error:
+        if lack := no_descriptor(error):
+            raise lack from None
+        return False
+
+
 def _read(pid: int, name: str) -> bytes | None:
     """Return a file of /proc/PID; None if the process has ended, or if it may not be read."""
     try:
@@ -101,7 +117,7 @@ def start_time(pid: int) -> int | None:
 
 def facts(pid: int) -> ProcessFacts | None:
     """Return the data of a process; None if it is not running, or is only a thread."""
-    start, status = start_time(pid), _status(pid)
+    start, status = start_time(pid), status_of(pid)
     if start is None or status is None or status.process != pid:
         return None
     real_uid = status.uids[0]
@@ -110,11 +126,23 @@ def facts(pid: int) -> ProcessFacts | None:
 
 def parent(pid: int) -> int | None:
     """Return the pid of a process's parent; None if the process is not running."""
-    status = _status(pid)
+    status = status_of(pid)
     return None if status is None else status.parent
 
 
-def _status(pid: int) -> Status | None:
+def children_by_thread(pid: int) -> Iterator[list[int]]:
+    """Yield the pids of the children of each thread of a process, the oldest first."""
+    try:
+        with os.scandir(f"/proc/{pid}/task") as threads:
+            for thread in threads:
+                yield list(map(int, (_read(pid, f"task/{thread.name}/children") or b"").split()))
+    except OSError as error:
+        if lack := no_descriptor(error):
+            raise lack from None
+
+
+def status_of(pid: int) -> Status | None:
+    """Return the status of a process; None if it is gone, or may not be read."""
     content = _read(pid, "status")
     return None if content is None else Status(content)
 
@@ -153,7 +181,7 @@ def in_our_pid_namespace(pid: int) -> bool:
     The namespace itself is readable only with permissions. But everyone can read the pids of the
     process in inner namespaces (NSpid in proc_pid_status(5)).
     """
-    status = _status(pid)
+    status = status_of(pid)
     return status is not None and len(status.namespace_pids) == 1
 
 
@@ -162,6 +190,7 @@ def process_owner(process: ProcessFacts, boot: str) -> bytes:
     return pack_owner(process.owner, process.start, ("process", process.pid, process.start, boot))
 
 
+@lru_cache(maxsize=1024)  # so that the entries of a process share the bytes
 def with_owner(packed: bytes, owner: Owner) -> bytes:
     """Return a packed owner with the same process, but the user and program of `owner`."""
     named = process_of(packed)
@@ -209,8 +238,12 @@ def check_may_change(asker: ClientCredentials, entry: Entry, agent_uid: int, wha
         )
 
 
-def describe(owner: Owner) -> str:
-    """Describe an owner in an error message: uid, pid and executable."""
+def describe(owner: Owner, *, foreign_pid: bool = False) -> str:
+    """Describe an owner in an error message: uid, pid and executable.
+
+    `foreign_pid`: the reader has other pids than the agent, and must not look this one up.
+    """
     # Released clients read the pid out of "uid N (pid N," in a `Conflict`. Keep this form.
-    pid = f"pid {owner.pid}, " if owner.pid else ""
+    where = " as the agent sees it" if foreign_pid else ""
+    pid = f"pid {owner.pid}{where}, " if owner.pid else ""
     return f"uid {owner.uid} ({pid}{owner.exe or 'executable unknown'})"

@@ -8,7 +8,6 @@ import asyncio
 import errno
 import os
 import resource
-import select
 from collections.abc import Callable
 from contextlib import ExitStack
 
@@ -18,7 +17,7 @@ from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import AgentUnavailable, Refused
 from discoagent.model.instance import pack_actor
 from discoagent.quota import Quota
-from discoagent.syscalls import pidfd_open
+from discoagent.syscalls import has_ended, pidfd_open
 
 FACTS_KEPT = 1.0  # seconds until executable and unit are read again: both may change
 
@@ -68,7 +67,7 @@ class Process:
 
     def ended(self) -> bool:
         """Ask the kernel whether the process has ended: the event loop may not know it yet."""
-        return _ended(self.fd)
+        return has_ended(self.fd)
 
 
 def require_pidfds() -> None:
@@ -83,12 +82,6 @@ def require_pidfds() -> None:
             "Linux 5.3 or newer and, in a container, a seccomp profile that permits this call, "
             "such as that of Docker 20.10"
         ) from None
-
-
-def _ended(pidfd: int) -> bool:
-    poll = select.poll()
-    poll.register(pidfd, select.POLLIN)
-    return bool(poll.poll(0))
 
 
 class Processes:
@@ -158,7 +151,7 @@ class Processes:
         with ExitStack() as unless_used:
             unless_used.callback(os.close, fd)
             facts = credentials.facts(pid)
-            if facts is None or _ended(fd):  # then the pid may have been reused since
+            if facts is None or has_ended(fd):  # then the pid may have been reused since
                 return None
             if not (restored or self._places.allows(facts.uid)):
                 raise AgentUnavailable(

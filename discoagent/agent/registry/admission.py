@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from discoagent.agent.health.exec_check import may_run_as
 from discoagent.agent.health.port_check import Look
-from discoagent.agent.host import capabilities, credentials
+from discoagent.agent.host import capabilities
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RegisterCall
@@ -149,15 +149,15 @@ class Admission:
                 )
 
     def check_replace(
-        self, call: RegisterCall, before: Entry, kind: str, asker: ClientCredentials
+        self, call: RegisterCall, before: Entry, kind: str, described: str, asker: ClientCredentials
     ) -> None:
         """Raise Conflict or Refused unless the client may replace another owner's entry.
 
-        `kind` is that of the entry's lifetime.
+        `kind` is that of the entry's lifetime, and `described` names its owner.
         """
         owner = unpack_owner(before.owner)
         # Released clients read the pid out of "is registered by uid N (pid N,". Keep these words.
-        what = f"{before.name}/{before.id} is registered by {credentials.describe(owner)}"
+        what = f"{before.name}/{before.id} is registered by {described}"
         if not call.replace:
             raise Conflict(
                 f"{what}, whose {kind} lifetime has not ended; use another id, "

@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.health.port_check import Look
-from discoagent.agent.host import credentials
+from discoagent.agent.host import credentials, relatives
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.processes import Process
 from discoagent.agent.lifetimes import Lifetimes
@@ -39,7 +39,7 @@ class Ownership(NamedTuple):
     process: Process | None = None
     wrapper: Process | None = None
     port_check: Look | None = None  # the check that the process listens on its port
-    borrowed: bool = False  # the process is root's, and only lends the entry its lifetime
+    borrowed: bool = False  # the process may be another user's, and only lends its lifetime
 
     def owns(self, entry: Entry) -> bool:
         """Return whether an entry has this owner."""
@@ -180,10 +180,7 @@ class Entries:
         shared: bool,
     ) -> Ownership:
         if asker.in_container:
-            raise InvalidRequest(
-                "lifetime: a process in another pid namespace cannot be watched: use a ttl",
-                field="lifetime",
-            )
+            return self._container_ownership(wanted.pid, wrapping, asker, mine)
         pid = wanted.pid or asker.pid
         process = mine if pid == asker.pid else self._lifetimes.processes.living(pid)
         if process is None:
@@ -202,16 +199,52 @@ class Entries:
                 kind="permission",
                 field="lifetime",
             )
+        wrapper = None if wrapping is None else _wrapper(wrapping, asker.pid, mine, process)
+        return Ownership(_actor(asker, mine), process.owner, lifetime, process, wrapper)
+
+    def _container_ownership(
+        self, pid: int | None, wrapping: int | None, asker: ClientCredentials, mine: Process | None
+    ) -> Ownership:
+        """Return the ownership for a client in a container, whose pids are the container's."""
+        if asker.start is None:
+            raise InvalidRequest(
+                "lifetime: the agent cannot see the processes of this client: give the agent's "
+                "container `pid: host`, or the pod `shareProcessNamespace: true`, or use a ttl",
+                field="lifetime",
+            )
+        if mine is None:
+            raise NoInstance(
+                "lifetime: the process that made this connection has ended", field="lifetime"
+            )
+        process = mine if pid is None else self._relative(mine, pid)
         wrapper = None
         if wrapping is not None:
-            if wrapping != asker.pid or process is mine or mine is None:
-                raise InvalidRequest(
-                    f"wrapper: must be the client's own pid ({asker.pid}) and not that of the "
-                    f"process, not {wrapping}",
-                    field="wrapper",
-                )
-            wrapper = mine
-        return Ownership(_actor(asker, mine), process.owner, lifetime, process, wrapper)
+            wrapper = _wrapper(wrapping, relatives.inner_pid(asker.pid, asker.pid), mine, process)
+        # The entry is the client's user's, so that a container's root gets nothing of the host's.
+        owner = credentials.with_owner(process.owner, process.facts.owner._replace(uid=asker.uid))
+        lifetime = Lifetime("process", pid=process.facts.pid)
+        return Ownership(_actor(asker, mine), owner, lifetime, process, wrapper, borrowed=True)
+
+    def _relative(self, client: Process, inner: int) -> Process:
+        """Return the process that a client in a container knows by this pid."""
+        pid = relatives.outer_pid(client.facts.pid, inner)
+        process = None if pid is None else self._lifetimes.processes.living(pid)
+        # Either pid may have been reused during the first search. Now both have a pidfd.
+        if process is None or relatives.outer_pid(client.facts.pid, inner) != pid or client.ended():
+            raise NoInstance(
+                f"lifetime: process {inner} is not running, or was not found: a client in a "
+                "container can name only itself, its ancestors there, and the children of these",
+                field="lifetime",
+            )
+        return process
+
+    def describe_owner(self, entry: Entry, asker: ClientCredentials) -> str:
+        """Describe the owner of an entry, if possible with the pid by which the client knows it."""
+        owner = unpack_owner(entry.owner)
+        translates = asker.in_container and self._process_of(asker) is not None
+        if translates and owner.pid and (inner := relatives.inner_pid(asker.pid, owner.pid)):
+            return credentials.describe(owner._replace(pid=inner))
+        return credentials.describe(owner, foreign_pid=asker.in_container)
 
     def check_room(self, field: str, owner: bytes) -> None:
         """Raise InvalidRequest if this node, or the owner's user, has the maximum of entries."""
@@ -362,7 +395,7 @@ class Entries:
 
     def _check_wrapper(self, entry: Entry, asker: ClientCredentials) -> None:
         wrapper = self._lifetimes.wrapper_of(entry.key)
-        if wrapper is None or wrapper.facts.pid != asker.pid:
+        if wrapper is None or wrapper is not self._process_of(asker):
             raise Refused(
                 "cause: only the wrapper that registered this may report how its process ended",
                 kind="permission",
@@ -370,7 +403,10 @@ class Entries:
             )
 
     def _process_of(self, asker: ClientCredentials) -> Process | None:
-        return self._lifetimes.processes.find(asker.pid) if asker.pid else None
+        process = self._lifetimes.processes.find(asker.pid) if asker.pid else None
+        if asker.in_container and process is not None and process.facts.start != asker.start:
+            return None  # the pid was reused, perhaps outside of the container
+        return process
 
 
 def check_entry_size(entry: Entry) -> None:
@@ -379,6 +415,17 @@ def check_entry_size(entry: Entry) -> None:
     if entry.kind is Kind.SERVICE and len(body) > ENTRY_BYTES_MAX - 2 * NAME_BYTES_MAX:
         body = without_copy(body)
     rules.entry_size(entry.name, entry.id, body)
+
+
+def _wrapper(named: int, own_pid: int | None, mine: Process | None, wrapped: Process) -> Process:
+    """Return the client's process as the wrapper; both pids are as the client knows them."""
+    if named != own_pid or wrapped is mine or mine is None:
+        raise InvalidRequest(
+            f"wrapper: must be the client's own pid ({own_pid}) and not that of the "
+            f"process, not {named}",
+            field="wrapper",
+        )
+    return mine
 
 
 def _is_root_master(process: Process, asker: ClientCredentials) -> bool:

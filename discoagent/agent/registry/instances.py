@@ -175,7 +175,8 @@ class Instances:
             raise _ended(key, "deregistered")
         ours = before is None or ownership.owns(before)
         if before is not None and not ours and self._entries.owner_is_running(before):
-            self._admission.check_replace(call, before, self._entries.kind(before), asker)
+            kind, owner = self._entries.kind(before), self._entries.describe_owner(before, asker)
+            self._admission.check_replace(call, before, kind, owner, asker)
         if restated and replaced(key, restated, ownership.owner) in self._entries.tombstones:
             raise _ended(key, "replaced")
         return call, key, ownership, before

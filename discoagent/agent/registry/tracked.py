@@ -8,7 +8,6 @@ agent.
 
 import msgpack
 
-from discoagent.agent.host import credentials
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
 from discoagent.agent.local_api.queries import body_of
@@ -35,12 +34,12 @@ class TrackedMetas:
         before = self._entries.get(key)
         if before is None:
             return self._add(call, key, ownership)
-        if credentials.same_identity(before.owner, ownership.owner):
+        if ownership.owns(before):
             return self._change(call, before, ownership), True
         if not self._entries.owner_is_running(before):
             self._entries.make_way(before)
             return self._add(call, key, ownership)
-        owner = credentials.describe(unpack_owner(before.owner))
+        owner = self._entries.describe_owner(before, asker)
         kind = self._entries.kind(before)
         raise Conflict(
             f"the meta {key[2]} of {shorten(call.topic)} is tracked by {owner}, "
