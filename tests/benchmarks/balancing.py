@@ -75,11 +75,11 @@ listen api
 
 
 def main(*, calls: int = 400, sicknesses: tuple[str, ...] = SICKNESSES) -> None:
-    """Measure each sickness in a process of its own, at the same time: they mostly wait."""
+    """Measure each sickness in a process of its own, in turn: to a starved caller all look slow."""
     title(f"balancing: of {calls} calls, those that meet the sick instance; one; six at a time")
     commands = [[sys.executable, "-m", __name__, it, str(calls)] for it in sicknesses]
-    with Agent(), ThreadPoolExecutor() as threads:
-        outputs = threads.map(partial(check_output, cwd=ROOT), commands)
+    with Agent():
+        outputs = map(partial(check_output, cwd=ROOT), commands)
         for sickness, met in zip(sicknesses, map(json.loads, outputs), strict=True):
             proxied = met.pop("haproxy", None)
             floor = "haproxy {}; {}".format(*proxied) if proxied else "haproxy is not installed"
