@@ -285,9 +285,17 @@ def test_a_loop_ends_while_a_callback_waits(new_site, monkeypatch):
     site.start_loop()
 
 
-def test_emitters_without_a_server_and_with_their_own_json(agent, new_site, channel):
+@pytest.mark.parametrize(
+    "dumps",
+    [
+        partial(json.dumps, default=datetime.isoformat),
+        lambda it: json.dumps(it, default=datetime.isoformat).encode(),
+    ],
+    ids=["text", "bytes and no options"],
+)
+def test_emitters_without_a_server_and_with_their_own_json(agent, new_site, channel, dumps):
     client = Client(new_site())
-    dates = types.SimpleNamespace(dumps=partial(json.dumps, default=datetime.isoformat))
+    dates = types.SimpleNamespace(dumps=dumps)
     options = {"channel": channel, "socket": agent.socket, "write_only": True, "json": dates}
     with closing(Manager(**options)) as blocking, closing(AsyncManager(**options)) as awaited:
         blocking.emit("at", NOW)
@@ -295,6 +303,17 @@ def test_emitters_without_a_server_and_with_their_own_json(agent, new_site, chan
             asyncio.run(awaited.emit("loop", number))
 
     assert [client.event() for _ in range(3)] == [["at", NOW.isoformat()], ["loop", 0], ["loop", 1]]
+
+
+@pytest.mark.doors
+def test_an_emitter_of_flask_without_an_application(agent, new_site, channel):
+    flask_socketio = pytest.importorskip("flask_socketio")
+    client = Client(new_site())
+    with closing(Manager(channel=channel, socket=agent.socket)) as manager:
+        options = {"client_manager": manager, "async_mode": "threading"}
+        flask_socketio.SocketIO(message_queue=None, **options).emit("e", 1)
+
+    assert client.event() == ["e", 1]
 
 
 def test_a_write_only_server_does_not_listen(new_site):

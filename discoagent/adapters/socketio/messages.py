@@ -68,8 +68,11 @@ def pack(message: Fields, json: Any, packet: Any) -> bytes:
         if attachments:
             texts = [b64encode(it).decode("ascii") for it in attachments]
             message = {**message, "binary": True, "args": [arguments, *texts]}
-    text: str = json.dumps(message, separators=(",", ":"))
-    data = text.encode()
+    try:
+        text: str | bytes = json.dumps(message, separators=(",", ":"))
+    except TypeError:  # a module such as orjson lacks this argument; a bad message raises again
+        text = json.dumps(message)
+    data = text.encode() if isinstance(text, str) else text
     if len(data) > MESSAGE_BYTES_MAX:
         limit = f"the limit is {MESSAGE_BYTES_MAX:,}"
         raise ValueError(f"the message has {len(data):,} bytes as JSON, and {limit}")
