@@ -67,6 +67,11 @@ def test_the_guide_has_the_configuration_and_each_rule():
     ]
 
 
+def test_no_job_depends_on_the_interval_of_an_existing_server():
+    jobs = CONFIG.split("- job_name: ")[1:]
+    assert [re.findall(r"scrape_interval: (\w+)", it) for it in jobs] == [["15s"], ["15s"]]
+
+
 class Timeline:
     """Generated scrapes of 90 minutes, for promtool. A fault begins at `FAULT`, in seconds."""
 
