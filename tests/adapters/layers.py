@@ -1,14 +1,32 @@
 """Channel layers at real agents. Each layer acts as a process of its own."""
 
 import asyncio
+import json
 import secrets
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
 from discoagent.adapters.channels import ChannelLayer
 from tests.agent.harness import Cluster
+from tests.processes import Running
 
 LAST = {"type": "last"}
+
+
+class Program(Running):
+    """A real process of `layer_program.py`."""
+
+    def __init__(self, agent, environ=None):
+        path = str(Path(__file__).with_name("layer_program.py"))
+        super().__init__([sys.executable, "-P", path, agent.socket], environ, subprocess.PIPE)
+
+    def ask(self, *command):
+        seen = len(self.lines)
+        print(json.dumps(command), file=self.process.stdin, flush=True)
+        return json.loads(self.line("^answer (.*)", after=seen)[1])
 
 
 @pytest.fixture(scope="module")

@@ -10,6 +10,7 @@ import re
 import threading
 import time
 import tracemalloc
+import types
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -176,26 +177,48 @@ async def test_what_expires_and_what_does_not(cluster, layer_at):
 
 
 @in_loop
-async def test_a_cancellation_ends_the_groups_long_before_their_expiry(cluster, layer_at):
-    layer = layer_at(cluster["a"], expiry=0.1)
-    busy, ended = await member(layer), await member(layer)
-    await layer.group_send("room", numbered(0))
-    for channel in (busy, ended):
-        await asyncio.wait([task := asyncio.create_task(layer.receive(channel))], timeout=0)
+async def test_a_member_whose_message_expires_is_suspended_until_it_reads(
+    cluster, layer_at, monkeypatch
+):
+    clock = types.SimpleNamespace(monotonic=lambda: now)
+    now = 0
+    monkeypatch.setattr(mailboxes, "time", clock)
+    layer = layer_at(cluster["a"])
+    state = layer._stations.get().mailboxes
+    closed, busy, leaving, slow = [await member(layer) for _ in range(4)]
+    polling = await member(layer, "quiet")
+    await layer.group_add("workers", "jobs")
+    state.put("jobs", b"")
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(layer.receive(ended), 0.01)
-    task.cancel()
+        await asyncio.wait_for(layer.receive(polling), 0.01)
+    for _ in range(2):
+        await layer.group_send("room", numbered(0))
+    now = 30
+    await layer.receive(slow)
 
-    members = layer._stations.get().mailboxes._groups["room"]
-    await until(lambda: ended not in members)
-    assert list(members) == [busy]
+    now = 61
+    state.sweep()
+    for group in ("room", "quiet"):
+        await layer.group_send(group, numbered(1))
+    assert set(state._boxes) == {slow, polling, "jobs"}
+    assert await rest(layer, slow) == await rest(layer, polling) == [numbered(1)]
+
+    await layer.group_discard("room", leaving)
+    assert await rest(layer, busy) == await rest(layer, leaving) == []
+    await layer.group_send("room", numbered(2))
+    assert [await rest(layer, it) for it in (busy, leaving)] == [[numbered(2)], []]
+
+    assert list(state._suspended) == [closed]
+    now = layer.group_expiry
+    state.sweep()
+    assert closed not in state._suspended
 
 
-@pytest.mark.timeout(700)
+@pytest.mark.timeout(800)
 @pytest.mark.parametrize(("seconds", "expiry"), [(1, 0.1), in_soak(600, 60)])
 def test_consumers_that_come_and_go_leave_nothing(cluster, layer_at, a, seconds, expiry):
     """None of them discards its group, and one channel is never read."""
-    b = layer_at(cluster["b"], expiry=expiry)
+    b = layer_at(cluster["b"], expiry=expiry, group_expiry=2 * expiry)
 
     async def visit(number):
         channel = await member(b, f"room-{number}")
@@ -220,7 +243,7 @@ def test_consumers_that_come_and_go_leave_nothing(cluster, layer_at, a, seconds,
     finally:
         tracemalloc.stop()
     state = b._stations.get().mailboxes
-    wait_until(lambda: list(state._groups) == ["unread"] and len(state._boxes) == 1, 30 + expiry)
+    wait_until(lambda: not (state._groups or state._boxes or state._suspended), 30 + 2 * expiry)
     assert sizes[1] < sizes[0] + 1_000_000
 
 
@@ -262,12 +285,15 @@ async def test_malformed_messages_are_skipped(a, b, cluster, caplog):
         *(["group", "room", it] for it in (*bodies, "text", None)),
         *(["add", "room", 1], ["add", "r" * 100, channel], ["later", "room", 1], ["group"], {}),
         *(["ask", "secret", None], ["reads", "secret", None]),
+        *(["offer", "secret", it] for it in (None, [[], 1, channel])),
+        *(["job", channel, it] for it in (None, [], [b"\x80", 1.0, "secret"])),
+        ["want", channel, "secret"],
     ]
     with Disco(cluster["a"].socket) as disco:
         disco.broadcast(topic, "SECRET", {"SECRET": 1})
         disco.broadcast(topic, EVENT, {"data": "SECRET"})
         for data in (*bodies, *map(msgpack.packb, envelopes)):
-            for payload in split(data, "sender", numbers):
+            for payload in split(data, "0" * 24, numbers):
                 disco.broadcast(topic, EVENT, payload)
 
     assert await rest(b, channel, a) == []

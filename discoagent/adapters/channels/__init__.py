@@ -10,6 +10,7 @@ CHANNEL_LAYERS = {
 envelopes   the messages between processes, and the names of their topics
 mailboxes   the channels and groups of this process
 jobs        passes a message for a name without `!` to one of its readers
+handover    moves such a message on, if its reader does not take it
 station     all of that for one process, with its listener and its threads
 """
 

@@ -3,9 +3,13 @@
     topic                    envelope
     channels:PREFIX:all      ["group", group, body]      for the members in each process
                              ["ask", secret, nil]        readers of jobs answer with `reads`
+                             ["offer", secret, names]    readers that wait answer with `want`
     channels:PREFIX:PROCESS  ["send", channel, body]
                              ["add", group, channel]     and "discard"
                              ["reads", secret, nil]
+                             ["want", channel, secret]   the holder answers with `job`
+                             ["job", channel, [body, seconds until it expires, secret]]
+                             ["job", channel, nil]       the holder has none left
 
 An envelope is packed with msgpack, and so is a body. Processes of different releases exchange them,
 so fields may only be appended, and unknown kinds are ignored.
@@ -19,7 +23,7 @@ import msgpack
 NAME_LENGTH_MAX = 99  # as in Channels
 PROCESS = re.compile(r"[0-9a-f]{24}")
 _OWNED = re.compile(rf"(?:[^!]*[.])?({PROCESS.pattern})!")
-_VALUES = {"group": bytes, "send": bytes, "add": str, "discard": str}
+_VALUES = {"group": bytes, "send": bytes, "add": str, "discard": str, "offer": list, "want": str}
 
 
 class Envelope(NamedTuple):

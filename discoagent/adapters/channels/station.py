@@ -10,8 +10,9 @@ from collections.abc import Callable
 from functools import partial
 
 from discoagent.adapters.channels.envelopes import PROCESS, Envelope, Topics, unpack_body
+from discoagent.adapters.channels.handover import Handover
 from discoagent.adapters.channels.jobs import Jobs
-from discoagent.adapters.channels.mailboxes import Limits, Mailboxes
+from discoagent.adapters.channels.mailboxes import Limits, Mailboxes, Offer
 from discoagent.adapters.messaging.receiving import Received, Receiver
 from discoagent.adapters.messaging.sending import Sender, outcome_of
 from discoagent.api.socket_path import SocketPath
@@ -32,9 +33,10 @@ class Station:
         self.process = self._sender.id
         self._topics = topics
         self._jobs = Jobs(self._sender, topics, limits, self._deliver)
+        self._handover = Handover(self._sender, topics, self.mailboxes)
         self._receiver = Receiver(self.process)
         self._sweep_seconds = min(SWEEP_SECONDS_MAX, limits.expiry / 2, limits.group_expiry / 2)
-        self._troubles = new_troubles()
+        self._troubles, self._expired = new_troubles(), new_troubles()
         # Only the sender's thread changes these two.
         self._listener: Listener | None = None
         self._tracks: dict[str, Track] = {}  # the names without `!` that this process reads
@@ -70,7 +72,7 @@ class Station:
                 await self._in_thread(partial(self._track, channel))
         while True:
             try:
-                return unpack_body(await self.mailboxes.take(channel))
+                return unpack_body(await self.mailboxes.take(channel, self._handover.request))
             except ValueError as error:
                 text = f"skipped a malformed message for channel {channel}: {error}"
                 self._troubles.report("malformed", text)
@@ -86,6 +88,7 @@ class Station:
     def close(self) -> None:
         """End the threads and the connections. Safe in the garbage collector."""
         self._jobs.close()
+        self._handover.close()
         self._sender.close()  # its client closes the listener and the tracks
 
     async def closed(self) -> None:
@@ -143,7 +146,9 @@ class Station:
 
     def _sweep(self) -> None:
         self._receiver.expire()
-        self.mailboxes.sweep()
+        for channel, count in self.mailboxes.sweep().items():
+            text = f"a message for channel {channel} has expired unread in this process"
+            self._expired.report(channel, text, "no reader was free to take it", times=count)
         if self._tracks:
             self._sender.submit(self._untrack_unread)
 
@@ -167,6 +172,26 @@ class Station:
             case "reads", secret, _:
                 self._jobs.answered(received, secret)
             case _:
+                self._take_handover(received.sender, envelope)
+
+    def _take_handover(self, process: str, envelope: Envelope) -> None:
+        if not PROCESS.fullmatch(process):
+            return
+        match envelope:
+            case "offer", secret, names:
+                offer = Offer(process, secret)
+                read = (it for it in names if isinstance(it, str) and it in self._tracks)
+                for channel in self.mailboxes.offered(read, offer):
+                    self._handover.request(channel, offer)
+            case "want", channel, secret:
+                self._handover.requested(process, channel, secret)
+            case "job", channel, None:
+                self.mailboxes.declined(channel)
+            case "job", channel, [bytes(body), float(left), str(secret), *_] if "!" not in channel:
+                if not self.mailboxes.put_handed(channel, body, left, Offer(process, secret)):
+                    self._report_full(channel)
+                self._handover.start_offering()
+            case _:
                 pass  # a kind of a later release
 
     def _answer(self, asker: str, secret: str) -> None:
@@ -185,6 +210,8 @@ class Station:
     def _deliver(self, channel: str, body: bytes) -> None:
         if not self.mailboxes.put(channel, body):
             self._report_full(channel)
+        elif "!" not in channel:
+            self._handover.start_offering()
 
     def _deliver_group(self, group: str, body: bytes) -> None:
         full, shared = self.mailboxes.put_group(group, body)

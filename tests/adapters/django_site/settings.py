@@ -5,7 +5,7 @@ import os
 CHANNEL_LAYERS = {
     "default": {
         "BACKEND": "discoagent.adapters.channels.ChannelLayer",
-        "CONFIG": {"prefix": os.environ["PREFIX"]},
+        "CONFIG": {"prefix": os.environ["PREFIX"], "expiry": float(os.environ.get("EXPIRY", "60"))},
     }
 }
 INSTALLED_APPS = ["channels"]
