@@ -15,6 +15,7 @@ from tests.benchmarks import (
     cells,
     channel_layers,
     checks,
+    closed_tabs,
     consul,
     containers,
     crowd,
@@ -92,6 +93,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),
         ["3 checks, share of a core"],
+    ),
+    "closed_tabs": (
+        partial(closed_tabs.main, visits=20, expiry=0.1, seconds=0.5),
+        ["after expiry"],
     ),
     "containers": (
         partial(containers.main, containers=2, idle_seconds=0.1, deaths=0),
