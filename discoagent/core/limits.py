@@ -48,7 +48,7 @@ TAIL_MAX = 64  # deltas that wait beyond a gap, for each chain
 TAIL_BYTES_MAX = 2 * CHUNK_BYTES_MAX  # of these; the rest is fetched again
 RING_STEPS_MIN = 10_000  # a ring has at least this many steps, unless it reaches a limit below
 RING_BYTES_MAX = 16 * 1024 * 1024
-PEER_RINGS_STEPS_MAX = 32_768  # in the rings of all peers together
+PEER_RINGS_STEPS_MAX = 24_000  # in the rings of all peers together, unless all are short
 PEER_RINGS_BYTES_MAX = 48 * 1024 * 1024  # in memory, where a step is larger than on the wire
 SHORT_RING_STEPS, SHORT_RING_BYTES = 4, 6 * 1024  # such a ring does not make room for others
 FORGOTTEN_MAX = 4_096
@@ -74,7 +74,7 @@ WITNESSES = 3  # peers that are probed at a time about silent nodes
 
 assert CHUNK_BYTES_MAX + BODY_BYTES_MAX + OWNER_BYTES_MAX + ACTOR_BYTES_MAX < MESSAGE_BYTES_MAX
 assert SEGMENT_BYTES_MAX < MESSAGE_BYTES_MAX
-assert NODES_MAX * SHORT_RING_STEPS <= PEER_RINGS_STEPS_MAX
+assert 2 * RING_STEPS_MIN < PEER_RINGS_STEPS_MAX  # a cluster of three keeps whole rings
 assert NODES_MAX * SHORT_RING_BYTES <= PEER_RINGS_BYTES_MAX
 assert 4 * NAME_BYTES_MAX + 2 * ENDPOINT_BYTES_MAX + 100 < REASON_BYTES_MAX
 assert (ENTRIES_PER_NODE_MAX + NODES_MAX) * LIVE_RUN_BYTES < MESSAGE_BYTES_MAX

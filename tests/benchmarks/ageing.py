@@ -57,7 +57,7 @@ class Life(NamedTuple):
     peers: int = 200
     changes: int = 10_000
     ages: int = 10
-    waves: int = 16
+    waves: int = 40
     hosts: int = 33
     users: int = 2
     rest: float = 10.0
