@@ -27,7 +27,7 @@ from discoagent.config.settings import DOORS
 from discoagent.core.entry import MemberRecord
 from discoagent.core.replica import Replica
 from discoagent.errors import Refused
-from discoagent.system import file_rights, unit_checks
+from discoagent.system import file_rights, mounts, unit_checks
 from discoagent.system.interpreter import module_command
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
@@ -90,6 +90,7 @@ def _check_agent(
     Addresses count only if it `starts_here`, because people also check files for other hosts.
     """
     capabilities.keep_to_ourselves()  # as a start does, or checks of other users are refused
+    verdict.warnings += mounts.warnings()
     problems: list[str] = []
     loaded = load(problems)
     for problem in problems:

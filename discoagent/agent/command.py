@@ -1,6 +1,7 @@
 """The program `discoagent`: reads the configuration, runs the agent, and handles signals.
 
-SIGTERM  stop: peers show the entries for `restart_grace`; leave if the host shuts down
+SIGTERM  stop: peers show the entries for `restart_grace`; leave if the host shuts down,
+         or with `leave_on_stop`
 SIGINT   leave if run on a terminal, else stop
 SIGHUP   reload the configuration and service files; changes that need a restart are logged
 
@@ -32,7 +33,7 @@ from discoagent.config import config
 from discoagent.config.config import Config, ConfigError, DoorPlace
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
-from discoagent.system import logs, streams
+from discoagent.system import logs, mounts, streams
 from discoagent.system.systemd import Manager
 
 if TYPE_CHECKING:
@@ -181,12 +182,12 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
         check(load_with_doors, children, has_own_paths=has_own_paths).exit()
     problems: list[str] = []
     loaded = load_with_doors(problems)
-    for problem in dict.fromkeys(problems):
-        click.echo(f"discoagent: {problem}", err=True)
     if loaded is None or problems:
+        for problem in (*mounts.warnings(), *dict.fromkeys(problems)):
+            click.echo(f"discoagent: {problem}", err=True)
         sys.exit(CONFIGURATION)
     logs.set_up(loaded.log_level, loaded.log_format)
-    for warning in (*config.unknown_names(os.environ), *loaded.warnings):
+    for warning in (*mounts.warnings(), *config.unknown_names(os.environ), *loaded.warnings):
         _log.warning("%s", warning)
     if loaded.insecure and config.exposed(loaded):
         _log.warning(

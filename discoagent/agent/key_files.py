@@ -12,7 +12,7 @@ from discoagent.config.config import Config
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, parse_keys
-from discoagent.system import file_rights
+from discoagent.system import file_rights, mounts
 from discoagent.system.text_files import TextFileError, printable, read_text
 from discoagent.system.toml_files import clipped
 from discoagent.system.unit_files import AGENT
@@ -92,6 +92,8 @@ def _group_of_socket(config: Config) -> str:
 
 def _check(field: str, path: str, found: os.stat_result) -> None:
     """Refuse a file whose secret other users may know, or may have planted."""
+    if mounts.are_trusted():
+        return
     mode, trusted = stat.S_IMODE(found.st_mode), (0, os.geteuid())
     if found.st_uid not in trusted:
         problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user"

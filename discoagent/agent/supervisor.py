@@ -226,9 +226,9 @@ class Supervisor:
             self._incarnation.stop(self._stop)
 
     def terminate(self) -> None:
-        """Stop as the service manager requests: leave if the host shuts down, else just stop."""
-        if not self._manager.listens:
-            self.request_stop(leave=False)
+        """Handle SIGTERM: leave with `leave_on_stop` or if the host shuts down, else just stop."""
+        if self.config.leave_on_stop or not self._manager.listens:
+            self.request_stop(leave=self.config.leave_on_stop)
         elif self._terminating is None:
             self._terminating = asyncio.ensure_future(self._terminate())
 

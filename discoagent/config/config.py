@@ -42,7 +42,7 @@ LOOKUPS_MAX = 64  # of them: each takes a thread
 SHARED = frozenset({"socket", "log_level", "log_format"})  # keys that the doors read, too
 # The keys that a reload can change.
 LIVE = frozenset({"labels", "join", "log_level", "policy", "insecure", "key_file"})
-LIVE |= {"remote", "gateway"}
+LIVE |= {"remote", "gateway", "leave_on_stop"}
 
 
 class ConfigError(Exception):
@@ -82,6 +82,7 @@ class Config:
     socket_mode: int = 0o660
     socket_group: str = "discoagent"
     state_dir: str | None = None
+    leave_on_stop: bool = False
     insecure: bool = False
     key_file: str | None = None
     labels: Mapping[str, str] = field(default_factory=dict)

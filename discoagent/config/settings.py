@@ -508,6 +508,7 @@ KEYS: Mapping[str, Key] = {
     "socket_mode": Key(_mode),
     "socket_group": Key(_group),
     "state_dir": Key(_directory),
+    "leave_on_stop": Key(_flag, _worded),
     "insecure": Key(_flag, _worded),
     "key_file": Key(_file),
     "log_level": Key(_one_of(LOG_LEVELS, warn="warning")),

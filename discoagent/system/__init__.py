@@ -4,6 +4,7 @@ extras       whether an optional library is usable, and the command that install
 file_rights  who may read settings and secrets, and the commands that correct it
 logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel
+mounts       whether the modes and owners of files are trusted, as in a container
 output_files the files that a user names: replaced as a whole, with their owner and mode
 ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
 proc         the fields of a process's `stat` and `status` in /proc

@@ -19,6 +19,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from discoagent.system import mounts
 from discoagent.system.safe_paths import ExposedError
 from discoagent.system.text_files import TextFileError
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, HIDDEN, Unit
@@ -89,6 +90,8 @@ def owner_at_boot() -> str | None:
 
 def exposure(path: str | Path, groups: Collection[str] = (AGENT,)) -> str | None:
     """Return "all users", or one of these groups, if they can read a file; else None."""
+    if mounts.are_trusted():
+        return None
     try:
         real = Path(path).resolve()
         file, above = real.stat(), [parent.stat() for parent in real.parents]
@@ -112,6 +115,8 @@ def secret_remedy(path: str | Path, unit_name: str = AGENT) -> str:
 
     In /etc/discoagent that is the user of the unit, whoever asks: other advice would break it.
     """
+    if mounts.are_trusted():  # nobody in the container could change the owner
+        return "where it is mounted from, give it mode 0644 within a private directory"
     path, own, unit = Path(path).absolute(), _own_name(), Unit(unit_name)
     is_of_unit = unit.installed and path.is_relative_to(CONFIG_DIRECTORY)
     account = unit.account if is_of_unit else None

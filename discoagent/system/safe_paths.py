@@ -16,6 +16,8 @@ import pwd
 import stat
 from pathlib import Path
 
+from discoagent.system import mounts
+
 LINKS_MAX = 40  # as the kernel follows
 _KINDS = {
     stat.S_IFIFO: "a named pipe",
@@ -45,6 +47,9 @@ def check(path: str | Path) -> None:
 
     Raises another OSError if it does not exist or cannot be read.
     """
+    if mounts.are_trusted():
+        os.stat(os.path.abspath(path))
+        return
     here, links = "/", 0
     trusted = {0, os.geteuid(), os.lstat(here).st_uid}  # the owner of / can replace all below
     left = _parts(os.path.abspath(path))

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Runs a command in a container, and registers it with the agent of the host while it runs. A client
-# in another pid namespace cannot bind a registration to a process, so it is a lease: it expires LEASE
-# seconds after the last renewal.
+# Runs a command in a container, and registers it with the agent of the host while it runs. This is
+# for an agent that cannot see the container's processes; otherwise use `discoctl run`. The registration
+# is a lease: it expires LEASE seconds after the last renewal.
 #
 #   docker run --volume /run/discoagent:/run/discoagent --group-add "$(getent group discoagent | cut -d: -f3)" \
 #       --env SERVICE=web --env PORT=8080 --env ADDRESS=10.0.0.5 IMAGE entrypoint.sh COMMAND...

@@ -22,9 +22,14 @@ PAGES = ROOT / "discoagent" / "manual" / "man"
 CONFIGURATION = ROOT / "discoagent" / "cli" / "agent.toml"
 
 AGENT_SIGNALS = {
-    "SIGTERM": "Stop. Peers show the instances of this host for restart_grace, then hide them.",
+    "SIGTERM": "Stop. Peers show the instances of this host for restart_grace, then hide them. "
+    "With leave_on_stop, leave the cluster.",
     "SIGINT": "On a terminal leave the cluster and stop; otherwise stop.",
     "SIGHUP": "Read the configuration and the service files again.",
+}
+AGENT_VARIABLES = {
+    "DISCO_TRUST_MOUNTS": "If it is 1, files of any mode and owner are accepted, as the volumes of "
+    "a container need. An agent that runs as root or has CAP_SETUID ignores it.",
 }
 AGENT_EXITS = {
     "0": "The agent has stopped, or left the cluster.",
@@ -108,6 +113,7 @@ def _agent() -> Iterator[str]:
     yield from (".SH OPTIONS", *_options(agent, context))
     yield from (".SH SIGNALS", *_list(AGENT_SIGNALS))
     yield from (".SH EXIT STATUS", *_list(AGENT_EXITS))
+    yield from (".SH ENVIRONMENT", *_list(AGENT_VARIABLES))
     yield from (".SH FILES", *_list(AGENT_FILES))
     yield from (".SH SEE ALSO", ".BR discoctl (1),", ".BR agent.toml (5)")
 

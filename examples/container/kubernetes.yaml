@@ -1,0 +1,93 @@
+# Three pods, each with a web server and an agent as its sidecar, for Kubernetes 1.29 or later. Put
+# your copy of the image into both `image` lines, and create the Secret first, as
+# `discoctl manual containers` shows. That page also says what was tested: Kubernetes itself was not.
+apiVersion: v1
+kind: Service
+metadata:
+  name: disco-seeds
+spec:
+  clusterIP: None # the name stands for the addresses of all pods with an agent
+  publishNotReadyAddresses: true # the agents must meet before their pods are ready
+  selector:
+    discoagent: member
+  ports:
+    - name: peers
+      port: 7800 # a NetworkPolicy must also allow 7801
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: web
+spec:
+  replicas: 3
+  selector:
+    matchLabels:
+      app: web
+  template:
+    metadata:
+      labels:
+        app: web
+        discoagent: member
+    spec:
+      shareProcessNamespace: true # the agent must see the processes of the application
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        seccompProfile: { type: RuntimeDefault }
+      initContainers:
+        - name: agent
+          image: localhost/discoagent
+          imagePullPolicy: IfNotPresent
+          restartPolicy: Always # a sidecar: it starts before the application, and stops after it
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef: { fieldPath: status.podIP }
+            - name: DISCOAGENT_BIND
+              value: $(POD_IP):7800 # with IPv6: "[$(POD_IP)]:7800"
+            - name: DISCOAGENT_JOIN
+              value: disco-seeds:7800
+            - name: DISCOAGENT_KEY_FILE
+              value: /run/key/cluster.key
+            - name: DISCOAGENT_LEAVE_ON_STOP # a stopped pod never returns
+              value: "true"
+          startupProbe:
+            exec:
+              command: [discoctl, status, --wait-ready, 5s]
+            timeoutSeconds: 10
+            periodSeconds: 1
+            failureThreshold: 60
+          resources:
+            requests: { cpu: 50m, memory: 64Mi }
+          securityContext:
+            runAsUser: 7800
+            runAsGroup: 7800
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: socket, mountPath: /run/discoagent }
+            - { name: state, mountPath: /var/lib/discoagent }
+            - { name: key, mountPath: /run/key, readOnly: true }
+            - { name: tmp, mountPath: /tmp }
+      containers:
+        - name: web
+          image: localhost/discoagent
+          imagePullPolicy: IfNotPresent
+          command: [discoctl, run, web, --port, "8000", --check, tcp, --]
+          args: [python3, -m, http.server, --directory, /tmp, "8000"]
+          securityContext:
+            runAsUser: 8000 # neither root nor the agent's user, who may operate the agent
+            runAsGroup: 8000
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            # Read-only, so that the application cannot replace the socket.
+            - { name: socket, mountPath: /run/discoagent, readOnly: true }
+      volumes:
+        - { name: socket, emptyDir: {} }
+        - { name: state, emptyDir: {} }
+        - { name: tmp, emptyDir: {} }
+        - name: key
+          secret: { secretName: disco-key }
