@@ -8,6 +8,7 @@ from tests.lab.waiting import until
 PACKAGES = {"podman": "podman", "runc": "runc", "iptables": "iptables", "busybox": "busybox-static"}
 # runc, because crun fails on hybrid control groups.
 CONTAINERS = """[containers]
+cgroups = "no-conmon"
 default_ulimits = []
 log_driver = "k8s-file"
 [engine]
@@ -18,7 +19,7 @@ events_logger = "file"
 network_backend = "netavark"
 network_config_dir = "/run/networks"
 """
-STORAGE = '[storage]\ndriver = "vfs"\nrunroot = "/run/storage"\ngraphroot = "/var/lib/storage"\n'
+STORAGE = '[storage]\ndriver = "{}"\nrunroot = "/run/storage"\ngraphroot = "/var/lib/storage"\n'
 
 
 def missing():
@@ -30,10 +31,12 @@ class Podman(Engine):
     """podman as root. Its client works without the API."""
 
     run_options = ("--cgroups=no-conmon",)
+    driver = "vfs"
 
     def set_up(self):
         self.client = ["env", "-i", f"PATH={SYSTEM_PATH}"]
-        for name, text in (("CONTAINERS_CONF", CONTAINERS), ("CONTAINERS_STORAGE_CONF", STORAGE)):
+        storage = STORAGE.format(self.driver)
+        for name, text in (("CONTAINERS_CONF", CONTAINERS), ("CONTAINERS_STORAGE_CONF", storage)):
             (self.directory / name).write_text(text)
             self.client.append(f"{name}={self.directory / name}")
         self.client.append("podman")
@@ -59,6 +62,12 @@ class Podman(Engine):
         mounts = Path(f"/proc/{self.holder}/ns/mnt").readlink()
         # The shell that holds the namespaces stays, with its `cat`.
         until(lambda: _processes_in(mounts) == 2, "the end of podman's helpers")
+
+
+class BuildingPodman(Podman):
+    """podman for large images, which vfs would copy for each layer."""
+
+    driver = "overlay"
 
 
 def _processes_in(mounts):
