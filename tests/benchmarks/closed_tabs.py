@@ -42,8 +42,7 @@ async def _measure(
     await _visit(url, 1)  # the server listens from its first client on
     floor, memory = await asyncio.to_thread(load_of, [pid], seconds), resident(pid)
     await asyncio.gather(*(_visit(url, visits // AT_ONCE) for _ in range(AT_ONCE)))
-    # The messages that came before a member was suspended take a second `expiry` to go.
-    for when, wait in (("before expiry", 0), ("after expiry", 2 * expiry)):
+    for when, wait in (("before expiry", 0), ("after expiry", expiry)):
         await asyncio.sleep(wait)
         load = await asyncio.to_thread(load_of, [pid], seconds)
         goals = [at_most("time", load / floor, 1.25, "x")] if wait else []
