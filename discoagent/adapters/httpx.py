@@ -27,6 +27,7 @@ TLS_NAMES_MAX = 256  # that get a pool; connections for further ones serve one r
 # An older httpcore ignores `sni_hostname`, and would verify the address of the instance instead.
 TAKES_TLS_NAMES = numbers(httpcore.__version__) >= [0, 17, 3]
 CA_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
+_PLAIN = ("plain", "")  # the key of the pool for services without TLS
 _TRUSTS_NOBODY = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
@@ -216,6 +217,8 @@ class _Pools(Generic[T]):
             stream=request.stream,
             extensions=request.extensions,
         )
+        if url.scheme == "http":
+            return self._pool(_PLAIN, proxy=None, uds=None), routed
         name = ""
         if url.scheme == "https":
             if not TAKES_TLS_NAMES and self._context().check_hostname:
@@ -245,6 +248,6 @@ class _Pools(Generic[T]):
 
     def _pool(self, key: tuple[str, str], **changes: Any) -> T:
         pools = self._here()
-        if key != ("service", ""):  # that one has no TLS
+        if key != _PLAIN:
             changes["verify"] = self._context()
         return pools.get(key) or pools.setdefault(key, self._kind(**self._options | changes))

@@ -611,3 +611,9 @@ def test_the_certificates_of_the_environment_are_read_at_once(serve, monkeypatch
         transport = httpx_adapter.Transport()
     with httpx.Client(transport=transport) as client:
         assert client.get(SECURE).status_code == 200
+
+
+def test_the_scheme_of_secure_websockets_gets_the_given_verification(serve):
+    serve(tls=True)
+    with httpx.Client(transport=httpx_adapter.Transport(verify=False)) as client:
+        assert client.get(API.replace("http", "wss")).status_code == 200
