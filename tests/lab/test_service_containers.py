@@ -39,7 +39,7 @@ SERVICES = {"leased", "own", "run", "wrapped", "shared"}
 def a_host(library, *drop_ins):
     tree = files(*drop_ins, config='bind = "127.0.0.1:7800"\n') | {
         "/etc/containers/containers.conf": podman.CONTAINERS,
-        "/etc/containers/storage.conf": podman.STORAGE,
+        "/etc/containers/storage.conf": podman.STORAGE.format("vfs"),
         "/srv/shop.py": SHOP,
         "/srv/boxed.py": (ROOT / "tests/lab/boxed.py").read_text(),
     }
