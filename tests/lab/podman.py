@@ -14,6 +14,7 @@ log_driver = "k8s-file"
 [engine]
 runtime = "runc"
 cgroup_manager = "cgroupfs"
+exit_command_delay = 5  # or each `exec` by the API leaves a process for 300 s
 events_logger = "file"
 [network]
 network_backend = "netavark"
