@@ -347,13 +347,27 @@ def run_registered(
         return error.code
     registration = ChildRegistration(register, child.pid, quiet=quiet)
     registration.start()
+
+    def check() -> None:
+        registration.raise_rejection()
+        _reap_orphans(child)
+
     try:
-        ending = child.supervise(signals, registration.raise_rejection, delay)
+        ending = child.supervise(signals, check, delay)
     except REJECTED:
         stop_all([child], signals)
         raise
     registration.end(ending)
     return ending.code
+
+
+def _reap_orphans(child: Child) -> None:
+    """As the first process of a container, this one inherits its orphans: leave no zombies."""
+    while os.getpid() == 1:
+        ended = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if ended is None or ended.si_pid == child.pid:
+            return
+        os.waitpid(ended.si_pid, 0)
 
 
 class ChildRegistration:

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -323,3 +324,13 @@ def test_a_required_agent_that_hangs(stub_socket: str, tmp_path: Path, ask: Ask)
         answer = ask("run", "web", "--require", "--timeout", "50ms", "--", "touch", str(sign))
 
     assert (answer.code, sign.exists()) == (124, False)
+
+
+@pytest.mark.root
+@pytest.mark.usefixtures("disco")
+def test_as_the_first_process_of_a_container_it_reaps_orphans():
+    script = "pid=$(sleep 0.1 & echo $!); while [ -e /proc/$pid ]; do sleep 0.02; done; exit 9"
+    container = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
+    run = [sys.executable, "-m", "discoagent.cli", "run", "init", "--", "sh", "-c", script]
+
+    assert subprocess.call([*container, *run], timeout=ANSWER_SECONDS) == 9
