@@ -195,6 +195,7 @@ DEAR = {
     "sim/test_stories.py": (),
     "sim/test_versions.py": (),
     "store/test_broken_disks.py": (),
+    "system/test_mounts.py": ("test_modes_and_owners_cause_no_refusal_and_no_warning",),
     "test_choice_by_key.py": ("test_every_way_gives_the_same_instance[b]",),
     "test_choice_by_weight.py": ("test_a_canary_gets_its_share_from_discoctl",),
     "test_crashes.py": (),
