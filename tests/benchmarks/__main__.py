@@ -20,6 +20,8 @@ OPTIONS = {
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
+    "scale": ("baseline",),
+    "door_weight": ("baseline",),
     "browsers": ("authorize",),
 }
 
@@ -70,7 +72,11 @@ def descriptions() -> str:
     default=browsers.AUTHORIZE,
     help="The servers of `browsers`; by default all.",
 )
-@click.option("--baseline", is_flag=True, help="Run `mesh` and `overload` also with 0.5.0.")
+@click.option(
+    "--baseline",
+    metavar="COMMIT",
+    help="Run `door_weight`, `mesh`, `overload` and `scale` also with this commit.",
+)
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
 def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: object) -> None:

@@ -1,4 +1,4 @@
-"""The memory of a host with HTTP and DNS, and the time of repeated lists, beside 0.5.0.
+"""The memory of a host with HTTP and DNS, and the time of repeated lists.
 
 The host is one of five agents with a key, and has answered for 20 instances by both doors. The
 lists have 10,000 instances in services of 20. Each round starts a new door for each route, takes
@@ -15,13 +15,12 @@ import dns.message
 import dns.query
 
 from tests.agent.harness import Raw, wait_until
-from tests.benchmarks.kit import load
+from tests.benchmarks.kit import load, release
 from tests.benchmarks.kit.hosts import AGENTS, Client
 from tests.benchmarks.kit.processes import alone, resident
-from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import Goal, at_most, row, title
 from tests.processes import DEADLINE, Running
-from tests.releases.running import TODAY, Code, Host, Site
+from tests.releases.running import Code, Host, Site
 
 EACH = 20  # instances of a service
 QUESTIONS = 500  # to each door, before its memory is read
@@ -30,20 +29,29 @@ ROUTES = ("instances", "health/state/any")
 CHANGES = count()
 
 
-def main(*, agents: int = AGENTS, entries: int = 10_000, rounds: int = 3, repeats: int = 5) -> None:
-    """Measure today's code and that of 0.5.0 by turns, and print each figure."""
-    with baseline() as former:
-        title(f"door_weight: the floor is {former.version}")
-        ours, theirs = (_memory(code, agents) for code in (TODAY, former))
-        for figure, used in ours.items():
+def main(
+    *,
+    agents: int = AGENTS,
+    entries: int = 10_000,
+    rounds: int = 3,
+    repeats: int = 5,
+    baseline: str | None = None,
+) -> None:
+    """Measure, by turns with the commit `baseline` if there is one, and print each figure."""
+    with release.codes(baseline) as codes:
+        title(f"door_weight: the floor is {baseline}" if baseline else "door_weight")
+        hosts = [_memory(code, agents) for code in codes]
+        for figure, used in hosts[0].items():
             goals = [at_most("memory", used, HOST_MIB, " MiB")] if "alone" in figure else []
-            _row(figure, used, theirs[figure], "MiB", *goals)
-        _lists((TODAY, former), entries, rounds, repeats)
+            _row(figure, [it[figure] for it in hosts], "MiB", *goals)
+        _lists(codes, entries, rounds, repeats)
 
 
-def _row(figure: str, ours: float, theirs: float, unit: str, *goals: Goal) -> None:
-    ratio = ours / theirs if theirs else None
-    row(figure, f"{ours:.1f} {unit}", f"{theirs:.1f} {unit}", *goals, ratio=ratio)
+def _row(figure: str, values: Sequence[float], unit: str, *goals: Goal) -> None:
+    """Print today's value, beside that of the baseline if there is one."""
+    ours, theirs = (*values, None)[:2]
+    floor = "-" if theirs is None else f"{theirs:.1f} {unit}"
+    row(figure, f"{ours:.1f} {unit}", floor, *goals, ratio=ours / theirs if theirs else None)
 
 
 @contextmanager
@@ -98,15 +106,15 @@ def _lists(codes: Sequence[Code], entries: int, rounds: int, repeats: int) -> No
                 [_round(*it, route, repeats) for it in zip(hosts, codes, strict=True)]
                 for _ in range(rounds)
             ]
-            ours, theirs = (
+            medians = (
                 [statistics.median(values) for values in zip(*of_code, strict=True)]
                 for of_code in zip(*taken, strict=True)
             )
-            first, again, growth = zip(ours, theirs, strict=True)
+            first, again, growth = zip(*medians, strict=True)
             goal = at_most("share of the first", again[0] / first[0], 0.1)
-            _row(f"{route}, the first", *first, "ms")
-            _row(f"{route}, after a change", *again, "ms", goal)
-            _row(f"{route}, the door's growth", *growth, "MiB")
+            _row(f"{route}, the first", first, "ms")
+            _row(f"{route}, after a change", again, "ms", goal)
+            _row(f"{route}, the door's growth", growth, "MiB")
 
 
 def _round(host: Host, code: Code, route: str, repeats: int) -> tuple[float, float, float]:

@@ -39,10 +39,11 @@ REST_RATIO, REST_POINTS = 1.2, 10  # the load at rest, compared with that before
 MIB = 2**20
 
 
-def main(*, agents: int = AGENTS, factor: float = FACTOR, baseline: bool = False) -> None:
-    """Measure, and print each figure as soon as it is known; with `baseline` also for 0.5.0."""
-    for code in codes(with_baseline=baseline):
-        _measure(code, agents, factor)
+def main(*, agents: int = AGENTS, factor: float = FACTOR, baseline: str | None = None) -> None:
+    """Measure, and print each figure as soon as it is known; also for the commit `baseline`."""
+    with codes(baseline) as each:
+        for code in each:
+            _measure(code, agents, factor)
 
 
 def _measure(code: Code, agents: int, factor: float) -> None:

@@ -31,34 +31,35 @@ def main(
     look: float = 2,
     busy: float = 15,
     hold: float = 60,
-    baseline: bool = False,
+    baseline: str | None = None,
 ) -> None:
     """Measure each case in turn, with the same agents; `look` is the time for each load figure.
 
-    With `baseline`, agents of 0.5.0 then do the same.
+    Agents of the commit `baseline` then do the same.
     """
-    for code in codes(with_baseline=baseline):
-        title(f"overload: {agents} agents of {code.version} with a key on one core")
-        with shared_core(agents, code.root) as mesh:
-            pause(idle_seconds)
-            idle = load_of(mesh.pids, idle_seconds)
-            row("idle, share of the core", f"{idle:.0f} %")
-            nodes = list(mesh.agents)
-            for what, wave, number, goal in (
-                ("a fifth restarts", nodes[::-5], signal.SIGTERM, 60),
-                ("a quarter restarts", nodes[::-4], signal.SIGTERM, 60),
-                ("a fifth is killed and starts", nodes[::5], signal.SIGKILL, 60),
-                ("all restart", nodes, signal.SIGTERM, 120),
-            ):
-                began = time.monotonic()
-                mesh.restart(wave, number)
-                _report(mesh, what, _rest(mesh, idle, began, look), goal, wave)
-            with mesh.busy_loops(LOOPS_PER_AGENT * agents):
-                pause(busy)
-            _report(
-                mesh, "busy loops have ended", _rest(mesh, idle, time.monotonic(), look), 60, ()
-            )
-            _hold(mesh, nodes[-1], idle_seconds, hold)
+    with codes(baseline) as each:
+        for code in each:
+            title(f"overload: {agents} agents of {code.version} with a key on one core")
+            with shared_core(agents, code.root) as mesh:
+                pause(idle_seconds)
+                idle = load_of(mesh.pids, idle_seconds)
+                row("idle, share of the core", f"{idle:.0f} %")
+                nodes = list(mesh.agents)
+                for what, wave, number, goal in (
+                    ("a fifth restarts", nodes[::-5], signal.SIGTERM, 60),
+                    ("a quarter restarts", nodes[::-4], signal.SIGTERM, 60),
+                    ("a fifth is killed and starts", nodes[::5], signal.SIGKILL, 60),
+                    ("all restart", nodes, signal.SIGTERM, 120),
+                ):
+                    began = time.monotonic()
+                    mesh.restart(wave, number)
+                    _report(mesh, what, _rest(mesh, idle, began, look), goal, wave)
+                with mesh.busy_loops(LOOPS_PER_AGENT * agents):
+                    pause(busy)
+                _report(
+                    mesh, "busy loops have ended", _rest(mesh, idle, time.monotonic(), look), 60, ()
+                )
+                _hold(mesh, nodes[-1], idle_seconds, hold)
 
 
 def _hold(mesh: SharedCore, node: str, idle_seconds: float, seconds: float) -> None:

@@ -1,8 +1,8 @@
 """One real agent in a large cluster with a key: at rest among synthetic peers, and its restart.
 
 Each of 1,000 to 3,000 peers has its own address, node key and the four connections of a real peer.
-The floor is a bare process with the same sockets and no logic, which faces the same peers. An
-agent of 0.5.0 does the same in turn. Beyond 1,000 peers, all have the timing for large clusters.
+The floor is a bare process with the same sockets and no logic, which faces the same peers.
+Beyond 1,000 peers, all have the timing for large clusters.
 All peers share one process: if that is busy for a whole core, the figures show its limit.
 """
 
@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
@@ -23,11 +23,11 @@ from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wa
 from tests.agent.keyed import KEY
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import ROOT, load_of, ran, resident
-from tests.benchmarks.kit.release import baseline
+from tests.benchmarks.kit.release import codes
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.benchmarks.kit.restart import TIMINGS
 from tests.benchmarks.kit.swarm import SwarmProcess, peers_possible, swarm
-from tests.releases.running import TODAY, Code
+from tests.releases.running import Code
 
 CLUSTER = "scale"
 HOST = "127.0.0.2"  # on 127.0.0.1 any connection could take the agent's port during its restart
@@ -36,7 +36,6 @@ START_SECONDS_MAX = 60.0
 AGEING, AGEING_PAUSE = 256, 0.05  # a queue of libzmq touches all its memory with so many messages
 SURVIVOR_EVERY = 20
 RESTART, MOSTLY_DEAD = "restart, s of processor time", "start among dead peers, s until ready"
-RATIOS = {RESTART: 0.67, MOSTLY_DEAD: 1.2}
 LOOK_AGAIN = 0.25  # each look takes some of the agent's time
 SET_DOWN = re.compile(r"node (\S+): \w+ -> down")
 
@@ -69,7 +68,7 @@ class Case(NamedTuple):
 
 
 CASES = (Case(1_000, "default", thorough=True), Case(2_000, "large"), Case(3_000, "large"))
-Figures = dict[str, float]  # those that are compared with 0.5.0, by their names
+Figures = dict[str, float]  # those that are compared with a baseline, by their names
 
 
 def main(
@@ -78,11 +77,11 @@ def main(
     seconds: float = SECONDS,
     settle: float | None = None,
     ageing: int = AGEING,
-    beside_baseline: bool = True,
+    baseline: str | None = None,
 ) -> None:
-    """Measure, and print each figure beside its floor, and the main ones beside 0.5.0."""
+    """Measure, and print each figure beside its floor, and the main ones beside the `baseline`."""
     possible = peers_possible()
-    with baseline() if beside_baseline else nullcontext() as earlier:
+    with codes(baseline) as each:
         for wanted in cases:
             case = wanted._replace(peers=min(wanted.peers, possible))
             if case != wanted:
@@ -94,18 +93,17 @@ def main(
                 floor = _cost(pid, seconds)
             found = [
                 _measure(code, case, floor, seconds=seconds, settle=wait, ageing=ageing)
-                for code in (TODAY, *([earlier] if earlier else []))
+                for code in each
             ]
-            if earlier is not None:
+            if baseline is not None:
                 _compare(case, *found)
 
 
 def _compare(case: Case, today: Figures, earlier: Figures) -> None:
-    title(f"scale: {case.peers:,} peers, with 0.5.0 as the floor")
+    title(f"scale: {case.peers:,} peers, with the baseline as the floor")
     for name in [it for it in today if it in earlier]:
         ratio = today[name] / earlier[name]
-        goals = [at_most("ratio", ratio, RATIOS[name])] if case.thorough and name in RATIOS else []
-        row(name, f"{today[name]:.2f}", f"{earlier[name]:.2f}", *goals, ratio=ratio)
+        row(name, f"{today[name]:.2f}", f"{earlier[name]:.2f}", ratio=ratio)
 
 
 def _measure(

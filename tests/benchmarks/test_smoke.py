@@ -44,6 +44,7 @@ from tests.benchmarks import (
 )
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import report
+from tests.releases.known import RELEASES
 
 TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "propagation": (
@@ -129,7 +130,6 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
             seconds=0.5,
             settle=0.5,
             ageing=2,
-            beside_baseline=False,
         ),
         [
             "start until all are alive",
@@ -228,8 +228,8 @@ def test_the_benchmark_of_browsers(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.releases
 def test_the_benchmark_of_the_weight_of_doors(capsys: pytest.CaptureFixture[str]) -> None:
-    """It needs the code of 0.5.0."""
-    door_weight.main(agents=1, entries=40, rounds=1, repeats=1)
+    """It needs the code of a release as its baseline."""
+    door_weight.main(agents=1, entries=40, rounds=1, repeats=1, baseline=RELEASES[-1].commit)
 
     printed = capsys.readouterr().out
     for figure in ("PSS if alone", "instances, after a change", "state/any, after a change"):

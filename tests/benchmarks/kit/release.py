@@ -3,17 +3,15 @@
 import compileall
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 from tests.agent.harness import scratch_directory
-from tests.releases.known import RELEASES, Release, checkout
+from tests.releases.known import Release, checkout
 from tests.releases.running import TODAY, Code
-
-BASELINE = next(it for it in RELEASES if it.version == "0.5.0")
 
 
 @contextmanager
-def baseline(commit: str = BASELINE.commit) -> Iterator[Code]:
+def baseline(commit: str) -> Iterator[Code]:
     """Yield the code of a commit, compiled as an installation is. Raises NoHistoryError."""
     with scratch_directory() as directory:
         root = checkout(Release(commit, ""), directory)
@@ -22,9 +20,8 @@ def baseline(commit: str = BASELINE.commit) -> Iterator[Code]:
         yield Code(root, Code(root, "").run(ask).strip())
 
 
-def codes(*, with_baseline: bool) -> Iterator[Code]:
-    """Yield today's code, and then that of 0.5.0 if it is wanted."""
-    yield TODAY
-    if with_baseline:
-        with baseline() as earlier:
-            yield earlier
+@contextmanager
+def codes(commit: str | None) -> Iterator[list[Code]]:
+    """Yield today's code, followed by that of a commit if one is given."""
+    with nullcontext() if commit is None else baseline(commit) as earlier:
+        yield [TODAY] if earlier is None else [TODAY, earlier]
