@@ -21,6 +21,8 @@ KINDS = {
     ),
 }
 PAGES = {name: kind for kind, names in KINDS.items() for name in names}
+# Users may still have links with the anchor of a page's former title.
+_FORMER_TITLES = {"containers": "register-containers-of-docker-or-podman"}
 
 EXAMPLE = re.compile(r"^(```.*?^```$)", re.MULTILINE | re.DOTALL)
 _HEADING = re.compile(r"^```.*?^```$|^(#+) ([^\n]*)", re.MULTILINE | re.DOTALL)
@@ -80,7 +82,7 @@ def split_target(target: str) -> tuple[str, str]:
 def find_section(page: str, anchor: str) -> Section | None:
     """Return the section with this anchor, or the only one whose anchor begins with these words."""
     known = sections(read(page))
-    if not anchor:
+    if not anchor or anchor_of(anchor) == _FORMER_TITLES.get(page):
         return known[0]
     anchor = anchor_of(anchor)
     found = [it for it in known if it.anchor == anchor]
