@@ -80,7 +80,9 @@ def _text_rank(place: _Place, terms: Sequence[str]) -> tuple[int, ...] | None:
     # A table's row or a setting that begins with the term is likely to define it.
     defined = sum(bool(re.search(rf"(?m)^[-|#*` ]*{re.escape(it)}(?:`| =)", text)) for it in terms)
     verbatim = sum(it in text for it in terms)
-    return -defined, -verbatim, -min(_count(it, text) for it in terms)
+    # `consistent hashing` is one term of the field, whatever its words mean alone.
+    phrase = len(terms) > 1 and _count(" ".join(terms), text) > 0
+    return -phrase, -defined, -verbatim, -min(_count(it, text) for it in terms)
 
 
 def _prose(text: str) -> str:

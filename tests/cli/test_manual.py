@@ -138,6 +138,27 @@ def test_a_word_leads_to_its_heading(ask: Ask, words: str, best: str) -> None:
     assert offered(ask, *words.split())[0] == best
 
 
+@pytest.mark.parametrize(
+    ("term", "best"),
+    [
+        ("network partition", "runbooks#the-network-was-split"),
+        ("split brain", "runbooks#the-network-was-split"),
+        ("split-brain", "runbooks#the-network-was-split"),
+        ("eventual consistency", "concepts#what-it-is-not"),
+        ("eventually consistent", "limits#answers"),
+        ("rolling upgrade", "operating#upgrade"),
+        ("decommission", "runbooks#retire-a-host"),
+        ("troubleshooting", "runbooks"),
+        ("load balancing", "reference#load-balancing-and-outlier-ejection"),
+        ("pubsub", "broadcast"),
+        ("pub/sub", "broadcast"),
+        ("consistent hashing", "python#choose-an-instance-by-a-key"),
+    ],
+)
+def test_a_term_of_the_field_leads_to_its_section(ask: Ask, term: str, best: str) -> None:
+    assert offered(ask, *term.split())[0] == best
+
+
 def test_gunicorn_leads_to_the_guide(ask: Ask) -> None:
     best = offered(ask, "gunicorn")[0]
 

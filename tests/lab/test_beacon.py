@@ -79,9 +79,15 @@ class Lan(Site):
         return [it for it in lines if "warning: " in it and "serving alone" not in it]
 
 
-def test_init_and_the_manual_s_firewall_and_a_restart():
-    manual = (ROOT / "discoagent/manual/joining.md").read_text()
+def nft_block(page):
+    manual = (ROOT / "discoagent/manual" / page).read_text(encoding="utf-8")
     (rules,) = re.findall(r"^```nft\n(.*?)^```", manual, re.MULTILINE | re.DOTALL)
+    return rules
+
+
+def test_init_and_the_manual_s_firewall_and_a_restart():
+    chain, end = nft_block("operating.md").split("    }\n")
+    rules = f"{chain}{nft_block('joining.md')}    }}\n{end}"
     with Lan(3) as lan:
         for host in lan.lab.hosts:
             lan.lab.run(host, ["nft", "-f", "-"], rules.replace("10.0.0.0", "10.77.0.0"))
