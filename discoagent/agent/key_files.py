@@ -13,7 +13,8 @@ from discoagent.config.datacenters import GatewaySettings
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, parse_keys
 from discoagent.system import file_rights, mounts
-from discoagent.system.text_files import TextFileError, printable, read_text
+from discoagent.system.escapes import printable
+from discoagent.system.text_files import TextFileError, read_text
 from discoagent.system.toml_files import clipped
 from discoagent.system.unit_files import AGENT
 

@@ -9,10 +9,9 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
-from discoagent.system.proc import Stat
+from discoagent.system.proc import start_of
 
 ABSENT = (AgentUnavailable, TimeoutExpired)
 RETRY_SECONDS = 0.25
@@ -35,7 +34,7 @@ def go_on_in_background(
     The parent returns at once, and the child when it is done. Only stderr stays open in the child.
     Raises NoInstance if the process does not run.
     """
-    started = _start_of(pid)
+    started = start_of(pid)
     if started is None:
         raise NoInstance(f"process {pid} is not running")
     report(f"waiting for the agent in the background: {error.message}")
@@ -46,7 +45,7 @@ def go_on_in_background(
     with open(os.devnull, "r+b") as nothing:
         os.dup2(nothing.fileno(), sys.stdin.fileno())
         os.dup2(nothing.fileno(), sys.stdout.fileno())
-    _retry(ask, lambda: _start_of(pid) == started)
+    _retry(ask, lambda: start_of(pid) == started)
 
 
 def _retry(ask: Callable[[], object], is_wanted: Callable[[], bool]) -> None:
@@ -57,12 +56,3 @@ def _retry(ask: Callable[[], object], is_wanted: Callable[[], bool]) -> None:
         with suppress(*ABSENT):
             ask()
             return
-
-
-def _start_of(pid: int) -> int | None:
-    """Return when a process started, which tells it from a later one with its pid; None if gone."""
-    try:
-        stat = Stat(Path(f"/proc/{pid}/stat").read_bytes())
-    except OSError:
-        return None
-    return None if stat.has_ended else stat.start

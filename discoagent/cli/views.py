@@ -22,6 +22,9 @@ from discoagent.model.instance import (
     Owner,
 )
 from discoagent.model.presence import AnyEvent, PresenceEvent
+from discoagent.system.escapes import printable
+
+plain = printable  # for untrusted text, as `plain_json` is for untrusted values
 
 T_contra = TypeVar("T_contra", contravariant=True)
 DOT = "\N{BLACK CIRCLE}"
@@ -116,13 +119,6 @@ class TableView(NamedTuple, Generic[T_contra]):
     to_json: Callable[[T_contra], Json]
     none: str
     prose: bool = False
-
-
-def plain(text: str) -> str:
-    """Escape the control and other unprintable characters of untrusted text."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def plain_json(value: object, indent: int | None = None) -> str:

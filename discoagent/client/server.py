@@ -7,11 +7,10 @@ workers which `multiprocessing` starts.
 
 import os
 import sys
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from discoagent.client.sockets import inodes_of, keeps_port, own_sockets
-from discoagent.system.proc import Stat
+from discoagent.system.proc import stat_of
 
 # Parts of the programs that `multiprocessing` gives to `python -c`.
 SPAWNED = "from multiprocessing.spawn import "
@@ -41,12 +40,12 @@ class Server(NamedTuple):
 
     def takes_over(self) -> bool:
         """Return whether its predecessor still runs, and so may have the instance."""
-        process = _process(self.pid) if self.predecessor else None
+        process = stat_of(self.pid) if self.predecessor else None
         return process is not None and process.parent == self.predecessor
 
     def is_succeeded_by(self, pid: int) -> bool:
         """Return whether it has started this process as a new master: its workers are forks."""
-        other = _process(pid)
+        other = stat_of(pid)
         started = other is not None and other.parent == self.pid and not other.forked
         return started and self.pid == os.getppid() and _is_fork_of(self.pid)
 
@@ -69,7 +68,7 @@ def _starter() -> int:
     """
     parent = os.getppid()
     if _runs(FORK_SERVER) and _is_fork_of(parent):
-        process = _process(parent)
+        process = stat_of(parent)
         if process is not None and not process.forked:
             return process.parent
     return parent
@@ -102,7 +101,7 @@ def _works_for(master: int, port: int | None) -> bool:
 
 def _is_fork_of(parent: int) -> bool:
     """Return whether this process runs its parent's program; an adopted daemon does not."""
-    ours = _process(os.getpid())
+    ours = stat_of(os.getpid())
     try:
         return ours is not None and ours.forked and os.getsid(parent) == os.getsid(0)
     except OSError:
@@ -111,7 +110,7 @@ def _is_fork_of(parent: int) -> bool:
 
 def _is_service_manager(parent: int) -> bool:
     """Return whether the parent only passes sockets on, as in sd_listen_fds(3)."""
-    process = _process(parent)
+    process = stat_of(parent)
     activated = os.environ.get("LISTEN_PID") == str(os.getpid())
     return activated or (process is not None and process.name == b"systemd")
 
@@ -123,10 +122,3 @@ def _is_foreign(pid: int) -> bool:
     except OSError as error:
         return isinstance(error, PermissionError)
     return False
-
-
-def _process(pid: int) -> Stat | None:
-    try:
-        return Stat(Path(f"/proc/{pid}/stat").read_bytes())
-    except OSError:
-        return None

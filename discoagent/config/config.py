@@ -31,7 +31,8 @@ from discoagent.errors import shorten
 from discoagent.model.instance import DEFAULT_DATACENTER
 from discoagent.store.rows import BOUNDS, Bounds
 from discoagent.system import file_rights, safe_paths, toml_files
-from discoagent.system.text_files import TextFileError, printable, read_text
+from discoagent.system.escapes import printable
+from discoagent.system.text_files import TextFileError, read_text
 from discoagent.system.toml_files import REPORTS_MAX, clipped
 from discoagent.system.unit_files import CONFIG_DIRECTORY
 

@@ -1,7 +1,7 @@
-"""The fields of /proc/PID/stat and /proc/PID/status, by name. Pure.
+"""The fields of /proc/PID/stat and /proc/PID/status, by name.
 
-Callers read the files themselves, because a failure to read means something else to each of them.
-proc_pid_stat(5) and proc_pid_status(5) describe the fields.
+To `stat_of` and `start_of`, a process that cannot be read is gone. Callers that must know the cause
+read the files themselves. proc_pid_stat(5) and proc_pid_status(5) describe the fields.
 """
 
 _FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC
@@ -107,3 +107,18 @@ class Status:
 
     def _values(self, field: bytes) -> list[bytes]:
         return self._lines.partition(b"\n%b:" % field)[2].partition(b"\n")[0].split()
+
+
+def stat_of(pid: int) -> Stat | None:
+    """Return the `stat` of a process; None if it is gone."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            return Stat(file.read())
+    except OSError:
+        return None
+
+
+def start_of(pid: int) -> int | None:
+    """Return when a process started, which tells it from a later one with its pid; None if gone."""
+    stat = stat_of(pid)
+    return None if stat is None or stat.has_ended else stat.start

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO, Literal
 
 from discoagent.system import safe_paths
+from discoagent.system.escapes import printable
 
 BYTES_MAX = 1024 * 1024
 
@@ -88,13 +89,6 @@ def read_stream(
     except UnicodeDecodeError as error:
         line = raw.count(b"\n", 0, error.start) + 1
         raise TextFileError(name, line, "is not UTF-8; save the file as UTF-8") from None
-
-
-def printable(text: str) -> str:
-    """Return a text from a file, or a file's name, with escapes for its control characters."""
-    if text.isprintable():
-        return text
-    return "".join(it if it.isprintable() else repr(it)[1:-1] for it in text)
 
 
 def _wide_encoding(raw: bytes) -> str | None:

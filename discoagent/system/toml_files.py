@@ -11,7 +11,8 @@ import unicodedata
 from pathlib import Path
 from typing import Any
 
-from discoagent.system.text_files import TextFileError, printable
+from discoagent.system.escapes import printable
+from discoagent.system.text_files import TextFileError
 
 DEPTH_MAX = 16  # parts of a dotted key, and levels of brackets
 WORD_MAX = 1_024  # characters of a number, or of a key without quotes

@@ -17,6 +17,8 @@ from math import inf
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
+from discoagent.system.escapes import printable
+
 REPEAT_SECONDS = 60.0  # between two lines about one trouble
 LINES_AT_ONCE = 5  # for all troubles of one kind together
 SECONDS_A_LINE = 30.0  # until such a kind may have one more
@@ -27,8 +29,6 @@ SHOWN_MAX = 5  # of these, `current` returns the latest
 TEXT_MAX = 1_000  # characters
 
 _log = logging.getLogger("discoagent")
-# An application's log handler may not escape the text of a client, which could then forge a line.
-_ESCAPES = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
 _kinds: "WeakValueDictionary[int, Troubles]" = WeakValueDictionary()
 
 
@@ -108,7 +108,7 @@ class Troubles:
             self._records.popitem(last=False)
         self._records[key] = record
         record.times = times + (record.times if self._is_current(record, now) else 0)
-        record.text, record.remedy = _printable(text), _printable(remedy)
+        record.text, record.remedy = _one_line(text), _one_line(remedy)
         record.reported_at, record.has_ended = now, False
         record.unlogged += times
         line = f"{record.text}; {record.remedy}" if remedy else record.text
@@ -132,7 +132,7 @@ class Troubles:
         if record is None or record.has_ended:
             return
         if text and record.is_announced:
-            self._log.info("%s", _printable(text), extra={"fields": fields}, stacklevel=2)
+            self._log.info("%s", _one_line(text), extra={"fields": fields}, stacklevel=2)
         # The record stays, so a trouble that comes and goes is also logged only once a minute.
         record.has_ended, record.is_announced = True, False
 
@@ -181,6 +181,6 @@ def current() -> list[Trouble]:
     return [trouble for kind in kinds for trouble in kind.current() if trouble.subject]
 
 
-def _printable(text: str) -> str:
-    clipped = text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}..."
-    return clipped if clipped.isprintable() else clipped.translate(_ESCAPES)
+def _one_line(text: str) -> str:
+    """Clip and escape a client's text, because an application's log handler may do neither."""
+    return printable(text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}...")

@@ -91,10 +91,10 @@ def test_a_trouble_that_comes_and_goes_is_bounded_too(clock, lines):
 
 
 def test_the_text_of_a_client_cannot_forge_a_line(lines):
-    Troubles(None).report(0, "origin a\nready \x1b[2J" + "x" * 100_000)
+    Troubles(None).report(0, "origin a\nready \u2028\u202e\x1b[2J" + "x" * 100_000)
 
     (line,) = lines()
-    assert line.startswith("origin a\\x0aready \\x1b[2Jxx")
+    assert line.startswith("origin a\\nready \\u2028\\u202e\\x1b[2Jxx")
     assert len(line) < 2 * troubles.TEXT_MAX
 
 

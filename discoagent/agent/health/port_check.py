@@ -22,7 +22,7 @@ from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
 from discoagent.errors import Refused
 from discoagent.model.check import PASSING
-from discoagent.system.proc import Stat
+from discoagent.system.proc import stat_of
 
 WAITING_MAX = 10_000  # waiting checks of one user
 
@@ -139,7 +139,7 @@ def _rows(pid: int, table: str, state: str) -> Iterator[tuple[str, int]]:
 def _descendants(pid: int) -> set[int]:
     children: dict[int, list[int]] = {}
     for name in os.listdir(PROC):
-        if name.isdigit() and (stat := _stat(int(name))) is not None:
+        if name.isdigit() and (stat := stat_of(int(name))) is not None:
             children.setdefault(stat.parent, []).append(int(name))
     found: set[int] = set()
     waiting = [pid]
@@ -152,16 +152,8 @@ def _descendants(pid: int) -> set[int]:
 
 
 def _is_zombie(pid: int) -> bool:
-    stat = _stat(pid)
+    stat = stat_of(pid)
     return stat is not None and stat.is_zombie
-
-
-def _stat(pid: int) -> Stat | None:
-    """Return the `stat` of a process; None if it is gone."""
-    try:
-        return Stat((PROC / str(pid) / "stat").read_bytes())
-    except OSError:
-        return None
 
 
 class Ports:

@@ -7,7 +7,7 @@ from discoagent.agent.local_api.operations import RegisterCall
 from discoagent.api.rules import default_id
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
-from discoagent.system.text_files import printable
+from discoagent.system.escapes import printable
 from discoagent.system.toml_files import clipped
 
 

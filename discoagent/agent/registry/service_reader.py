@@ -36,7 +36,8 @@ from discoagent.core.limits import ENTRY_BYTES_MAX
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model.check import Check
 from discoagent.system import file_rights, safe_paths, toml_files
-from discoagent.system.text_files import TextFileError, printable, read_text
+from discoagent.system.escapes import printable
+from discoagent.system.text_files import TextFileError, read_text
 from discoagent.system.toml_files import REPORTS_MAX
 
 CONSUL_SUFFIXES = (".json", ".hcl")
