@@ -6,8 +6,13 @@ next_start      whether the agent would start now, for that and for `doctor`
 door_processes  the doors of `--http` and `--dns`, as children of the agent
 supervisor      one incarnation after another, for as long as the process runs
 incarnation     the parts of one incarnation, connected to each other
+settling        when an incarnation declares that it has all entries that continue from the last
 driver          the replica with its clock: runs its effects, and ends each turn
-keyring         the cluster keys and the node's own, and the distribution of changes
+effect_log      the log of these effects, and of the peers and messages that are refused
+state_log       the log of the peers' states, and of an overload of this agent
+keyring         the cluster keys and the node's own
+key_files       reads the key files of the cluster and of the WAN
+key_rotation    the operations on cluster keys, and their distribution to all agents
 api_server      passes each request of the local API to the part that executes it
 local_api/      the local socket: requests are parsed and answered
 registry/       this node's own entries: registered, changed, expired

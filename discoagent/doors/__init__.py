@@ -9,11 +9,13 @@ remote       the instances of other datacenters, as the agent answers for them
 reporting    sends the troubles of a door to the agent, for `discoctl doctor`
 standby      keeps the agent's views for a failover that a door answers from its own memory
 program      the parts that all doors share: service manager, signals, exit codes
+lean         keeps optional parts of the standard library out of these programs
+page         the dashboard: one HTML file, served over HTTP or saved with its data
 containers/  `discoagent-containers`: the containers of Docker or podman as instances
 dns/         `discoagent-dns`: services as names, for whatever can only look up a host
 http/        `discoagent-http`: an HTTP API, a part of Consul's, Prometheus, a page to look at
 
 For the own datacenter the last two cost the agent one watch, however many questions they answer,
 and go on answering while the agent restarts. A door is a process of its own so that its clients
-cannot delay the agent; the profiles in `tests/benchmarks/README.md` show by how much they would.
+cannot delay the agent; `tests/benchmarks/README.md` shows by how much they would.
 """

@@ -11,6 +11,7 @@ metas     tracks the metas of a channel
 turns     the order in which the requests of a crowd are worked on
 hub       what all sockets of a server share
 outbox    the frames that one socket has not sent yet
+deadline  a timeout for each step of a loop, without a timer for each
 policy    what a server lets a client do
 channel   one join of a topic
 session   one socket: its requests and its channels

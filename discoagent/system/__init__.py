@@ -1,10 +1,14 @@
 """What the programs of this package need from the system that they run on.
 
+escapes      untrusted text, made safe for a terminal or a line of a log
 extras       whether an optional library is usable, and the command that installs it
 file_rights  who may read settings and secrets, and the commands that correct it
+interfaces   the network interfaces on which this host can send an IPv4 broadcast
+interpreter  the command line that starts a module of this installation
 logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel
 mounts       whether the modes and owners of files are trusted, as in a container
+network      this host's addresses and routes, and waiting for one that is missing
 output_files the files that a user names: replaced as a whole, with their owner and mode
 ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
 proc         the fields of a process's `stat` and `status` in /proc

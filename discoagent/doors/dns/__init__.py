@@ -3,6 +3,7 @@
 __main__   the program
 server     the sockets, UDP and TCP
 waiting    the queries that wait for lookups or for other datacenters, and their bounds
+reports    the log of what is refused, dropped or answered in part
 question   a query as bytes -> its question. Pure
 cache      the answers that are given again. Pure
 responder  a query as bytes -> the answer as bytes. Pure

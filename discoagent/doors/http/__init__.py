@@ -4,6 +4,7 @@ server         the routes, and the rules for all requests: access, staleness, er
 connections    the bound on their number
 long_answers   the bound on the memory of answers that are not read yet
 access         which requests are answered: token, `Host`, `Origin`
+refusals       the log of the requests that are refused
 secret_files   reads the tokens and the key, and warns of their rights
 tls_listener   the bounds on TLS connections; like the next three, it is loaded only with TLS
 tls_connection TLS on one connection
@@ -18,6 +19,8 @@ consul         the part of Consul's API that its clients use
 registrations  registers, changes and deregisters instances for the users that send requests
 socket_owner   the user of a connection
 answers        what all routes share: query, JSON, errors
+body           the JSON body of a request, and its limits
+whole_lists    the JSON of lists of all instances, cached by service
 metrics        the metrics of the agent and of the door; `cluster_metrics` has the cluster's
 targets        targets for Prometheus, endpoints for Envoy
 """

@@ -8,6 +8,7 @@ writes        those that write; `released` has what agents and doors up to 0.2.0
 remote        catalog and health of other datacenters; `remote_changes` wakes their blocking queries
 source        what catalog and health read
 own_index     this node's instances by Consul's ids
+shared_ids    which instance an id means if several users have it
 missing       the answers for what discoagent does not have, such as keys and sessions
 lists         what a query selects from a list, and the caches
 service_list  the names and tags of all services
