@@ -107,7 +107,7 @@ def test_a_canary_gets_its_share(agent, way):
 
 
 def test_a_canary_gets_its_share_from_discoctl(agent, monkeypatch):
-    """A command is dear, so evenly spaced numbers stand in for the random ones."""
+    """A command is slow, so evenly spaced numbers stand in for the random ones."""
     ports = []
     for step in range(40):
         monkeypatch.setattr(random, "random", lambda step=step: (step + 0.5) / 40)

@@ -7,7 +7,7 @@ import sys
 from tests.house.project import ROOT
 from tests.tiers import DEAR, TESTS
 
-# One dear file with a quick test, one without, and a cheap one.
+# One slow file with a quick test, one without, and a cheap one.
 FILES = ("tests/cli/test_dev.py", "tests/sim/test_guard.py", "tests/model/test_duration.py")
 
 

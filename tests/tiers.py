@@ -1,7 +1,7 @@
 """A pytest plugin: the plain `pytest` runs the quick tests, and leaves out those marked `thorough`.
 
-A run that names a path, a keyword or a mark has both kinds. The dear files take about a second of
-processor time or more. Each feature keeps a quick test with real processes, in another file or by
+A run that names a path, a keyword or a mark has both kinds. The slow files take about a second of
+CPU time or more. Each feature keeps a quick test with real processes, in another file or by
 its name below.
 """
 
@@ -12,7 +12,7 @@ import pytest
 from tests.collection import OWN_RUNS
 
 TESTS = Path(__file__).parent
-# The dear files, each with those of its tests that stay quick.
+# The slow files, each with those of its tests that stay quick.
 DEAR = {
     "adapters/test_balancer.py": ("test_the_length_of_ejections",),
     "adapters/test_calls.py": (
@@ -217,7 +217,7 @@ def is_quick_run(config):
 
 
 def quick_tests_of(path):
-    """Return the quick tests of a dear file; None for any other file."""
+    """Return the quick tests of a slow file; None for any other file."""
     return DEAR.get(path.relative_to(TESTS).as_posix()) if path.is_relative_to(TESTS) else None
 
 

@@ -17,7 +17,7 @@ from discoagent.core.peer import PRESENT
 SUMMARY_INTERVAL = 60.0  # seconds
 FLAPS_LOGGED = 6  # changes of one peer in such an interval; a restart takes two or three
 OVERLOAD_REMEDY = (
-    "give the agent more processor time: raise CPUWeight= and remove CPUQuota= in its unit, or "
+    "give the agent more CPU time: raise CPUWeight= and remove CPUQuota= in its unit, or "
     "take load off this host"
 )
 _NEW_OR_PRESENT = (None, *PRESENT)

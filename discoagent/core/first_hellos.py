@@ -1,6 +1,6 @@
 """Which Hellos go out before the first Welcome.
 
-Each of them is answered with all members, which is dear in a large cluster. So only a few are sent,
+Each of them is answered with all members, which is costly in a large cluster. So only few are sent,
 but as many connections are made as later. Those that succeed show which former peers are alive.
 """
 

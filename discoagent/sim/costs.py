@@ -1,4 +1,4 @@
-"""A host that pays for its work with processor time, so that it can be overloaded.
+"""A host that pays for its work with CPU time, so that it can be overloaded.
 
 Like an agent it has two threads. The main thread ticks, dials and handles messages. The I/O thread
 of libzmq connects, shakes hands, and reads and writes every frame.

@@ -1,4 +1,4 @@
-"""Processor time: a budget that the threads of several hosts share, as a fair scheduler does."""
+"""CPU time: a budget that the threads of several hosts share, as a fair scheduler does."""
 
 import heapq
 from collections import deque
@@ -44,7 +44,7 @@ class Processor:
         self._plan()
 
     def compute(self, cost: float, then: Action) -> None:
-        """Give one thread `cost` seconds of processor time, and then run an action."""
+        """Give one thread `cost` seconds of CPU time, and then run an action."""
         self._update()
         heapq.heappush(self._running, (self._served + cost, next(self._order), then))
         self._plan()

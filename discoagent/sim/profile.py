@@ -108,7 +108,7 @@ class Profile:
     - `aliases`: each host has a second name, which its peers have among their seeds.
     - `two_addresses`: the names of every second host have an address that never answers.
     - `starved`: a host pauses for about a second, again and again.
-    - `charged`: work takes processor time (`costs.py`), which hosts may share: `World.share`.
+    - `charged`: work takes CPU time (`costs.py`), which hosts may share: `World.share`.
     - `skew`: the maximum drift of a host's clock, as a share.
     - `services`: the registrations of each node at the start.
     - `boot`: the time between two first starts is one of these.

@@ -235,7 +235,7 @@ class World(Cluster):
 
         self.at(seconds, go_on)
 
-    # ---- processor time, if the profile is `charged`
+    # ---- CPU time, if the profile is `charged`
 
     def share(self, processor: Processor, names: Iterable[str]) -> None:
         """Let these hosts run on one processor from now on."""
@@ -243,7 +243,7 @@ class World(Cluster):
             self._charged(name).run_on(processor)
 
     def launch(self, name: str, cost: float = START) -> None:
-        """Start an agent again, once its process has had `cost` seconds of processor time."""
+        """Start an agent again, once its process has had `cost` seconds of CPU time."""
         self.say(name, "is launched")
         self._charged(name).main.run(cost, partial(self.start, name))
 

@@ -141,7 +141,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The agent at {{ $labels.instance }} gets too little processor time."
+          summary: "The agent at {{ $labels.instance }} gets too little CPU time."
           runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-overloaded-host
 
       - alert: DiscoagentStateNotWritable

@@ -193,7 +193,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: discoagent-agents, instance: a, severity: warning }
             exp_annotations:
-              summary: The agent at a gets too little processor time.
+              summary: The agent at a gets too little CPU time.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-overloaded-host
 
   - name: an agent cannot write its state

@@ -1,7 +1,7 @@
 """The page of a large, busy cluster: 100 nodes with 50 instances each, and 10 changes a second.
 
 A server in the test gives the answers of `discoagent-http`, because so many agents do not fit on
-one machine. The processor time is that of the main thread of the tab.
+one machine. The CPU time is that of the main thread of the tab.
 """
 
 import asyncio
