@@ -15,6 +15,15 @@ def _package(name: str) -> Path:
     return MODULES / name
 
 
+def environment_with(*packages: str) -> dict[str, str]:
+    """Return the variables with which `node` finds these packages; skip if anything is missing."""
+    if shutil.which("node") is None:
+        pytest.skip("needs node")
+    for name in packages:
+        _package(name)
+    return {"NODE_PATH": str(MODULES)}
+
+
 @pytest.fixture
 def phoenix_js() -> Path:
     """Return Phoenix's client for a <script>, which defines `Phoenix`; phoenix.mjs is beside it."""
@@ -24,18 +33,10 @@ def phoenix_js() -> Path:
 @pytest.fixture
 def node_environment() -> dict[str, str]:
     """Return the variables with which `node` finds the packages consul, phoenix and ws."""
-    if shutil.which("node") is None:
-        pytest.skip("needs node")
-    _package("consul")
-    _package("phoenix")
-    _package("ws")
-    return {"NODE_PATH": str(MODULES)}
+    return environment_with("consul", "phoenix", "ws")
 
 
 @pytest.fixture(scope="session")
 def socketio_environment() -> dict[str, str]:
     """Return the variables with which `node` finds the package socket.io-client."""
-    if shutil.which("node") is None:
-        pytest.skip("needs node")
-    _package("socket.io-client")
-    return {"NODE_PATH": str(MODULES)}
+    return environment_with("socket.io-client")

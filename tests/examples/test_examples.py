@@ -1,6 +1,7 @@
 """The examples, run against a real agent, and the configuration in the manual."""
 
 import contextlib
+import http.client
 import os
 import re
 import signal
@@ -17,6 +18,7 @@ from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import wait_until
 from tests.house.project import ROOT
 from tests.manual.documents import DOCUMENTS, MANUAL
+from tests.npm import environment_with
 from tests.processes import DEADLINE, Running, agent, clean_environment, free_port
 
 
@@ -129,6 +131,27 @@ def test_an_application_registers_and_follows(environ: dict[str, str]) -> None:
         assert [next(events).kind, next(events).kind] == ["added", "synced"]
         running.signal(signal.SIGKILL)
         assert next(events).kind == "removed"
+
+
+@pytest.mark.doors
+def test_a_node_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) -> None:
+    """It registers over the local socket, is found and answers; killed, it is gone."""
+    environ |= environment_with("zeromq", "@msgpack/msgpack")
+    argv = ["node", str(ROOT / "examples" / "node" / "service.js")]
+    with Disco(environ["DISCO_SOCKET"]) as disco, Running(argv, environ) as running:
+        running.line("^registered hello ")
+        found = disco.resolve("hello")
+        client = http.client.HTTPConnection(found.address, found.port, timeout=DEADLINE)
+        with contextlib.closing(client):
+            client.request("GET", "/")
+            assert client.getresponse().read() == b"hello\n"
+
+        events = iter(disco.watch("hello", timeout=DEADLINE))
+        assert [next(events).kind, next(events).kind] == ["added", "synced"]
+        running.signal(signal.SIGKILL)
+        removed = next(events)
+        assert removed.kind == "removed"
+        assert removed.cause in ("exit", "exit:SIGKILL")
 
 
 def test_a_chat_room(environ: dict[str, str], tmp_path: Path) -> None:
