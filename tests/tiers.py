@@ -116,6 +116,7 @@ DEAR = {
     "client/test_shared.py": (
         "test_workers_share_an_instance_and_a_stranger_is_told_of_the_option",
     ),
+    "client/test_types.py": (),
     "config/test_any_content.py": (),
     "consul/test_hcl.py": (),
     "core/test_chain_laws.py": (),

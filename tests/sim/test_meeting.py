@@ -152,17 +152,17 @@ def test_without_peers_no_question_is_sent() -> None:
 
 
 def test_another_cluster_and_another_wire_version_are_refused() -> None:
-    """A second refusal within a minute is not reported."""
-    for greeting, kind in (
-        (hello(cluster="other"), RefusalKind.CLUSTER),
-        (hello(versions=(WIRE[1] + 1, WIRE[1] + 2)), RefusalKind.WIRE),
+    """A refusal is reported once a minute, besides the stray first Hello of another cluster."""
+    for greeting, kind, reports in (
+        (hello(cluster="other"), RefusalKind.CLUSTER, 2),
+        (hello(versions=(WIRE[1] + 1, WIRE[1] + 2)), RefusalKind.WIRE, 1),
     ):
         world = three()
         heard = Heard(world, "a")
-        comes(world, "a", greeting, STRANGER)
-        comes(world, "a", greeting, STRANGER)
+        for _ in range(4):
+            comes(world, "a", greeting, STRANGER)
 
-        assert heard.refused() == [(kind, True)]
+        assert heard.refused() == [(kind, True)] * reports
         assert state(world, "a", "x") is None
 
 
