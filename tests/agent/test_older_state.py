@@ -115,7 +115,9 @@ def test_with_its_own_state_an_agent_waits_for_no_client(cluster: Cluster, numbe
             cluster["a"].stop(number)
             owner.kill()
             owner.wait()
-            cluster.start("a")
+            with cluster.start("a").raw() as asker:
+                # If b got the mark with the first steps, it would end the handover after the mark.
+                asker.ask("seen", wait_ms=int(DEADLINE * 1000))
             mark(cluster, "a", "end")
 
             assert [it[:2] for it in told(b.until("added", "end"))] == [

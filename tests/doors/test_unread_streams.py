@@ -90,26 +90,32 @@ async def round_trip(port):
 @pytest.mark.parametrize(
     "shape", [it if it in QUICK else pytest.param(it, marks=pytest.mark.soak) for it in SHAPES]
 )
-@in_loop
-async def test_a_stream_of_the_door(agent, disco, monkeypatch, shape):
+def test_a_stream_of_the_door(agent, disco, monkeypatch, shape):
     """The client stops wherever the door has just got further batches, or may have."""
     monkeypatch.setattr(server, "_listen", listen_with_small_buffers)
+
+    most = asyncio.run(peak_of_a_stream(agent, disco, shape))
+
+    assert WATCH_CREDIT * BATCH_BYTES // 2 < most <= STREAM_BYTES_MAX
+
+
+async def peak_of_a_stream(agent, disco, shape):
+    """Each wait has its own deadline, because tracing takes seconds of CPU time in all."""
     async with door_of(agent) as port:
         with socket.socket() as client:
             client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16_384)
             client.connect(("127.0.0.1", port))
             client.sendall(b"GET /v1/listen?topic=door HTTP/1.1\r\nHost: localhost\r\n\r\n")
             client.setblocking(False)
-            await read_events(client, 1)
+            await asyncio.wait_for(read_events(client, 1), DEADLINE)
             flood(disco, "door", SHAPES[shape])  # the door's loop stands still meanwhile
 
             with traced() as peak:
                 for _ in range(WATCH_CREDIT // 2 + 1):
-                    await read_events(client, 2)
-                    await round_trip(port)
-                most = peak()
-
-    assert WATCH_CREDIT * BATCH_BYTES // 2 < most <= STREAM_BYTES_MAX
+                    async with asyncio.timeout(DEADLINE):
+                        await read_events(client, 2)
+                        await round_trip(port)
+                return peak()
 
 
 def test_a_blocking_listener(disco):
