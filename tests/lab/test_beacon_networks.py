@@ -133,7 +133,9 @@ def test_a_link_local_address_yields_to_dhcp_while_there_is_no_peer():
         lan.wait_until_on(LAN)
 
 
-def test_a_cluster_leaves_its_link_local_addresses_for_a_host_that_has_none():
+@pytest.mark.parametrize("cause", ["a newcomer has none", "the peer has moved"])
+def test_a_cluster_leaves_its_link_local_addresses(cause):
+    """The last host must follow without a report, because a peer that has moved vouches for it."""
     with Networks(3) as lan:
         for host in (1, 2):
             lan.ip(host, "address flush dev eth0")
@@ -143,7 +145,11 @@ def test_a_cluster_leaves_its_link_local_addresses_for_a_host_that_has_none():
 
         for host in (1, 2):
             lan.ip(host, f"address add {LAN}.{host}/24 dev eth0")
-        lan.begin(3)
+        if cause == "a newcomer has none":
+            lan.begin(3)
+        else:
+            assert not watched(lambda: f"{LAN}.2" in lan.changes_of(2), 6)
+            lan.restart(1, "--advertise", f"{LAN}.1:7800")
         lan.wait_until_on(LAN)
 
 

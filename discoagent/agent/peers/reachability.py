@@ -127,8 +127,7 @@ class Reachability:
             self._stand_in_at = now + STAND_IN_INTERVAL
             self._look_soon()
         provisional = self._chosen and (
-            endpoints.is_loopback(self._host)
-            or (endpoints.is_link_local(self._host) and not has_peer)
+            endpoints.is_loopback(self._host) or endpoints.is_link_local(self._host)
         )
         if not (self._configured or provisional or network.lacks(self._host)):
             return
