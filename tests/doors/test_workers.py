@@ -116,7 +116,9 @@ class Site:
         return [(int(worker), int(parent)) for worker, parent in found]
 
     def workers(self):
-        return {worker for worker, _ in self.booted() if command_line(worker)}
+        """Leave out those that gunicorn is replacing: a successor that boots loses a SIGTERM."""
+        ending = re.findall(r"\[(\d+)] \[INFO] Autorestarting", "\n".join(self.server.lines))
+        return {it for it, _ in self.booted() if command_line(it) and str(it) not in ending}
 
     def await_workers(self, count, without=()):
         wait_until(lambda: len(now := self.workers()) == count and now.isdisjoint(without), 60)
