@@ -12,7 +12,6 @@ from tests.doors.test_clients import program
 from tests.house.project import ROOT
 from tests.manual.documents import MANUAL
 from tests.manual.test_links import anchors
-from tests.processes import DEADLINE
 
 FOLDER = ROOT / "examples" / "prometheus"
 RULES, CONFIG = ((FOLDER / it).read_text() for it in ("alerts.yml", "prometheus.yml"))
@@ -32,7 +31,8 @@ def shortened(text, faster):
 
 def promtool(file):
     argv = [program("promtool", "prometheus"), "test", "rules", file]
-    ran = subprocess.run(argv, capture_output=True, text=True, timeout=DEADLINE, check=False)
+    # It only computes, for seconds of CPU time, so the timeout of the whole test bounds it.
+    ran = subprocess.run(argv, capture_output=True, text=True, check=False)
 
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
