@@ -45,7 +45,7 @@ NOISE = {  # by how much a figure that has levelled off may exceed its earlier m
     "descriptors of all three": 4,
     "connection attempts a second": 1,
     "idle, % of a core for all three": 0.5,
-    "state directory, MiB": 1,
+    "state directory, MiB": 0.2,
 }
 
 Figures = dict[str, float]
