@@ -1,6 +1,6 @@
 """What an adapter adds to a request, beside the bare library with the address in the URL.
 
-The processor time of the calling thread for a GET, as the mean of a series without pauses. Each
+The CPU time of the calling thread for a GET, as the mean of a series without pauses. Each
 instance has an address of its own. The bare library draws among the same addresses, with pools of
 the same size, so both sides connect equally often.
 "after a pause": single requests, each of which has to ask the agent.
@@ -48,7 +48,7 @@ Series = Callable[[list[str]], object]
 
 def main(*, rounds: int = 9, requests_each: int = 200, sizes: tuple[int, ...] = (3, 1_000)) -> None:
     """Measure, and print each figure beside its floor."""
-    title("adapters: processor time of the caller for a GET")
+    title("adapters: CPU time of the caller for a GET")
     addresses = [f"127.0.{it // 250}.{1 + it % 250}" for it in range(max(sizes))]
     with Agent(), Disco() as disco, Running([sys.executable, "-c", SERVER, *addresses]) as server:
         ports = [int(it) for it in server.line(r"ports (.*)")[1].split()]

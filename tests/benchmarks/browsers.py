@@ -27,7 +27,7 @@ from tests.processes import DEADLINE, Running
 
 PATIENCE = 1800.0  # seconds for each step
 AUTHORIZE = ("quick", "waiting", "blocking")  # the applications of `kit.rooms`
-JOIN_MS = 0.83  # the goal for the server's processor time
+JOIN_MS = 0.83  # the goal for the server's CPU time
 MIB = 2**20
 TABS = Path(__file__).with_name("kit") / "tabs.js"
 NODE = {"NODE_PATH": str(MODULES), "UV_THREADPOOL_SIZE": "1"}  # it leaves the server a core
@@ -106,10 +106,10 @@ def _quick(size: Size) -> None:
         idle, began = resident(agent.pid), {it: ran(it) for it in (crowd.server, agent.pid)}
         _join("all join at once", crowd, agent.socket, goal=20)
         server_ms, agent_ms = ((ran(pid) - it) * 1000 / size.joins for pid, it in began.items())
-        figure = "the server, processor time for a join"
+        figure = "the server, CPU time for a join"
         met = at_most("time", server_ms, JOIN_MS, " ms")
         row(figure, f"{server_ms:.2f} ms", f"{floor_ms:.2f} ms", met, ratio=server_ms / floor_ms)
-        row("the agent, processor time for a join", f"{agent_ms:.2f} ms")
+        row("the agent, CPU time for a join", f"{agent_ms:.2f} ms")
         _memory("the server, memory", resident(crowd.server), floor_bytes, 250)
         _memory("the agent, memory (floor: empty)", resident(agent.pid), idle, 80)
         rest = crowd.step("halve")
@@ -128,7 +128,7 @@ def _without_repetitions(size: Size) -> None:
 
 
 def _patient_join_ms(factory: str, size: Size) -> float:
-    """Return the server's processor time for a join of clients that never give one up."""
+    """Return the server's CPU time for a join of clients that never give one up."""
     with Cluster("a") as cluster, _connected(factory, size, cluster["a"].socket) as crowd:
         before = ran(crowd.server)
         joined = crowd.step("joinPatiently")

@@ -1,7 +1,7 @@
 """The channel layer for Django Channels, across two agents, beside both layers of channels_redis.
 
 One process sends paced messages of 100 bytes to another: to one channel, to a group of one, and to
-a group of 500; then to a group of one without a pause. The figures are the processor time of all
+a group of 500; then to a group of one without a pause. The figures are the CPU time of all
 processes for a message, with both agents or the Redis server, and the time until the last member
 has it. The floors need redis-server and `pip install channels_redis`.
 """
@@ -23,7 +23,7 @@ from tests.benchmarks.kit.report import Pair, Rounds, at_most, row, times, title
 from tests.processes import Running, free_port
 
 OURS = "discoagent.adapters.channels.ChannelLayer"
-# Each with the multiple of its processor time that we aim for.
+# Each with the multiple of its CPU time that we aim for.
 FLOORS = {
     "default": ("channels_redis.core.RedisChannelLayer", 1),
     "pub/sub": ("channels_redis.pubsub.RedisPubSubChannelLayer", 2),
@@ -97,7 +97,7 @@ class System:
 
 def main(*, rounds: int = 5, cases: Sequence[Case] = CASES) -> None:
     """Measure, and print each figure beside its floors."""
-    title("channel_layers: two agents beside one Redis server; processor time is for one message")
+    title("channel_layers: two agents beside one Redis server; CPU time is for one message")
     if find_spec("channels") is None:
         row("the channel layer", "channels is not installed")
         return
@@ -143,11 +143,11 @@ def _report(case: Case, ours: System, floors: dict[str, System]) -> None:
         pair = Pair(ours.costs, floor.costs)
         measured, beside = (f"{it.p50:.2f} ms" for it in pair)
         goals = [at_most("time", pair.ratio, FLOORS[name][1], "x")] if case.seconds else []
-        row(f"{case.name}, processor; {name} layer", measured, beside, *goals, ratio=pair.ratio)
+        row(f"{case.name}, CPU time; {name} layer", measured, beside, *goals, ratio=pair.ratio)
     for name, floor in floors.items():
         times(f"{case.name}, latency; {name} layer", Pair(ours.delays, floor.delays))
     if not floors:
-        row(f"{case.name}, processor", f"{ours.costs.p50:.2f} ms")
+        row(f"{case.name}, CPU time", f"{ours.costs.p50:.2f} ms")
         row(f"{case.name}, latency", f"p50 {ours.delays.p50:.3f}  p99 {ours.delays.p99:.3f} ms")
     for name, system in {"ours": ours, **floors}.items():
         parts = (f"{part} {statistics.median(it):.2f}" for part, it in system.parts.items())

@@ -1,4 +1,4 @@
-"""The processor time of a thousand tcp checks at 5 s, beside a loop that only connects.
+"""The CPU time of a thousand tcp checks at 5 s, beside a loop that only connects.
 
 The floor is a bare asyncio loop that makes as many connections a second to the same port, each in a
 timer of its own, and closes them. The agent's share when it is idle is subtracted.

@@ -1,7 +1,7 @@
 """The cost of a cluster key: agents that have one, beside the same without.
 
 The latency from a registration to a watcher on another agent, in turns; then idle agents, and the
-processor time of connections and of messages to many peers, both ends included. Also the same
+CPU time of connections and of messages to many peers, both ends included. Also the same
 latency while a hostile node of the cluster sends 10,000 changes a second, or opens connections.
 """
 

@@ -122,7 +122,7 @@ def _requests(sites: Sequence[Site], samples: int) -> None:
 
 
 def _change(site: Site, door: str) -> float:
-    """Add an instance to a service elsewhere; return the door's milliseconds of processor time."""
+    """Add an instance to a service elsewhere; return the door's milliseconds of CPU time."""
     pid = site.host.pids[door]
     before = ran(pid)
     site.elsewhere.question("register", **load.record(next(NUMBERS), site.services[0]))

@@ -1,4 +1,4 @@
-"""The DNS door among many large services that do not change: processor time and memory.
+"""The DNS door among many large services that do not change: CPU time and memory.
 
 50 services of 1,000 instances are asked for at random, in each form of a name. The floor is a
 second door, which is only asked for the A records of 4 of them.

@@ -122,7 +122,7 @@ class _Run:
         while starting:
             self._admit(starting)
         self._agree("start", self._began)
-        row("start: processor time of all", f"{sum(map(ran, self.mesh.pids)):.0f} s")
+        row("start: CPU time of all", f"{sum(map(ran, self.mesh.pids)):.0f} s")
         row("start: verdicts `down`", f"{len(self.mesh.downs()):,}")
 
     def _start(self, node: str) -> AgentProcess:

@@ -1,6 +1,6 @@
 """60 agents with a cluster key on one core: does the mesh come to rest after it was overloaded?
 
-Some or all of them restart at once; busy loops take the core; one agent gets half of the processor
+Some or all of them restart at once; busy loops take the core; one agent gets half of the CPU
 time that it needs. The mesh is at rest when every agent lists all alive, and the core is within ten
 points of its idle load. Bystanders are the agents that neither restarted nor were held.
 """

@@ -1,6 +1,6 @@
 """Watches of presence: what a restart of their agent costs, and what a mass leave costs.
 
-Both figures are processor time, of all threads. For the restart, a client has one watch for each of
+Both figures are CPU time, of all threads. For the restart, a client has one watch for each of
 half of the topics; the metas are then tracked on a second agent, and the first is restarted. Its
 time counts from its start until each watch has shown one further meta. The floor is the same with
 watches that were opened after the metas. For the leave, the owner of all metas is killed; the time
@@ -27,7 +27,7 @@ TOGETHER = 500  # requests under way
 
 def main(*, watches: int = 1_000, metas: int = 20_000) -> None:
     """Measure, and print each figure beside its floor."""
-    title(f"presence: {metas:,} metas in {2 * watches:,} topics, processor time")
+    title(f"presence: {metas:,} metas in {2 * watches:,} topics, CPU time")
     floor, took = (asyncio.run(_restart(watches, metas, late=late)) for late in (True, False))
     goal = at_most("time", took, 4, " s")
     figure = f"a restart with {watches:,} watches: the agent"

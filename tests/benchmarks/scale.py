@@ -35,7 +35,7 @@ SECONDS = 8.0
 START_SECONDS_MAX = 60.0
 AGEING, AGEING_PAUSE = 256, 0.05  # a queue of libzmq touches all its memory with so many messages
 SURVIVOR_EVERY = 20
-RESTART, MOSTLY_DEAD = "restart, s of processor time", "start among dead peers, s until ready"
+RESTART, MOSTLY_DEAD = "restart, s of CPU time", "start among dead peers, s until ready"
 LOOK_AGAIN = 0.25  # each look takes some of the agent's time
 SET_DOWN = re.compile(r"node (\S+): \w+ -> down")
 

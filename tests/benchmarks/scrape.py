@@ -1,4 +1,4 @@
-"""The processor time that a scrape of `/metrics/cluster` costs the HTTP door and its agent.
+"""The CPU time that a scrape of `/metrics/cluster` costs the HTTP door and its agent.
 
 500 services have 5,000 instances. The floor is `/v1/services`, which has the same counts as JSON.
 """

@@ -89,7 +89,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
             rounds=1,
             cases=[it._replace(count=2, seconds=0.001) for it in channel_layers.CASES[:3]],
         ),
-        ["a channel, processor", "a group of 1, latency", "a group of 500, by process; ours"],
+        ["a channel, CPU time", "a group of 1, latency", "a group of 500, by process; ours"],
     ),
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),

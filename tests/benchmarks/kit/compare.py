@@ -1,7 +1,7 @@
 """`python -m tests.benchmarks.kit.compare COMMIT`: long lists and a start, beside that commit.
 
 The agent, the client and the door of each side run that side's code, and the sides take turns. Each
-figure is a median, of the elapsed time and of the processor time of all processes that take part.
+figure is a median, of the elapsed time and of the CPU time of all processes that take part.
 """
 
 import compileall
@@ -103,7 +103,7 @@ class Side:
 
 
 def _times(began: float, processor: float) -> Costs:
-    return {"ms elapsed": (time.perf_counter() - began) * 1000, "ms of processor": processor * 1000}
+    return {"ms elapsed": (time.perf_counter() - began) * 1000, "ms of CPU time": processor * 1000}
 
 
 def _record(number: int) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""The memory and processor time of a process, from the kernel."""
+"""The memory and CPU time of a process, from the kernel."""
 
 import time
 from collections import Counter
