@@ -33,7 +33,7 @@ mutants = Mutants()
 
 
 @mutants.caught_by(test_repair.test_registered_and_withdrawn_between_two_clocks)
-@mutants.found_in_world(seed=8, check="chains are their owners history")
+@mutants.found_in_world(seed=3, check="chains are their owners history")
 def skip_known_steps(patch: pytest.MonkeyPatch) -> None:
     """The receiver of a delta does not remove entries that the delta does not name."""
 
@@ -93,7 +93,7 @@ def scans_start_anew(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_stories.test_a_restart_is_no_event)
-@mutants.found_in_world(seed=4, check="removals have reasons")
+@mutants.found_in_world(seed=5, check="removals have reasons")
 def no_handover(patch: pytest.MonkeyPatch) -> None:
     """The entries of the previous incarnation disappear with the first message of the new one."""
 
@@ -132,7 +132,7 @@ def our_former_self_is_ignored(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_restarts.test_a_reboot_ends_what_ran_before)
-@mutants.found_in_world(seed=2, check="held only while unsettled")
+@mutants.found_in_world(seed=4, check="held only while unsettled")
 def boots_do_not_count(patch: pytest.MonkeyPatch) -> None:
     """A reboot of the host does not end the handover."""
     patch.setattr(node.Node, "rebooted", property(lambda _: False))
@@ -308,7 +308,7 @@ def pages_may_be_out_of_line(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(seeds)
-@mutants.found_in_world(seed=2, check="events replay to what is shown")
+@mutants.found_in_world(seed=4, check="events replay to what is shown")
 def removals_are_not_told(patch: pytest.MonkeyPatch) -> None:
     """There are no events for entries that the end of a handover removes."""
 

@@ -121,8 +121,8 @@ def witnesses_tell_no_clock(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ThirdPartyReports, "apply", apply)
 
 
-@mutants.caught_by(seeds_from(5))
-@mutants.found_in_world(seed=5, check="messages are bounded")
+@mutants.caught_by(seeds_from(7))
+@mutants.found_in_world(seed=7, check="messages are bounded")
 def actors_weigh_nothing(patch: pytest.MonkeyPatch) -> None:
     """The size of a message does not include the actors of its causes."""
     for module in (chain, ring, sync):

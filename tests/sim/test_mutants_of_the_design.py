@@ -222,7 +222,7 @@ def live_deltas_go_into_an_assembly(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(partial(scenario, "phoenix-148-stale-transfer"))
-@mutants.found_in_world(seed=3, check="events change something")
+@mutants.found_in_world(seed=3, check="events replay to what is shown")
 def a_stale_transfer_is_taken(patch: pytest.MonkeyPatch) -> None:
     """A transferred chain replaces a newer one."""
 
