@@ -4,7 +4,11 @@
 //     npm install zeromq @msgpack/msgpack
 //     node service.js [PORT [ADDRESS]]        # by default a free port of 127.0.0.1
 //
-// `discoctl manual local-api` has all operations, and what to do when the agent restarts.
+// It uses the host's agent, or the one in DISCO_SOCKET, which `discoctl dev` prints.
+//
+// It registers once. The instance survives a restart or a crash of the agent, but not
+// `discoctl leave` or the loss of the state directory. To come back from those, see
+// `discoctl manual 'local-api#repeating-a-registration'`.
 
 const http = require("node:http");
 const { decode, encode } = require("@msgpack/msgpack");
