@@ -98,9 +98,7 @@ def _memory(code: Code, agents: int) -> dict[str, float]:
 
 def _lists(codes: Sequence[Code], entries: int, rounds: int, repeats: int) -> None:
     with ExitStack() as stack:
-        hosts = [stack.enter_context(Site()).host("a").start(code) for code in codes]
-        for host in hosts:
-            _fill(host, entries)
+        hosts = [_replica(stack.enter_context(Site()), code, entries) for code in codes]
         for route in ROUTES:
             taken = [
                 [_round(*it, route, repeats) for it in zip(hosts, codes, strict=True)]
@@ -115,6 +113,17 @@ def _lists(codes: Sequence[Code], entries: int, rounds: int, repeats: int) -> No
             _row(f"{route}, the first", first, "ms")
             _row(f"{route}, after a change", again, "ms", goal)
             _row(f"{route}, the door's growth", growth, "MiB")
+
+
+def _replica(site: Site, code: Code, entries: int) -> Host:
+    """Return a host that knows so many instances of another one.
+
+    A door indexes its own host's instances a second after its start, which would distort a round.
+    """
+    owner, reader = site.cluster(code, code)
+    _fill(owner, entries)
+    wait_until(lambda: len(reader.names()) == entries)
+    return reader
 
 
 def _round(host: Host, code: Code, route: str, repeats: int) -> tuple[float, float, float]:
