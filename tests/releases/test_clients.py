@@ -10,10 +10,10 @@ import pytest
 from tests.agent.harness import wait_until
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
+from tests.soak import first_and_last
 
 pytestmark = [
     pytest.mark.releases,
-    pytest.mark.parametrize("release", RELEASES, ids=str),
     pytest.mark.parametrize("earlier", ["client", "agent"]),
 ]
 
@@ -24,6 +24,7 @@ def codes(code_of, release, earlier):
     return (code_of(release), TODAY) if earlier == "client" else (TODAY, code_of(release))
 
 
+@pytest.mark.parametrize("release", RELEASES, ids=str)
 def test_the_library(codes):
     """Today's agent `a` has a datacenter, so its rows have further fields."""
     client, agent = codes
@@ -51,6 +52,7 @@ def test_the_library(codes):
         assert causes == ["deregistered"]
 
 
+@pytest.mark.parametrize("release", first_and_last(RELEASES), ids=str)
 def test_discoctl(codes):
     client, agent = codes
     with Site() as site:

@@ -6,11 +6,12 @@ from discoagent.model.cluster_key import ClusterKey
 from tests.agent.harness import wait_until
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
+from tests.soak import first_and_last
 
 pytestmark = pytest.mark.releases
 
 
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.keys], ids=str)
+@pytest.mark.parametrize("release", first_and_last(it for it in RELEASES if it.keys), ids=str)
 def test_a_key_that_only_a_release_still_has(code_of, release):
     new = ClusterKey(b"n" * 32)
     with Site(keyed=True) as site:

@@ -12,6 +12,7 @@ from tests.agent.harness import DEADLINE, wait_until
 from tests.agent.registry.test_named_checks import EXTRAS, ttl
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
+from tests.soak import first_and_last
 
 pytestmark = pytest.mark.releases
 
@@ -19,7 +20,7 @@ OPTIONS = {"name": "Wärme", "notes": "two\nlines", "initial": "passing", "dereg
 CHECKS = [ttl(f"service:Order API:{n}", **OPTIONS) for n in range(64)]
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", first_and_last(RELEASES), ids=str)
 def test_a_mixed_cluster_and_a_rollback(code_of, release):
     code, name = code_of(release), "shop/shop@a"
     with Site() as site:

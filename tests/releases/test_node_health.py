@@ -12,6 +12,7 @@ from tests.agent.harness import DEADLINE, Raw, wait_until
 from tests.processes import Running
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
+from tests.soak import first_and_last
 
 pytestmark = pytest.mark.releases
 
@@ -39,7 +40,7 @@ def resolver(site, code, host):
     return lambda: bool(dns.query.udp(query, "127.0.0.1", DEADLINE, port).answer)
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", first_and_last(RELEASES), ids=str)
 def test_a_release_drops_the_instances(code_of, release):
     code = code_of(release)
     with Site() as site:

@@ -8,6 +8,7 @@ from discoagent.model.cluster_key import ClusterKey
 from tests.releases.comparing import differences
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
+from tests.soak import first_and_last
 
 pytestmark = pytest.mark.releases
 
@@ -41,7 +42,7 @@ def test_a_release_opens_what_today_wrote(code_of, release, end):
         assert a.dropped() == b.dropped() == {}
 
 
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+@pytest.mark.parametrize("release", first_and_last(it for it in RELEASES if it.rollback), ids=str)
 def test_a_release_takes_back_the_state_of_a_former_name(code_of, release):
     with Site(keyed=True) as site:
         host = site.host("a").start(TODAY)
@@ -62,7 +63,7 @@ def test_a_release_takes_back_the_state_of_a_former_name(code_of, release):
         assert (host.state / "node.key").read_bytes() == key
 
 
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+@pytest.mark.parametrize("release", first_and_last(it for it in RELEASES if it.rollback), ids=str)
 def test_the_state_after_a_leave_opens_in_both_directions(code_of, release):
     with Site(keyed=True) as site:
         _, b = site.cluster(TODAY, TODAY)

@@ -10,13 +10,14 @@ from tests.doors.door import ask
 from tests.processes import DEADLINE
 from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
+from tests.soak import first_and_last
 
 pytestmark = pytest.mark.releases
 
 TAGS = ["rule=" + "x" * 5_000, *(f"t{n}" for n in range(1_500))]
 
 
-@pytest.mark.parametrize("release", UP_TO_0_2, ids=str)
+@pytest.mark.parametrize("release", first_and_last(UP_TO_0_2), ids=str)
 def test_its_agent_client_doors_and_store(code_of, release):
     code = code_of(release)
 

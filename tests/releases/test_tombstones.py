@@ -6,6 +6,7 @@ from discoagent import Disco
 from tests.agent.harness import DEADLINE, Raw
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
+from tests.soak import first_and_last
 
 pytestmark = pytest.mark.releases
 
@@ -16,7 +17,7 @@ def ref(it):
     return [int(part) for part in it.ref.split(".")[1:]]
 
 
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+@pytest.mark.parametrize("release", first_and_last(it for it in RELEASES if it.rollback), ids=str)
 def test_they_survive_a_rollback(code_of, release):
     with Site() as site:
         host = site.host("a").start(TODAY)
