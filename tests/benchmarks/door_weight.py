@@ -75,10 +75,7 @@ def _fill(host: Host, entries: int) -> None:
 def _memory(code: Code, agents: int) -> dict[str, float]:
     """Return the figures of a host, in MiB."""
     with Site(keyed=True) as site:
-        hosts = site.cluster(*[code] * agents)
-        reader = hosts[-1]
-        _fill(hosts[0], EACH)
-        wait_until(lambda: len(reader.names()) == EACH)
+        reader = _reader(site, code, EACH, agents)
         http, http_port = site.enter_context(_door(reader, code, "http"))
         names, dns_port = site.enter_context(_door(reader, code, "dns"))
         query = dns.message.make_query("s0.service.consul", "A")
@@ -98,7 +95,9 @@ def _memory(code: Code, agents: int) -> dict[str, float]:
 
 def _lists(codes: Sequence[Code], entries: int, rounds: int, repeats: int) -> None:
     with ExitStack() as stack:
-        hosts = [_replica(stack.enter_context(Site()), code, entries) for code in codes]
+        # A door indexes its own host's instances a second after its start, which would distort a
+        # round. So another host owns them.
+        hosts = [_reader(stack.enter_context(Site()), code, entries, agents=2) for code in codes]
         for route in ROUTES:
             taken = [
                 [_round(*it, route, repeats) for it in zip(hosts, codes, strict=True)]
@@ -115,15 +114,12 @@ def _lists(codes: Sequence[Code], entries: int, rounds: int, repeats: int) -> No
             _row(f"{route}, the door's growth", growth, "MiB")
 
 
-def _replica(site: Site, code: Code, entries: int) -> Host:
-    """Return a host that knows so many instances of another one.
-
-    A door indexes its own host's instances a second after its start, which would distort a round.
-    """
-    owner, reader = site.cluster(code, code)
-    _fill(owner, entries)
-    wait_until(lambda: len(reader.names()) == entries)
-    return reader
+def _reader(site: Site, code: Code, entries: int, agents: int) -> Host:
+    """Start a cluster, and return its last host once that knows the instances of the first."""
+    hosts = site.cluster(*[code] * agents)
+    _fill(hosts[0], entries)
+    wait_until(lambda: len(hosts[-1].names()) == entries)
+    return hosts[-1]
 
 
 def _round(host: Host, code: Code, route: str, repeats: int) -> tuple[float, float, float]:
