@@ -31,6 +31,8 @@ ZAP_DOMAIN = b"discoagent"
 
 # <zmq.h>: ZMQ_PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC, ZMQ_PROTOCOL_ERROR_ZMTP_MECHANISM_MISMATCH
 WRONG_KEY, OTHER_MECHANISM = 0x11000001, 0x11000002
+# libzmq reports only the descriptor of a connection, and may close it before we read its address.
+UNKNOWN_HOST = "an unknown address"
 
 GREETING_SECONDS = 5.0
 _SIGNATURE_AND_MAJOR = b"\xff\0\0\0\0\0\0\0\1\x7f\3"  # of a greeting (RFC 23/ZMTP)
@@ -159,7 +161,7 @@ class Authenticator(Thread):
         self._socket.send_multipart([*frames[:body], *reply], zmq.NOBLOCK)
 
 
-def refused_inbound(host: str, code: int, own: ClusterKey | None) -> KeyRefusal | None:
+def refused_inbound(host: str | None, code: int, own: ClusterKey | None) -> KeyRefusal | None:
     """Explain why a connection to this agent failed; None if keys were not the reason."""
     if code == WRONG_KEY and own is not None:
         text = f"its cluster key is not ours ({own.fingerprint})"
@@ -171,6 +173,7 @@ def refused_inbound(host: str, code: int, own: ClusterKey | None) -> KeyRefusal 
         )
     else:
         return None
+    host = host or UNKNOWN_HOST
     return KeyRefusal(host, f"{host} was refused: {text}")
 
 

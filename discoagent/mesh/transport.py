@@ -663,8 +663,7 @@ class Transport:
             elif event & LINK_DOWN:
                 self._asking.pop(value, None)  # the next connection may have this descriptor
                 host = self._connections.ended("router", value)
-                refusal = host and refused_inbound(host, failure, self._keys.cluster[0])
-                if refusal:
+                if refusal := refused_inbound(host, failure, self._keys.cluster[0]):
                     self._on_refused(refusal)
                 failure = 0
             else:

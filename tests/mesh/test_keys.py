@@ -138,8 +138,9 @@ def test_a_change_of_keys(first: ClusterKey | None) -> None:
                     await converse(a, b, 2 * number)
                     await converse(b, a, 2 * number + 1)
             x.transport.connect(a.endpoint)
-            await a.until(lambda: bool(a.key_refusals))
+            a.key_refusals.clear()  # those of `b`, which has offered its keys in turn
+            await a.until(lambda: any("127.0.0.1 was refused: " in it for it in a.key_refusals))
 
-            assert a.key_refusals[-1].startswith("127.0.0.1 was refused: ")
+            assert not x.transport.linked(a.endpoint)
 
     asyncio.run(story())

@@ -5,6 +5,9 @@ the former key until a peer brings it the new one. So a refusal is held back for
 dropped if a connection with that host succeeds. A stranger at the address of a peer is reported
 nevertheless, because it goes on trying. One that gives up at once is only logged: it may have
 looked for a former peer whose address this host has got.
+
+A refusal without an address may be that of any host. So it is reported only if no host with a
+known address is admitted or refused at about that time.
 """
 
 from collections.abc import Callable, Collection
@@ -15,7 +18,7 @@ from discoagent.agent.driver import Driver
 from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.peer import PRESENT
 from discoagent.endpoints import host_of
-from discoagent.mesh.curve import KeyRefusal, Keys
+from discoagent.mesh.curve import UNKNOWN_HOST, KeyRefusal, Keys
 from discoagent.system.troubles import KEPT_MAX
 
 # The time is counted in calls of `look`, because no connection can succeed during a pause.
@@ -46,8 +49,8 @@ class KeyRefusals:
         self._keys = keys
         self._former = former
         self._held: dict[KeyRefusal, _Held] = {}
-        self._admitted: set[str] = set()  # hosts, since the last look
-        self._admitted_before: set[str] = set()  # and since the one before it
+        self._excused: set[str] = set()  # hosts, since the last look
+        self._excused_before: set[str] = set()  # and since the one before it
         self._known: _Members | None = None
 
     def refused(self, refusal: KeyRefusal) -> None:
@@ -58,8 +61,10 @@ class KeyRefusals:
             self._hold(refusal, LOOKS_IN_ROTATION if is_known else 0)
             return
         # Another thread reports the connections that succeed, so a later one may be known first.
-        is_excused = peer in self._admitted or peer in self._admitted_before
+        is_excused = peer in self._excused or peer in self._excused_before
         is_rotating = len(self._keys().cluster) > 1
+        if peer != UNKNOWN_HOST:
+            self._excuse(UNKNOWN_HOST)
         if is_rotating:
             self._greet_absent(peer)
         if not is_excused:
@@ -67,8 +72,8 @@ class KeyRefusals:
 
     def admitted(self, host: str) -> None:
         """Process that a host has connected with the right key."""
-        self._admitted.add(host)
-        self._end(host, outbound=False)
+        self._excuse(host)
+        self._excuse(UNKNOWN_HOST)
 
     def end(self, endpoint: str) -> None:
         """Process that an endpoint has accepted one of our keys, or is no longer contacted."""
@@ -76,7 +81,7 @@ class KeyRefusals:
 
     def look(self) -> None:
         """Report the refusals that no connection has followed. Call it every two seconds."""
-        self._admitted_before, self._admitted = self._admitted, set()
+        self._excused_before, self._excused = self._excused, set()
         self._known = None
         for refusal, held in list(self._held.items()):
             held.looks_left -= 1
@@ -97,6 +102,10 @@ class KeyRefusals:
             self._held[refusal].times += 1
         else:
             self._driver.log.key_refused(refusal, 1)
+
+    def _excuse(self, host: str) -> None:
+        self._excused.add(host)
+        self._end(host, outbound=False)
 
     def _end(self, peer: str, *, outbound: bool) -> None:
         for refusal in [it for it in self._held if it.peer == peer]:
