@@ -49,6 +49,7 @@ DEAR = {
     "agent/local_api/test_queries.py": (),
     "agent/local_api/test_socket_file.py": (),
     "agent/peers/test_endless_messages.py": (),
+    "agent/peers/test_key_refusals.py": ("test_a_single_attempt_is_logged",),
     "agent/peers/test_known_peers.py": ("test_each_agent_that_applies_forget_deletes_the_address",),
     "agent/peers/test_mesh_fuzz.py": (),
     "agent/registry/test_causes.py": (),

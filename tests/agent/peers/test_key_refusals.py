@@ -1,11 +1,12 @@
 """Refusals for keys whose connections have ended before a busy agent could read their address."""
 
-from unittest.mock import Mock
-
 import pytest
 
+from discoagent.agent.effect_log import REMEDIES, EffectLog
 from discoagent.agent.peers.key_refusals import LOOKS_IN_ROTATION, KeyRefusals
 from discoagent.core.effects import NodeState
+from discoagent.core.entry import ReplicaId
+from discoagent.core.member_reports import MemberView
 from discoagent.mesh.curve import WRONG_KEY, Keys, NodeKey, refused_inbound
 from tests.agent.harness import wait_until
 from tests.agent.keyed import KeyedCluster
@@ -13,9 +14,9 @@ from tests.agent.peers.test_known_peers import wait_until_stored
 from tests.agent.test_rotation import NEW, OLD, change
 
 NAMED, UNNAMED = (refused_inbound(host, WRONG_KEY, NEW) for host in ("10.0.0.2", None))
+HARMLESS = "that is harmless unless it goes on trying"
 
 
-@pytest.mark.thorough
 def test_a_node_without_join_returns_during_a_rotation():
     """It gives up after two attempts, so the peer must connect to it."""
     with KeyedCluster() as cluster:
@@ -35,13 +36,26 @@ def test_a_node_without_join_returns_during_a_rotation():
         cluster.wait_acquainted()
 
 
-def after(events, keys=(NEW, OLD)):
-    """Return the driver of an agent with one peer that is alive, and one that has left."""
-    driver = Mock()
-    driver.members.return_value = [
-        Mock(endpoint="10.0.0.2:7000", state=NodeState.ALIVE),
-        Mock(endpoint="10.0.0.3:7000", state=NodeState.LEFT),
-    ]
+class Driver:
+    """That of an agent with one peer that is alive, and one that has left. Its log is real."""
+
+    def __init__(self):
+        self.log = EffectLog(lambda: 0.0, lambda: False)
+        self.greeted = []
+
+    def members(self):
+        return [
+            MemberView(ReplicaId(f"n{it}", 1), f"10.0.0.{it}:7000", state, 0, 0.0, None)
+            for it, state in ((2, NodeState.ALIVE), (3, NodeState.LEFT))
+        ]
+
+    def greet(self, endpoints):
+        self.greeted += endpoints
+
+
+def play(events, keys=(NEW, OLD)):
+    """Let the events happen and all waits end; return the endpoints that were greeted."""
+    driver = Driver()
     refusals = KeyRefusals(driver, lambda: Keys(keys, NodeKey.new()), ())
     actions = {
         "named": lambda: refusals.refused(NAMED),
@@ -51,36 +65,38 @@ def after(events, keys=(NEW, OLD)):
     }
     for event in events.split() + ["look"] * LOOKS_IN_ROTATION:
         actions[event]()
-    return driver
+    driver.log.close()
+    return driver.greeted
 
 
-def test_a_single_attempt_is_logged():
-    driver = after("unnamed", keys=(NEW,))
+def test_a_single_attempt_is_logged(caplog):
+    assert play("unnamed", keys=(NEW,)) == []
 
     text = f"an unknown address was refused: its cluster key is not ours ({NEW.fingerprint})"
-    driver.log.stray.assert_called_once_with(UNNAMED.peer, text)
-    driver.log.key_refused.assert_not_called()
-    driver.greet.assert_not_called()
+    assert caplog.messages == [f"{text}; {HARMLESS}"]
 
 
-def test_lasting_attempts_are_a_finding():
-    driver = after("unnamed look " * LOOKS_IN_ROTATION)
+def test_lasting_attempts_are_reported_with_a_remedy(caplog):
+    play("unnamed look " * LOOKS_IN_ROTATION)
 
-    driver.log.key_refused.assert_called_once_with(UNNAMED, LOOKS_IN_ROTATION)
+    (line,) = caplog.messages
+    assert line.startswith(UNNAMED.text)
+    assert REMEDIES["key"] in line
 
 
 @pytest.mark.parametrize("events", ["unnamed look admitted", "admitted look unnamed"])
-def test_a_peer_that_offers_its_keys_in_turn_is_not_reported(events):
-    driver = after(events)
+def test_a_peer_that_offers_its_keys_in_turn_is_not_reported(caplog, events):
+    play(events)
 
-    driver.log.stray.assert_not_called()
-    driver.log.key_refused.assert_not_called()
+    assert caplog.messages == []
 
 
 def test_many_attempts_in_a_rotation_greet_the_absent_once():
-    after("admitted unnamed " * 100).greet.assert_called_once_with(["10.0.0.3:7000"])
+    assert play("admitted unnamed " * 100) == ["10.0.0.3:7000"]
 
 
 @pytest.mark.parametrize("events", ["unnamed look named", "named look unnamed"])
-def test_a_host_whose_address_was_read_once_is_reported_only_by_it(events):
-    after(events).log.stray.assert_called_once_with(NAMED.peer, NAMED.text)
+def test_a_host_whose_address_was_read_once_is_reported_only_by_it(caplog, events):
+    play(events)
+
+    assert caplog.messages == [f"{NAMED.text}; {HARMLESS}"]
