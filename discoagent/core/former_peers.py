@@ -46,6 +46,7 @@ class FormerPeers:
         self._listed: set[str] = set()  # the failure detector dials these members
         self._former: list[str] = []  # the other endpoints, the latest first
         self._replicas: set[ReplicaId] = set()
+        self._left: set[str] = set()  # nodes that may be forgotten before the next update
         self._is_changed = False
         self._updated_ms: int | None = None
         self._next_round = NEVER
@@ -67,11 +68,13 @@ class FormerPeers:
     def changed(self, change: StateChanged) -> None:
         """Note a change of a peer, but not that a slow one is suspect again and again.
 
-        A node that an operator forgets is no longer stored. It is still dialled, because it may
-        only be cut off.
+        A node that an operator forgets is no longer stored. Unless it has left, it is still
+        dialled, because it may only be cut off.
         """
         stays = change.before in PRESENT and change.after in PRESENT
         self._is_changed |= not (stays and change.replica in self._replicas)
+        if change.after is NodeState.LEFT:
+            self._left.add(change.replica.node)
         if change.evidence.startswith(BY_OPERATOR):
             for it in self._table.values():
                 if it.node == change.replica.node:
@@ -98,6 +101,8 @@ class FormerPeers:
                 self._table[at].seen_ms = seen_ms if at in awaited else seen_ms - 1
             self._present = {*present, *awaited}
         located = {it.replica.node for it in members if it.state is not NodeState.DOWN}
+        located |= self._left
+        self._left.clear()
         self._table = {at: it for at, it in self._table.items() if it.node not in located}
         for view in peers:
             if view.state is NodeState.DOWN and view.endpoint != PLACE_UNKNOWN:

@@ -74,6 +74,18 @@ def test_a_peer_that_an_operator_forgets_is_dialled_but_not_stored():
     assert stored(table) == "bc"
 
 
+def test_a_peer_that_leaves_and_is_forgotten_between_two_updates_is_dropped():
+    table, c = table_of(b=1, c=1), ReplicaId("c", 1)
+    table.changed(StateChanged(c, NodeState.ALIVE, NodeState.LEFT, "it left the cluster"))
+    table.changed(StateChanged(c, NodeState.LEFT, NodeState.FORGOTTEN, BY_OPERATOR))
+    table.update(members(b="alive"), DAY)
+    assert (stored(table), table.due(0)) == ("b", [])
+
+    table.update(members(b="alive", c="alive"), DAY)
+    table.update(members(b="alive"), DAY)
+    assert (stored(table), table.due(10)) == ("bc", ["c:1"])
+
+
 def test_the_age_counts_from_the_latest_peers():
     table = table_of(b=40, c=11, d=10)
     table.update(members(), 400 * DAY)
