@@ -14,6 +14,7 @@ from tests.agent.harness import wait_until
 from tests.doors.door import HttpDoor
 from tests.house.project import PACKAGE
 from tests.processes import Running, free_port
+from tests.soak import in_turn
 
 pytestmark = pytest.mark.doors
 
@@ -56,8 +57,7 @@ def meet(host, variables, *arguments):
     wait_until(lambda: not host.disco.presence("room:1"))
 
 
-@pytest.mark.parametrize("token", ["", "a-token"])
-@pytest.mark.parametrize("app", ["alone", "mounted"])
+@pytest.mark.parametrize(("app", "token"), in_turn(["alone", "mounted"], ["", "a-token"]))
 def test_the_application(host, node_environment, app, token):
     with uvicorn(host, app, token) as url:
         meet(host, node_environment, url, "application", token)

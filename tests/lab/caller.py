@@ -1,6 +1,6 @@
 """A client that looks services up at the doors of a fleet, and calls them without a retry.
 
-    python caller.py TOKEN CA_FILE DOOR...
+    python caller.py PAUSE TOKEN CA_FILE DOOR...
 
 It prints a line for each call. Each door is the first choice of one thread, which asks the next
 if that one is away. A call is lost if it gets no instance, or if that instance does not answer.
@@ -17,10 +17,10 @@ import time
 from contextlib import closing, suppress
 
 SERVICES = ("web", "db", "cache")
-PAUSE, DOOR_SECONDS, CALL_SECONDS = 0.1, 3, 20
+DOOR_SECONDS, CALL_SECONDS = 3, 20
 FAILURES = (OSError, http.client.HTTPException)
 
-token, ca_file, *doors = sys.argv[1:]
+pause, token, ca_file, *doors = sys.argv[1:]
 context = ssl.create_default_context(cafile=ca_file)
 context.check_hostname = False
 
@@ -57,7 +57,7 @@ def call(service, choices):
 def keep_calling(choices):
     for service in itertools.cycle(SERVICES):
         os.write(1, f"{call(service, choices)}\n".encode())
-        time.sleep(PAUSE)
+        time.sleep(float(pause))
 
 
 threading.excepthook = lambda it: os.write(1, f"lost a thread: {it.exc_value!r}\n".encode())

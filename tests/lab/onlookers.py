@@ -78,10 +78,10 @@ class Prometheus:
 
 
 class Caller:
-    """Runs `caller.py`."""
+    """Runs `caller.py`, whose threads wait `pause` seconds between their calls."""
 
-    def __init__(self, lab, number, directory, targets):
-        self._lab, self._number, self._process = lab, number, None
+    def __init__(self, lab, number, directory, targets, pause):
+        self._lab, self._number, self._pause, self._process = lab, number, str(pause), None
         self._log, self._ca = directory / "calls", directory / "ca.pem"
         self._ca.write_text(CERTIFICATE)
         self.ask(targets)
@@ -91,7 +91,7 @@ class Caller:
         if self._process is not None:
             self._process.kill()
         program = Path(__file__).with_name("caller.py")
-        argv = [sys.executable, program, READ_TOKEN, self._ca, *map(door_of, targets)]
+        argv = [sys.executable, program, self._pause, READ_TOKEN, self._ca, *map(door_of, targets)]
         with self._log.open("a") as log:
             self._process = self._lab.popen(self._number, argv, stdout=log)
 

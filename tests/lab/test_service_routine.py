@@ -96,7 +96,7 @@ EXPECTED_OF_THE_ABSENT = {
 class Fleet:
     """The hosts in service, by name, and what must hold for them after each procedure."""
 
-    def __init__(self, lab, hosts, directory, faster):
+    def __init__(self, lab, hosts, directory, faster, pause):
         self.lab, self.hosts = lab, hosts
         self._instances = {
             (name, instance, "maint" if instance == "spare" else "passing")
@@ -105,7 +105,7 @@ class Fleet:
         }
         self._wait_for_instances()
         self.prometheus = Prometheus(lab, ONLOOKER, directory, NUMBERS, faster)
-        self.caller = Caller(lab, ONLOOKER, directory, NUMBERS)
+        self.caller = Caller(lab, ONLOOKER, directory, NUMBERS, pause)
 
     def _wait_for_instances(self):
         expected = {it for it in self._instances if it[0] in self.hosts}
@@ -173,7 +173,7 @@ def unexpected_warnings(name, host):
 
 
 @contextlib.contextmanager
-def fleet_of(packages, directory, *, release="first", joins=None, faster=1):
+def fleet_of(packages, directory, *, release="first", joins=None, faster=1, pause=0.1):
     """Set the hosts up. `joins` has the options of `init`; by default those of the README."""
     assert shutil.which("prometheus"), "missing: prometheus"
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(2) as pool:
@@ -190,7 +190,7 @@ def fleet_of(packages, directory, *, release="first", joins=None, faster=1):
             host.do(f"discoctl init {joins or f'--join {lab.ipv4(1)}'}")
             host.do("systemctl enable --now discoagent")
         list(pool.map(start_services, hosts.values()))
-        yield Fleet(lab, hosts, directory, faster)
+        yield Fleet(lab, hosts, directory, faster, pause)
 
 
 def start_services(host):
@@ -310,7 +310,7 @@ def packages(tmp_path_factory):
 @pytest.mark.timeout(900)
 def test_the_routine_in_short(packages, tmp_path):
     """Each procedure on one host, with the seed among them. Prometheus runs four times as fast."""
-    with fleet_of(packages, tmp_path, faster=4) as fleet:
+    with fleet_of(packages, tmp_path, faster=4, pause=0.3) as fleet:
         with as_an_image(fleet.hosts["h1"]):
             patch(fleet, ["h1"])
         install(fleet, ["h2"], UPGRADE, "newer", package.NEWER)

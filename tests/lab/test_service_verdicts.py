@@ -111,14 +111,18 @@ FAULTS = {
         f"echo '{SECRET_CHECK}' >> services.d/web.toml", None, "web.toml: has a password"
     ),
 }
-# Another fault of the same file, with the same consequence, runs in their place.
+# Another fault of the same kind, with the same consequence, runs in their place.
 REPEATED = {
     "key for all",
     "key of a user",
     "key of another name",
+    "WAN key of root",
     "empty token",
+    "settings under umask 077",
+    "settings of the agent's user",
     "settings that all may write",
     "closed directory",
+    "keys of 0.4.0",
     "token for all",
 }
 

@@ -12,7 +12,7 @@ from tests.agent.harness import DEADLINE, Raw, wait_until
 from tests.processes import Running
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
-from tests.soak import first_and_last
+from tests.soak import first_and_last, in_turn
 
 pytestmark = pytest.mark.releases
 
@@ -81,8 +81,11 @@ def test_a_newcomer_that_has_the_record_from_a_release(code_of, release):
         assert wait_until(lambda: member(late, "a")["checks"])[0]["id"] == "disk"
 
 
-@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=lambda it: it.name)
-@pytest.mark.parametrize("release", [it for it in UP_TO_0_2 if it.rollback], ids=str)
+@pytest.mark.parametrize(
+    ("release", "end"),
+    in_turn([it for it in UP_TO_0_2 if it.rollback], [signal.SIGTERM, signal.SIGKILL]),
+    ids=str,
+)
 def test_a_rollback(code_of, release, end):
     """The checks no longer count, and the maintenance becomes that of each instance."""
     code = code_of(release)

@@ -8,13 +8,16 @@ from discoagent.model.cluster_key import ClusterKey
 from tests.releases.comparing import differences
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
-from tests.soak import first_and_last
+from tests.soak import first_and_last, in_turn
 
 pytestmark = pytest.mark.releases
 
 
-@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=lambda it: it.name)
-@pytest.mark.parametrize("release", [it for it in RELEASES if it.rollback], ids=str)
+@pytest.mark.parametrize(
+    ("release", "end"),
+    in_turn([it for it in RELEASES if it.rollback], [signal.SIGTERM, signal.SIGKILL]),
+    ids=str,
+)
 def test_a_release_opens_what_today_wrote(code_of, release, end):
     """It finds its peer without a seed, and with a key that is only in the key ring."""
     code, key = code_of(release), ClusterKey(b"n" * 32)

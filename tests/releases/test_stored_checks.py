@@ -10,6 +10,7 @@ from tests.agent.harness import DEADLINE, Cluster
 from tests.agent.health.test_reboot import Host
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site
+from tests.soak import in_turn
 
 pytestmark = pytest.mark.releases
 
@@ -20,8 +21,11 @@ def stored(host):
     return node["maint"], [(it["id"], it["state"]) for it in node["checks"]], len(checks)
 
 
-@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=lambda it: it.name)
-@pytest.mark.parametrize("release", [it for it in RELEASES if it not in UP_TO_0_2], ids=str)
+@pytest.mark.parametrize(
+    ("release", "end"),
+    in_turn([it for it in RELEASES if it not in UP_TO_0_2], [signal.SIGTERM, signal.SIGKILL]),
+    ids=str,
+)
 def test_node_checks_headers_and_grpc(code_of, release, end):
     with Site() as site, socket.socket() as web, socket.socket() as grpc:
         for server in (web, grpc):  # they listen only after the upgrade
