@@ -20,6 +20,7 @@ from discoagent.core.limits import (
     HOST_BYTES_MAX,
     NAME_BYTES_MAX,
     NUMBER_MAX,
+    OWNER_IDENTITY_BYTES,
 )
 from discoagent.core.names import has_control, is_dns_name, is_interface, is_name
 from discoagent.errors import InvalidRequest, shorten
@@ -136,6 +137,13 @@ def port(value: object, field: str) -> int | None:
 def pid(value: object, field: str) -> int:
     """Validate a process id."""
     return integer(value, field, 1, PID_MAX, "a process id")
+
+
+def owner(value: object, field: str) -> bytes:
+    """Validate the identity of an owner, with which the `owner` of a row begins."""
+    if not isinstance(value, bytes) or len(value) != OWNER_IDENTITY_BYTES:
+        refuse(field, f"the first {OWNER_IDENTITY_BYTES} bytes of a row's owner", value)
+    return value
 
 
 def ttl_ms(value: object, field: str) -> int:

@@ -108,6 +108,7 @@ class RegisterCall(NamedTuple):
     weights: Mapping[str, int] | None = None
     tagged_addresses: Mapping[str, list[Any]] | None = None
     tag_override: bool = False
+    retry: bool = False
 
 
 class UpdateCall(NamedTuple):
@@ -124,12 +125,14 @@ class UpdateCall(NamedTuple):
     unset: tuple[str, ...] = ()
     checks: tuple[HealthCheck, ...] | Keep = KEEP
     weight: int | Keep = KEEP
+    owner: bytes | None = None
 
 
 class RenewCall(NamedTuple):
     """Extend a lease to its whole duration."""
 
     id: Target
+    owner: bytes | None = None
 
 
 class TtlCall(NamedTuple):
@@ -139,6 +142,7 @@ class TtlCall(NamedTuple):
     word: str
     note: str = ""
     check: str | None = None
+    owner: bytes | None = None
 
 
 class AddCheckCall(NamedTuple):
@@ -198,6 +202,7 @@ class DrainCall(NamedTuple):
 
     id: Target | None = None
     on: bool = True
+    owner: bytes | None = None
 
 
 class ReloadCall(NamedTuple):
@@ -212,6 +217,7 @@ class DeregisterCall(NamedTuple):
     id: Target
     cause: str | None = None
     own: bool = False
+    owner: bytes | None = None
 
 
 class WatchCall(NamedTuple):
@@ -442,6 +448,7 @@ class Operation:
 _WAIT: Mapping[str, rules.Check] = {"wait_ms": rules.wait_ms}
 _DC: Mapping[str, rules.Check] = {"dc": rules.or_none(rules.name)}
 _ID: Mapping[str, rules.Check] = {"id": rules.target}
+_OWNER: Mapping[str, rules.Check] = {"owner": rules.or_none(rules.owner)}
 _META: Mapping[str, rules.Check] = {"topic": rules.topic, "id": rules.meta_name}
 _LIST: Mapping[str, rules.Check] = {
     "services": rules.names,
@@ -515,6 +522,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "shared": rules.flag,
             "keep_checks": rules.flag,
             **extras.READERS,
+            "retry": rules.flag,
         },
     ),
     "update": Operation(
@@ -531,9 +539,10 @@ OPERATIONS: Mapping[str, Operation] = {
             "unset": rules.names,
             "checks": check_rules.read,
             "weight": extras.weight,
+            **_OWNER,
         },
     ),
-    "renew": Operation(RenewCall, _ID),
+    "renew": Operation(RenewCall, {**_ID, **_OWNER}),
     "ttl": Operation(
         TtlCall,
         {
@@ -541,6 +550,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "word": check_rules.word,
             "note": check_rules.note,
             "check": rules.or_none(check_rules.check_id),
+            **_OWNER,
         },
     ),
     "add-check": Operation(AddCheckCall, {**_ID, "check": check_rules.read_named}),
@@ -567,10 +577,11 @@ OPERATIONS: Mapping[str, Operation] = {
             "check": rules.or_none(check_rules.check_id),
         },
     ),
-    "drain": Operation(DrainCall, {"id": rules.or_none(rules.target), "on": rules.flag}),
+    "drain": Operation(DrainCall, {"id": rules.or_none(rules.target), "on": rules.flag, **_OWNER}),
     "reload": Operation(ReloadCall, {"dry_run": rules.flag}),
     "deregister": Operation(
-        DeregisterCall, {**_ID, "cause": rules.or_none(rules.exit_cause), "own": rules.flag}
+        DeregisterCall,
+        {**_ID, "cause": rules.or_none(rules.exit_cause), "own": rules.flag, **_OWNER},
     ),
     "watch": Operation(
         WatchCall,

@@ -74,7 +74,7 @@ class AgentStatus:
             "api": API_VERSION,
             "wire": WIRE_VERSION,
             "pid": os.getpid(),
-            "offers": ["resume"],
+            "offers": ["resume", "owner", "retry"],
         }
 
     def report(self) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from discoagent.api import rules
 from discoagent.api.extras import with_passing
 from discoagent.api.rules import Target
 from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
-from discoagent.core.limits import BODY_BYTES_MAX
+from discoagent.core.limits import BODY_BYTES_MAX, NUMBER_MAX
 from discoagent.core.replica import Shown
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, Refused, shorten
 from discoagent.model.check import (
@@ -83,6 +83,7 @@ class Instances:
         self.losses = Troubles("services", lasts=LOSS_SECONDS, lines_at_once=20)
         self._looking: dict[Key, list[Callable[[], object]]] = {}
         self._taken_over: dict[Key, tuple[Entry, Private]] = {}  # as its old master had it
+        self._restated_ms: dict[Key, int] = {}  # the `updated_ms` with which a client restored it
 
     # -- register
 
@@ -121,7 +122,7 @@ class Instances:
         if isinstance(call, UpdateCall):
             if call.port in (KEEP, None):
                 return None
-            held = Body.unpack(body_of(self.own(call.id, asker)))
+            held = Body.unpack(body_of(self.own(call.id, asker, call.owner)))
             pid = held.lifetime.pid if self._moves(held, call.port) else None
         else:
             if not self._admission.verifies(call):
@@ -143,14 +144,18 @@ class Instances:
         """
         call, key, ownership, before = self._admitted(call, asker)
         ownership = ownership._replace(port_check=port_check)
-        if before is None:
-            return self._add(call, key, ownership)
-        if ownership.owns(before):
+        if before is not None and ownership.owns(before):
             return self._change(call, before, ownership), True
-        if not self._entries.owner_is_running(before):
-            self._entries.make_way(before)
-            return self._add(call, key, ownership)
-        return self._replace(call, before, ownership), False
+        if before is not None and self._entries.owner_is_running(before):
+            made = self._replace(call, before, ownership), False
+        else:
+            if before is not None:
+                self._entries.make_way(before)
+            made = self._add(call, key, ownership)
+        if call.ref and call.updated_ms:
+            # The workers of an old master may have changed a shared one later than its new master.
+            self._restated_ms[key] = NUMBER_MAX if call.shared else call.updated_ms
+        return made
 
     def validate(self, call: RegisterCall, asker: ClientCredentials) -> None:
         """Validate a registration without executing it; raise the exception that it would cause.
@@ -173,13 +178,28 @@ class Instances:
         restated = call.ref if call.ref and call.ref[0] != self._entries.incarnation else None
         if restated and deregistered(key, restated) in self._entries.tombstones:
             raise _ended(key, "deregistered")
-        ours = before is None or ownership.owns(before)
-        if before is not None and not ours and self._entries.owner_is_running(before):
-            kind, owner = self._entries.kind(before), self._entries.describe_owner(before, asker)
-            self._admission.check_replace(call, before, kind, owner, asker)
         if restated and replaced(key, restated, ownership.owner) in self._entries.tombstones:
             raise _ended(key, "replaced")
+        ours = before is None or ownership.owns(before)
+        if before is not None and not ours and self._entries.owner_is_running(before):
+            held = Body.unpack(body_of(before))
+            if call.retry and replaced(key, held.ref, ownership.owner) in self._entries.tombstones:
+                raise _ended(key, "replaced", "retry")
+            if self._had_replaced(call, key, held):
+                call = call._replace(replace=True)
+            kind, owner = self._entries.kind(before), self._entries.describe_owner(before, asker)
+            self._admission.check_replace(call, before, kind, owner, asker)
         return call, key, ownership, before
+
+    def _had_replaced(self, call: RegisterCall, key: Key, held: Body) -> bool:
+        """Return whether a client repeats a registration that had replaced this process's one.
+
+        The agent has then lost that change, and the former process was back first. Both have the
+        same ref, and only the successor can have changed the instance last.
+        """
+        if call.ref != held.ref or held.lifetime.pid is None:
+            return False
+        return (call.updated_ms or 0) > self._restated_ms.get(key, held.updated_ms)
 
     def _wanted_checks(
         self, call: RegisterCall, before: Entry, ownership: Ownership
@@ -395,6 +415,7 @@ class Instances:
     def forget(self, key: Key) -> None:
         """Drop what belongs to the owner of an instance, which has ended or has another one."""
         self._taken_over.pop(key, None)
+        self._restated_ms.pop(key, None)
         self._checking.release(key)
 
     def _overwrite(
@@ -449,7 +470,7 @@ class Instances:
 
         `port_check` is the completed result of `start_port_check`.
         """
-        entry = self.own(call.id, asker)
+        entry = self.own(call.id, asker, call.owner)
         held = Body.unpack(body_of(entry))
         tags = held.tags if call.tags is KEEP else call.tags
         meta = held.meta if call.meta is KEEP else call.meta
@@ -544,7 +565,7 @@ class Instances:
 
     def renew(self, call: RenewCall, asker: ClientCredentials) -> Row:
         """Extend a lease to its whole duration. Nothing visible changes, so there is no event."""
-        entry = self.own(call.id, asker)
+        entry = self.own(call.id, asker, call.owner)
         self._entries.renew(entry, name_of(self._entries.node, entry))
         return self._entries.row(entry)
 
@@ -555,7 +576,7 @@ class Instances:
 
     def ttl(self, call: TtlCall, asker: ClientCredentials) -> Row:
         """Process an owner's report for its `ttl` check."""
-        entry = self._of_this_node(call.id)
+        entry = self._of_this_node(call.id, call.owner)
         name = name_of(self._entries.node, entry)
         try:
             self._entries.check_may_change(asker, entry, name)
@@ -570,20 +591,23 @@ class Instances:
 
     def deregister(self, call: DeregisterCall, asker: ClientCredentials) -> Row:
         """Deregister an instance of this node; return it as it was."""
-        entry = self.own(call.id, asker)
+        entry = self.own(call.id, asker, call.owner)
         if call.own and not self._entries.owned(entry, asker):
-            raise NoInstance(f"id: {call.id} now belongs to another owner", field="id")
+            raise _passed_on(call.id)
         if not call.own and call.cause is None:
             self._entries.tombstones.add(deregistered(entry.key, Body.unpack(body_of(entry)).ref))
         return self._entries.end(entry, asker, call.cause)
 
-    def own(self, target: Target, asker: ClientCredentials) -> Entry:
-        """Return the entry of this node with this ID, if the client may change it."""
-        entry = self._of_this_node(target)
+    def own(self, target: Target, asker: ClientCredentials, owner: bytes | None = None) -> Entry:
+        """Return the entry of this node with this ID, if the client may change it.
+
+        `owner` is the identity of the owner that it must still have.
+        """
+        entry = self._of_this_node(target, owner)
         self._entries.check_may_change(asker, entry, name_of(self._entries.node, entry))
         return entry
 
-    def _of_this_node(self, target: Target) -> Entry:
+    def _of_this_node(self, target: Target, owner: bytes | None) -> Entry:
         node = self._entries.node
         entry = None
         if target.service is not None and target.node in (None, node):
@@ -598,14 +622,21 @@ class Instances:
                     field="id",
                 )
             entry = shown.entry
+        if owner is not None and not credentials.same_identity(owner, entry.owner):
+            raise _passed_on(target)
         return entry
 
 
-def _ended(key: Key, how: str) -> NoInstance:
+def _passed_on(target: Target) -> NoInstance:
+    """Return the error for a client whose instance has been replaced."""
+    return NoInstance(f"id: {target} now belongs to another owner", field="id")
+
+
+def _ended(key: Key, how: str, field: str = "ref") -> NoInstance:
     """Return the error for a client that repeats a registration with a tombstone."""
     name = f"{key[1]}/{key[2]}"
     return NoInstance(
-        f"ref: {name} was {how}; `discoctl why {name}` shows by which process", field="ref"
+        f"{field}: {name} was {how}; `discoctl why {name}` shows by which process", field=field
     )
 
 

@@ -99,9 +99,13 @@ class Maintenance:
 
     def drain(self, call: DrainCall, asker: ClientCredentials) -> Iterator[Row]:
         """Begin or end the draining of instances, one for each row. Their `maint` stays."""
-        if call.id is None:
+        if call.id is not None:
+            found = [self._instances.own(call.id, asker, call.owner)]
+        elif call.owner is not None:
+            raise InvalidRequest("owner: is allowed only with an id", field="owner")
+        else:
             self._privileges.check_operator(asker, "drain of a whole node")
-        found = [self._instances.own(call.id, asker)] if call.id else self._entries.services()
+            found = self._entries.services()
         cause = Cause(CauseWord.DRAINED, self._entries.actor(asker), self._entries.wall_ms())
         if not call.on:
             cause = cause._replace(word=CauseWord.MAINT)  # as for each other end of draining
