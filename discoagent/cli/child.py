@@ -301,6 +301,9 @@ RETRY_SECONDS = 0.5
 ReportExit = Callable[[str], object]
 """Reports the cause of a child's end to the agent."""
 
+Drain = Callable[[], object]
+"""Drains the instance of a child. Raises NoInstance if it has ended or was replaced."""
+
 Register = Callable[[int], ReportExit]
 """Registers the child with this pid. This process is its wrapper, and reports its end."""
 
@@ -309,19 +312,23 @@ class WrapperDisco(Disco):
     """A client that registers the children of this process, and reports how they ended."""
 
     def registering(
-        self, spec: LifetimeSpec, registered: Callable[[str], object] = lambda _: None
+        self, spec: LifetimeSpec, registered: Callable[[str, Drain], object] = lambda *_: None
     ) -> Register:
         """Return a function that registers a child, as an instance or as a meta.
 
-        `registered` is called with the name of the instance.
+        `registered` is called with the name of the instance, and the function that drains it.
         """
+        attempted: set[int] = set()
 
         def register(pid: int) -> ReportExit:
             of_child = replace(spec, pid=pid, wrapper=os.getpid())
+            if pid in attempted:
+                of_child = of_child.retried()
+            attempted.add(pid)
             (made,) = self._requests.register([of_child], hold=True)
             if isinstance(made, DiscoError):
                 raise made
-            registered(made.name)
+            registered(made.name, partial(self._requests.drain, made))
             return lambda cause: self._requests.end(made, cause)
 
         return register

@@ -30,6 +30,7 @@ from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutE
 from discoagent.model.instance import Instance, JsonView, Weights
 
 if TYPE_CHECKING:
+    from discoagent.cli.child import Drain
     from discoagent.client import Disco, Spec
     from discoagent.client.calls import CheckReport
     from discoagent.model.check import Check
@@ -529,24 +530,23 @@ def run(
     spec = Spec(name=name, meta=dict(meta), checks=checks, **what)
     with Signals(PASSED_ON) as signals, options.client(WrapperDisco) as disco:
         _may_start(disco, spec, require=require)
-        draining = Draining(disco, drain, quiet=options.quiet) if drain else None
-        register = disco.registering(spec, draining.registered if draining else lambda _: None)
+        draining = Draining(drain, quiet=options.quiet) if drain else None
+        register = disco.registering(spec, draining.registered if draining else lambda *_: None)
         return run_registered(command, signals, register, quiet=options.quiet, delay=draining)
 
 
 class Draining:
     """The drain of an instance before its command is stopped."""
 
-    def __init__(self, disco: "Disco", seconds: float, *, quiet: bool) -> None:
-        self._disco = disco
+    def __init__(self, seconds: float, *, quiet: bool) -> None:
         self._seconds = seconds
         self._quiet = quiet
-        self._name = ""
+        self._instance: tuple[str, Drain] | tuple[()] = ()
         self._registered = Event()
 
-    def registered(self, name: str) -> None:
-        """Store the name of the registered instance."""
-        self._name = name
+    def registered(self, name: str, drain: "Drain") -> None:
+        """Store the name of the registered instance, and the function that drains it."""
+        self._instance = name, drain
         self._registered.set()
 
     def __call__(self) -> float:
@@ -554,14 +554,14 @@ class Draining:
         if not self._registered.wait(UNDER_WAY_SECONDS):
             return 0.0
         # In a thread, so that an agent that hangs does not delay signals.
-        Thread(target=self._drain, args=(self._name,), daemon=True).start()
+        Thread(target=self._drain, args=self._instance, daemon=True).start()
         return self._seconds
 
-    def _drain(self, name: str) -> None:
+    def _drain(self, name: str, drain: "Drain") -> None:
         try:
-            self._disco.drain(name)
+            drain()
         except NoInstance:
-            pass  # it gets no clients either
+            pass  # it has ended or was replaced, so CMD gets no clients from us either
         except DiscoError as error:
             text = f"{name} was not drained, and may get clients until it ends: {error.message}"
             output.info(text, quiet=self._quiet)

@@ -15,15 +15,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import count, islice
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from discoagent.api.rules import target
 from discoagent.client.overlaps import Overlaps
 from discoagent.client.session import Call, CallOutcome
 from discoagent.client.specs import LifetimeSpec, Spec
+from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance
-from discoagent.model.rows import ID, NAME, NODE, Row, is_meta
+from discoagent.model.rows import ID, NAME, NODE, OWNER, Row, is_meta
+
+T = TypeVar("T")
 
 RENEWALS_PER_TTL = 3
 PENDING_CALLS_MAX = 1_000
@@ -40,6 +43,10 @@ def key_of(row: Row) -> HeldKey:
     return ("presence", row[NAME], row[ID]) if is_meta(row) else (row[NAME], row[ID])
 
 
+def _owner_of(row: Row) -> bytes:
+    return bytes(row[OWNER][:OWNER_IDENTITY_BYTES])
+
+
 @dataclass(slots=True, eq=False, weakref_slot=True)
 class HeldRegistration:
     """One registration of this process: an instance or a meta.
@@ -47,8 +54,9 @@ class HeldRegistration:
     `incarnation`: of the agent that has confirmed it. `renewed` and `due`: the times of the last
     and the next renewal of its lease (monotonic seconds). `busy`: a call for it is under way.
     `closing`: the application has closed it. `ended`: the reason why the agent does not have it any
-    more. `successor`: a later registration of the same id by this process. `deregistered`: the
-    application has ended it by its name, which also ends a shared one.
+    more. `successor`: a later registration of the same id by this process. `replaced`: that one
+    has another owner, so the handle does not follow to it. `deregistered`: the application has
+    ended it by its name, which also ends a shared one.
 
     It is a draft until it is `made`. `sent`: an agent may have got the call that makes the draft.
     `hold`: it stays held when it is made.
@@ -68,6 +76,7 @@ class HeldRegistration:
     deregistered: bool = False
     ended: DiscoError | None = None
     successor: "HeldRegistration | None" = None
+    replaced: bool = False
     made: bool = True
     sent: bool = False
     hold: bool = True
@@ -102,10 +111,25 @@ class HeldRegistration:
             held = held.successor
         return held
 
+    def current(self) -> "HeldRegistration":
+        """Return what its handle changes: the last registration by the same owner."""
+        held = self
+        while held.successor is not None and not held.replaced:
+            held = held.successor
+        return held
+
+    def pass_on(self, successor: "HeldRegistration") -> None:
+        """Give it a successor. If that is of another owner, an exclusive registration has ended."""
+        if self.spec.is_exclusive and self.spec.process != successor.spec.process:
+            self.replaced = True
+            if _is_open(self):
+                self.ended = NoInstance(f"{self.name} now belongs to another owner", field="id")
+        self.successor = successor  # last: handles read it without a lock
+
     def of_handle(self) -> "HeldRegistration":
         """Return what its handle ends: itself, or the last successor if none has a handle."""
         held = self
-        while held.successor is not None and held.successor.orphaned:
+        while held.successor is not None and held.successor.orphaned and not held.replaced:
             held = held.successor
         return held
 
@@ -128,9 +152,21 @@ class HeldRegistration:
 
     def change(self, call: Call[Row], row: Row, asked: float) -> None:
         """Apply a change that the agent has confirmed; the call was sent at `asked`."""
+        if self.spec.is_exclusive and _owner_of(row) != _owner_of(self.row):
+            return  # it was a change of its successor
         self.row, self.spec = row, self.spec.changed(call)
         if call.operation in RENEWING:
             self.renewed = asked
+
+    def as_owner(self, call: Call[T]) -> Call[T]:
+        """Return a call for this registration, which the agent refuses if it has been replaced."""
+        if not self.spec.is_exclusive:
+            return call
+        return call._replace(if_offered={"owner": _owner_of(self.row)})
+
+    def end_call(self, cause: str | None = None) -> Call[Row]:
+        """Return the call that ends it."""
+        return self.as_owner(self.spec.end_call(self.row, cause))
 
     def restore_call(self) -> Call[Row]:
         """Return the call that registers it again with a restarted agent."""
@@ -169,7 +205,7 @@ def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
             place = (path, held.row[NODE], held.key)
             former = _newest.get(place)
             if former is not None and former is not held:
-                former.successor = held
+                former.pass_on(held)
                 held.repeats = _is_open(former) and (held.repeats or former.hold)
             _newest[place] = held
 
@@ -208,7 +244,7 @@ def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
         if held.repeats if former is None else _is_open(former):
             return False
         if former is not None:
-            former.successor = held
+            former.pass_on(held)
         _newest[place], held.closing = held, True
     held.renewed = now  # its lease has only just begun
     return True
@@ -299,7 +335,8 @@ class HeldRegistrations:
         """Hold a registration that the agent has just confirmed, or a draft."""
         if not held.made:
             if (former := self._drafts.get(held.key)) is not None:
-                former.successor, held.sent = held, held.sent or former.sent
+                former.pass_on(held)
+                held.sent = held.sent or former.sent
             self._drafts[held.key] = held
             return
         self._held[held.key] = held
@@ -381,7 +418,7 @@ class HeldRegistrations:
         for held in list(islice(waiting, PENDING_CALLS_MAX)):
             held.busy = True
             if held.begin_end():
-                found.append(PendingCall(held, Purpose.END, held.spec.end_call(held.row)))
+                found.append(PendingCall(held, Purpose.END, held.end_call()))
             else:
                 held.busy = False
                 self.remove(held)
@@ -406,6 +443,8 @@ class HeldRegistrations:
             islice((it for it in self._drafts.values() if not it.busy), PENDING_CALLS_MAX)
         )
         for held in drafts:
+            if held.sent:
+                held.spec = held.spec.retried()
             held.sent = True
         return [PendingCall(held, Purpose.MAKE, held.spec.register_call()) for held in drafts]
 

@@ -45,7 +45,8 @@ class Call(NamedTuple, Generic[T_co]):
 
     `read` gets the bodies of all MORE answers in order, and the body of the last answer. `waits`:
     an agent that is not ready yet may delay the answer, within the client's timeout.
-    `extra_seconds` are added to that timeout.
+    `extra_seconds` are added to that timeout. `if_offered` has further arguments, each of which is
+    sent only to an agent that offers it: an earlier one would refuse the request.
     """
 
     operation: str
@@ -53,6 +54,7 @@ class Call(NamedTuple, Generic[T_co]):
     read: Callable[[list[Any], Any], T_co]
     waits: bool = False
     extra_seconds: float = 0.0
+    if_offered: Mapping[str, Any] | None = None
 
     @property
     def repeatable(self) -> bool:
@@ -216,6 +218,7 @@ class Session:
     """A new object after each change of instances by this process: kept answers are outdated."""
 
     def __init__(self) -> None:
+        self.offers: frozenset[str] = frozenset()  # of the agent; the greeting sets it
         self._number = 0
         self._packer = msgpack.Packer()
         self._open: dict[int, _OpenRequest] = {}
@@ -276,8 +279,12 @@ class Session:
         return PackedBatch(number, request.call, frame)
 
     def _pack(self, number: int, call: Call[Any]) -> bytes:
+        arguments = call.arguments
+        if call.if_offered:
+            known = {name: it for name, it in call.if_offered.items() if name in self.offers}
+            arguments = {**arguments, **known}
         try:
-            frame: bytes = self._packer.pack([API_VERSION, number, call.operation, call.arguments])
+            frame: bytes = self._packer.pack([API_VERSION, number, call.operation, arguments])
         except UnicodeEncodeError as error:
             from discoagent.api.rules import refuse
 

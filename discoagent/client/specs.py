@@ -58,6 +58,20 @@ class LifetimeSpec:
         """True if `close` of its handle ends it."""
         return True
 
+    @property
+    def process(self) -> int | None:
+        """The pid of the process whose lifetime it has; None for other lifetimes."""
+        return None if self.static or self.ttl is not None else self.pid or os.getpid()
+
+    @property
+    def is_exclusive(self) -> bool:
+        """True if its handle must leave it alone once another owner has taken its id over."""
+        return False
+
+    def retried(self) -> Self:
+        """Return the specification for a further attempt after one that got no answer."""
+        return self
+
     def lifetime(self) -> dict[str, Any]:
         """Return the arguments `lifetime` and `wrapper`."""
         if self.static:
@@ -120,6 +134,7 @@ class Spec(LifetimeSpec):
     tagged_addresses: Mapping[str, Sequence[Any]] | None = field(default=None, kw_only=True)
     tag_override: bool = field(default=False, kw_only=True)
     _server: Server | None = field(default=None, kw_only=True, repr=False)
+    _retry: bool = field(default=False, kw_only=True, repr=False)
 
     def __post_init__(self) -> None:
         LifetimeSpec.__post_init__(self)
@@ -143,6 +158,21 @@ class Spec(LifetimeSpec):
     def ends_with_handle(self) -> bool:
         """False if it is shared: other workers may still serve."""
         return not self.shared
+
+    @property
+    def process(self) -> int | None:
+        """The pid of the process whose lifetime it has; for a shared one, that of the server."""
+        own = super(Spec, self).process
+        return own if own is None or self._server is None else self._server.pid
+
+    @property
+    def is_exclusive(self) -> bool:
+        """True if it is bound to a process, and not shared."""
+        return not (self.shared or self.static or self.ttl is not None)
+
+    def retried(self) -> Self:
+        """Return one that does not take the id back from a successor of the earlier attempt."""
+        return replace(self, _retry=True) if self.replace and self.is_exclusive else self
 
     def after(self, error: DiscoError) -> Self | None:
         """Return what to register in its place after this refusal, if anything.
@@ -179,7 +209,8 @@ class Spec(LifetimeSpec):
             arguments["verify"] = True
         if self.keep_checks:
             arguments["keep_checks"] = self.keep_checks
-        return Call("register", arguments | self.extras(), row_of)
+        retry = {"retry": True} if self._retry and self.replace else None
+        return Call("register", arguments | self.extras(), row_of, if_offered=retry)
 
     def extras(self) -> dict[str, Any]:
         """Return the extras that are set, validated here because not every value can be sent."""
@@ -219,7 +250,7 @@ class Spec(LifetimeSpec):
         return calls.renew(self.name_of(row))
 
     def end_call(self, row: Row, cause: str | None = None) -> Call[Row]:
-        """Return `deregister`; not if another owner has taken the id over."""
+        """Return `deregister`; `own` also makes an agent up to 0.7.0 spare a successor."""
         return calls.deregister(self.name_of(row), cause=cause, own=self.ends_with_client)
 
     def name_of(self, row: Row) -> str:
@@ -307,7 +338,7 @@ def call_or_error(spec: LifetimeSpec) -> Call[tuple[Row, bool]] | DiscoError:
         call = spec.register_call()
     except DiscoError as error:
         return error
-    return Call(call.operation, call.arguments, _row_and_adopted)
+    return Call(call.operation, call.arguments, _row_and_adopted, if_offered=call.if_offered)
 
 
 def _row_and_adopted(bodies: list[Any], body: Any) -> tuple[Row, bool]:

@@ -6,14 +6,16 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
 from discoagent.client import Disco, Watch
 from discoagent.errors import Conflict, NoInstance, Refused
 from discoagent.model.instance import Event
-from tests.agent.harness import scratch_directory
+from tests.agent.harness import Raw, scratch_directory
 from tests.cli.agents import Agent, clear
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, ended, line, remark, started
 from tests.client.stub import GREETING, Reply, Stub, friendly, silent
@@ -161,6 +163,50 @@ def test_drain_for_its_time(events: Watch) -> None:
 
         assert next(events).cause == "exit:7"
         assert wrapper.wait(ANSWER_SECONDS) == 7
+
+
+@pytest.mark.parametrize("drain", [(), ("--drain", "200ms")], ids=["at once", "drained"])
+def test_a_replaced_command_leaves_its_successor_alone(
+    patient: Agent, disco: Disco, events: Watch, drain: tuple[str, ...]
+) -> None:
+    """Neither its drain nor the report of its end reaches the successor, or causes a finding."""
+    run = ("run", "rolled", "--port", "80", "--replace", *drain, "--", *SLEEPER)
+    with started(*run) as old:
+        added(events)
+        with started(*run) as new:
+            replaced = next(events)
+            assert replaced.cause == "replaced"
+            old.send_signal(signal.SIGTERM)
+            _, err = old.communicate(timeout=ANSWER_SECONDS)
+
+            assert (old.returncode, err) == (128 + signal.SIGTERM, "")
+            assert disco.list("rolled", all=True) == [replaced.instance]
+            with Raw(patient.socket) as raw:
+                assert "rolled" not in str(raw.ask("examine"))
+            new.send_signal(signal.SIGTERM)
+            causes = ["drained"] * bool(drain) + ["exit:SIGTERM"]
+            assert [next(events).cause for _ in causes] == causes
+
+
+def test_an_attempt_without_an_answer_is_repeated_as_a_retry(stub_socket: str) -> None:
+    """The agent may have executed it, and a successor may have the id by now."""
+    attempts: SimpleQueue[object] = SimpleQueue()
+
+    def deaf(operation: str, number: int, arguments: dict[str, object]) -> Iterable[Reply]:
+        if operation == "hello":
+            return [(number, 0, {**GREETING, "offers": ["retry"]})]
+        if arguments.get("dry_run"):
+            return [(number, 0, {})]
+        attempts.put(arguments.get("retry", False))
+        return []
+
+    with ExitStack() as first:
+        first.enter_context(Stub(stub_socket, deaf))
+        with started("run", "web", "--replace", "--", *SLEEPER):
+            assert attempts.get(timeout=ANSWER_SECONDS) is False
+            first.close()
+            with Stub(stub_socket, deaf):
+                assert attempts.get(timeout=ANSWER_SECONDS) is True
 
 
 def test_a_taken_id_starts_nothing(disco: Disco, tmp_path: Path) -> None:

@@ -104,11 +104,15 @@ class AsyncConnection:
         self._waiting: dict[int, asyncio.Future[CallOutcome]] = {}
         self._streams: dict[int, Stream] = {}
         self._greeting: Greeting | None = None
-        self.offers: frozenset[str] = frozenset()  # of the agent, known after `greeting`
         self._hello: asyncio.Future[CallOutcome] | None = None
         self._writing = False
         self._drained = asyncio.Event()  # no request waits for the agent to read
         self._loop.add_reader(self._connection.descriptor, self._look)
+
+    @property
+    def offers(self) -> frozenset[str]:
+        """The additions to the protocol that the agent offers; known after `greeting`."""
+        return self._connection.session.offers
 
     def alive(self) -> bool:
         """Return whether the connection works, as far as is known without a request."""
@@ -145,7 +149,7 @@ class AsyncConnection:
             except TimeoutError:
                 outcome = self._after_timeout(hello, timeout)
             found: Greeting
-            found, self.offers = outcome.result()
+            found, self._connection.session.offers = outcome.result()
             self._greeting = found
         return self._greeting
 

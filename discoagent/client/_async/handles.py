@@ -147,11 +147,17 @@ class AsyncRegistrationRequests:
     @uncancelled
     async def _change(self, held: HeldRegistration, call: Call[Row]) -> None:
         async with self.keeper.calling_for(held):
-            if held.made:
-                await self._ask_change(held, call)
-            else:
+            if not held.made:
                 held.check()  # it may have been refused meanwhile
                 amend(held, call)
+                return
+            try:
+                await self._ask_change(held, call)
+            except NoInstance as error:
+                if held.spec.is_exclusive and not held.closing:
+                    held.ended = error
+                    self.keeper.release(held)
+                raise
 
     async def _ask_change(self, held: HeldRegistration, call: Call[Row]) -> None:
         timeout = self._pool.timeout
@@ -161,8 +167,19 @@ class AsyncRegistrationRequests:
                 held.row = (await connection.ask(held.restore_call(), timeout)).result()
                 held.incarnation, held.lapsed = incarnation, False
             asked = monotonic()
-            row = (await connection.ask(call, timeout)).result()
+            row = (await connection.ask(held.as_owner(call), timeout)).result()
             held.change(call, row, asked)
+
+    async def drain(self, held: HeldRegistration) -> None:
+        """Drain an instance that has been made, unless it has been replaced."""
+        await self._ask_as_owner(held.as_owner(calls.drain(held.name)))
+
+    async def _ask_as_owner(self, call: Call[Any]) -> None:
+        timeout = self._pool.timeout
+        async with self._pool.connection() as connection:
+            if call.if_offered:
+                await connection.greeting(timeout)  # tells whether the agent knows `owner`
+            (await connection.ask(call, timeout)).result()
 
     async def end(self, held: HeldRegistration, cause: str | None = None) -> None:
         """End a registration for its handle: now, or when the agent is back."""
@@ -183,7 +200,7 @@ class AsyncRegistrationRequests:
         try:
             async with self.keeper.calling_for(held):
                 if held.begin_end():
-                    await self._pool.ask(held.spec.end_call(held.row, cause))
+                    await self._ask_as_owner(held.end_call(cause))
         except NoInstance:
             pass
         except (AgentUnavailable, TimeoutExpired):
@@ -232,6 +249,9 @@ class AsyncRegistration(AsyncClosing):
     If a process registers the same id several times, the last registration owns the instance:
     `close` of an earlier one has no effect. At the end of `async with` it is closed.
 
+    If the instance is bound to a process and not `shared`, the handle never changes that of another
+    owner who has taken the id over. Its calls then raise NoInstance, and `close` has no effect.
+
     `seen`: the result of `register(wait_seen=...)`, as `wait_seen` returns it.
     """
 
@@ -265,10 +285,11 @@ class AsyncRegistration(AsyncClosing):
     def lost(self) -> DiscoError | None:
         """The reason why the instance is gone although it was not closed, or None.
 
-        For example NoInstance if another process deregistered it, or Conflict if another process
-        took the id while the agent was away.
+        For example NoInstance if another process deregistered or replaced it, or Conflict if
+        another process took the id while the agent was away. The client learns that from the next
+        call of this handle, from the renewal of a lease, or after a restart of the agent.
         """
-        return self._held.newest().ended
+        return self._held.current().ended
 
     async def update(
         self,
@@ -322,8 +343,8 @@ class AsyncRegistration(AsyncClosing):
             check=check,
             weight=weight,
         )
-        await self._requests.change(self._held.newest(), call)
-        return self._instance(self._held.newest().row)
+        await self._requests.change(self._held.current(), call)
+        return self._instance(self._held.current().row)
 
     async def renew(self) -> Instance:
         """Renew the lease. With `hold`, that is also done in the background.
@@ -339,7 +360,7 @@ class AsyncRegistration(AsyncClosing):
             job = await disco.register("job", ttl="10m", hold=False)
             await job.renew()
         """
-        await self._requests.change(self._held.newest(), calls.renew(self.name))
+        await self._requests.change(self._held.current(), calls.renew(self.name))
         return self.instance
 
     async def ttl(self, word: CheckReport, note: str = "", *, check: str | None = None) -> Instance:
@@ -361,7 +382,7 @@ class AsyncRegistration(AsyncClosing):
             backup = await disco.register("backup", check=Check.ttl("1h"))
             await backup.ttl("pass", "12 GB in 3 minutes")
         """
-        await self._requests.change(self._held.newest(), calls.ttl(self.name, word, note, check))
+        await self._requests.change(self._held.current(), calls.ttl(self.name, word, note, check))
         return self.instance
 
     async def close(self) -> None:

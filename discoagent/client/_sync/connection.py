@@ -301,7 +301,8 @@ class Connection:
     def greeting(self, timeout: float) -> Greeting:
         """Return the agent's identity. One request is enough: the peer is one incarnation."""
         if self._greeting is None:
-            found: Greeting = self.ask(calls.hello(), timeout).result()
+            found: Greeting
+            found, self.session.offers = self.ask(calls.hello_with_offers(), timeout).result()
             self._greeting = found
         return self._greeting
 

@@ -144,11 +144,17 @@ class RegistrationRequests:
 
     def _change(self, held: HeldRegistration, call: Call[Row]) -> None:
         with self.keeper.calling_for(held):
-            if held.made:
-                self._ask_change(held, call)
-            else:
+            if not held.made:
                 held.check()  # it may have been refused meanwhile
                 amend(held, call)
+                return
+            try:
+                self._ask_change(held, call)
+            except NoInstance as error:
+                if held.spec.is_exclusive and not held.closing:
+                    held.ended = error
+                    self.keeper.release(held)
+                raise
 
     def _ask_change(self, held: HeldRegistration, call: Call[Row]) -> None:
         timeout = self._pool.timeout
@@ -158,8 +164,19 @@ class RegistrationRequests:
                 held.row = connection.ask(held.restore_call(), timeout).result()
                 held.incarnation, held.lapsed = incarnation, False
             asked = monotonic()
-            row = connection.ask(call, timeout).result()
+            row = connection.ask(held.as_owner(call), timeout).result()
             held.change(call, row, asked)
+
+    def drain(self, held: HeldRegistration) -> None:
+        """Drain an instance that has been made, unless it has been replaced."""
+        self._ask_as_owner(held.as_owner(calls.drain(held.name)))
+
+    def _ask_as_owner(self, call: Call[Any]) -> None:
+        timeout = self._pool.timeout
+        with self._pool.connection() as connection:
+            if call.if_offered:
+                connection.greeting(timeout)  # tells whether the agent knows `owner`
+            connection.ask(call, timeout).result()
 
     def end(self, held: HeldRegistration, cause: str | None = None) -> None:
         """End a registration for its handle: now, or when the agent is back."""
@@ -179,7 +196,7 @@ class RegistrationRequests:
         try:
             with self.keeper.calling_for(held):
                 if held.begin_end():
-                    self._pool.ask(held.spec.end_call(held.row, cause))
+                    self._ask_as_owner(held.end_call(cause))
         except NoInstance:
             pass
         except (AgentUnavailable, TimeoutExpired):
@@ -226,6 +243,9 @@ class Registration(Closing):
     If a process registers the same id several times, the last registration owns the instance:
     `close` of an earlier one has no effect. At the end of `with` it is closed.
 
+    If the instance is bound to a process and not `shared`, the handle never changes that of another
+    owner who has taken the id over. Its calls then raise NoInstance, and `close` has no effect.
+
     `seen`: the result of `register(wait_seen=...)`, as `wait_seen` returns it.
     """
 
@@ -259,10 +279,11 @@ class Registration(Closing):
     def lost(self) -> DiscoError | None:
         """The reason why the instance is gone although it was not closed, or None.
 
-        For example NoInstance if another process deregistered it, or Conflict if another process
-        took the id while the agent was away.
+        For example NoInstance if another process deregistered or replaced it, or Conflict if
+        another process took the id while the agent was away. The client learns that from the next
+        call of this handle, from the renewal of a lease, or after a restart of the agent.
         """
-        return self._held.newest().ended
+        return self._held.current().ended
 
     def update(
         self,
@@ -316,8 +337,8 @@ class Registration(Closing):
             check=check,
             weight=weight,
         )
-        self._requests.change(self._held.newest(), call)
-        return self._instance(self._held.newest().row)
+        self._requests.change(self._held.current(), call)
+        return self._instance(self._held.current().row)
 
     def renew(self) -> Instance:
         """Renew the lease. With `hold`, that is also done in the background.
@@ -333,7 +354,7 @@ class Registration(Closing):
             job = disco.register("job", ttl="10m", hold=False)
             job.renew()
         """
-        self._requests.change(self._held.newest(), calls.renew(self.name))
+        self._requests.change(self._held.current(), calls.renew(self.name))
         return self.instance
 
     def ttl(self, word: CheckReport, note: str = "", *, check: str | None = None) -> Instance:
@@ -355,7 +376,7 @@ class Registration(Closing):
             backup = disco.register("backup", check=Check.ttl("1h"))
             backup.ttl("pass", "12 GB in 3 minutes")
         """
-        self._requests.change(self._held.newest(), calls.ttl(self.name, word, note, check))
+        self._requests.change(self._held.current(), calls.ttl(self.name, word, note, check))
         return self.instance
 
     def close(self) -> None:
