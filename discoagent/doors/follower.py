@@ -68,6 +68,8 @@ class Follower:
         """The nodes of the cluster, sorted, as of a second ago."""
         self.status: JsonView = {}
         """The status of the agent, as of a second ago; empty before its first answer."""
+        self.agent_uid: int | None = None
+        """The user of the agent, or of the last one while it is away; None before the first."""
         self.location = located(datacenter, {}, Location())
         """The own datacenter, as of the status."""
         self.on_location: list[Callable[[Location], None]] = []
@@ -232,6 +234,15 @@ class Follower:
                     raise
             await asyncio.sleep(RECALL_SECONDS)
 
+    async def refresh_agent_uid(self, disco: AsyncDisco | None = None) -> None:
+        """Read `agent_uid` from the connection that a client will use next; by default the own.
+
+        Raises AgentUnavailable while the agent is away.
+        """
+        pool = (disco or self.disco)._pool  # noqa: SLF001 - not for the users of the library
+        pool.check()
+        self.agent_uid = (await pool.connect()).agent_uid()
+
     async def _follow(self) -> None:
         while True:
             try:
@@ -291,6 +302,7 @@ class Follower:
     async def _follow_members(self) -> None:
         while True:
             try:
+                await self.refresh_agent_uid()
                 self._take_status(await self.disco.status())
                 members = await self.disco.members()
                 self._answered = time.monotonic()

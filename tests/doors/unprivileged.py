@@ -2,14 +2,22 @@
 
 import os
 
+from discoagent.doors import follower
 from discoagent.doors.http.__main__ import main
 from tests.agent.users import load_all_modules
 
 DOOR = 4_100
 
-if __name__ == "__main__":
+
+def become_the_door():
     load_all_modules()  # this user may be unable to read where they are
     os.setgroups([])
     os.setgid(DOOR)
     os.setuid(DOOR)
+
+
+if __name__ == "__main__":
+    if seconds := os.environ.get("RESTART_SECONDS"):
+        follower.RESTART_SECONDS_MAX = float(seconds)
+    become_the_door()
     main()

@@ -114,6 +114,10 @@ class AsyncConnection:
         """The additions to the protocol that the agent offers; known after `greeting`."""
         return self._connection.session.offers
 
+    def agent_uid(self) -> int:
+        """Return the user of the agent, as the kernel reports it."""
+        return self._connection.agent_uid()
+
     def alive(self) -> bool:
         """Return whether the connection works, as far as is known without a request."""
         if self.lost is None and self._connection.lost:

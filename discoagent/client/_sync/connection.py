@@ -306,6 +306,12 @@ class Connection:
             self._greeting = found
         return self._greeting
 
+    def agent_uid(self) -> int:
+        """Return the user of the agent, as the kernel reports it."""
+        from discoagent.syscalls import peer_credentials
+
+        return peer_credentials(self._socket)[1]
+
     def release(self) -> threading.Thread | None:
         """Close the connection now, or return the thread that first reads the `overdue` answers."""
         if not self.overdue or self._ended:

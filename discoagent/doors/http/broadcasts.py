@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 from aiohttp import web
 
-from discoagent.aio import AsyncDisco
+from discoagent.aio import AsyncDisco, AsyncListener
 from discoagent.api import rules
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import LISTEN
@@ -46,10 +46,16 @@ class BroadcastRoutes:
         with body.locating():
             topic = rules.topic(fields.get("topic"), "topic")
             event = rules.event(fields.get("event"), "event")
-            if self._follower.stale_ms:  # wait with a query, because a message is never repeated
-                await self._follower.over_restart(self._disco.status)
+            await self._follower.over_restart(self._reach_agent)  # a message is never repeated
+            self._registrar.check_user(requester)
             await self._disco.broadcast(topic, event, fields.get("payload"), via=requester)
         return web.Response(status=HTTPStatus.NO_CONTENT)
+
+    async def _reach_agent(self) -> None:
+        """Raise AgentUnavailable unless the agent is there, and learn its user."""
+        if self._follower.stale_ms:
+            await self._disco.status()
+        await self._follower.refresh_agent_uid(self._disco)
 
     async def listen(self, request: web.Request) -> web.StreamResponse:
         """Send the messages of some topics until the client disconnects.
@@ -61,9 +67,15 @@ class BroadcastRoutes:
         if not given:
             raise InvalidRequest(f"topic: must be given, as in {LISTEN}?topic=cache", field="topic")
         topics = rules.some_topics(given, "topic")
+
+        async def listen() -> AsyncListener:
+            await self._follower.refresh_agent_uid(self._disco)
+            self._registrar.check_listener(request)
+            return await self._disco.listen(*topics)
+
         async with (
             self._streams.serving(request) as response,
-            await self._follower.over_restart(lambda: self._disco.listen(*topics)) as listener,
+            await self._follower.over_restart(listen) as listener,
         ):
             await response.prepare(request)
             await response.write(b": listening\n\n")  # for clients that show only the body

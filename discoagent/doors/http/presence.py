@@ -6,7 +6,7 @@ the broadcasts of its topic, by the rule of `Registrar.check_listener`.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any
@@ -15,16 +15,16 @@ from aiohttp import WebSocketError, WSMsgType, web
 
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
-from discoagent.doors.follower import Follower
+from discoagent.doors.follower import RECALL_SECONDS, Follower
 from discoagent.doors.http.access import PRESENCE_SOCKET
 from discoagent.doors.http.answers import Query, answer
 from discoagent.doors.http.connections import reset
 from discoagent.doors.http.datacenters import marked, other_datacenter
 from discoagent.doors.http.refusals import without_excerpts
 from discoagent.doors.http.registrations import Registrar
-from discoagent.errors import DiscoError, InvalidRequest, shorten
+from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, shorten
 from discoagent.phoenix import frames
-from discoagent.phoenix.hub import Hub, close_client, patient_client
+from discoagent.phoenix.hub import Hub, close_client, patient_client, waiting_for_agent
 from discoagent.phoenix.metas import Presence
 from discoagent.phoenix.outbox import NotReadingError
 from discoagent.phoenix.policy import Admission, Change, unknown_event
@@ -78,10 +78,7 @@ class PresenceRoutes:
         )
         if not response.can_prepare(request):
             raise InvalidRequest(f"{request.path} needs the handshake of a WebSocket")
-        policy = _Server(
-            cache(partial(self._registrar.requester, request)),
-            cache(partial(self._registrar.check_listener, request)),
-        )
+        policy = _Server(self._registrar, request, self._reach_agent)
         handler = asyncio.current_task()
         assert handler is not None
         self._handlers.add(handler)
@@ -95,6 +92,14 @@ class PresenceRoutes:
         finally:
             self._handlers.discard(handler)
         return response
+
+    async def _reach_agent(self) -> None:
+        """Wait until the agent is there, and learn its user. Raises AgentUnavailable."""
+        async with waiting_for_agent():
+            while True:
+                with suppress(AgentUnavailable):
+                    return await self._follower.refresh_agent_uid(self._hub.disco)
+                await asyncio.sleep(RECALL_SECONDS)
 
 
 async def _close(
@@ -137,17 +142,21 @@ class _Server:
     """The policy for a server: it may watch any topic, and track or listen if its user may."""
 
     def __init__(
-        self, check_writer: Callable[[], object], check_listener: Callable[[], None]
+        self, registrar: Registrar, request: web.Request, reach_agent: Callable[[], Awaitable[None]]
     ) -> None:
         self.channels_max, self.metas_max = SERVER_CHANNELS_MAX, SERVER_METAS_MAX
-        self._check_writer = check_writer
-        self._check_listener = check_listener
+        self._registrar = registrar
+        self._requester = cache(partial(registrar.requester, request))
+        self._check_listener = partial(registrar.check_listener, request)
+        self._reach_agent = reach_agent
 
     async def join(self, topic: str, payload: dict[str, Any]) -> Admission:
         broadcasts = payload.get("broadcasts", False)
         if not isinstance(broadcasts, bool):
             rules.refuse("broadcasts", "true or false", broadcasts)
         if broadcasts:
+            self._check_listener()
+            await self._reach_agent()
             self._check_listener()
         return Admission(None, broadcasts)
 
@@ -156,7 +165,7 @@ class _Server:
     ) -> Change:
         if event not in EVENT_FIELDS:
             raise unknown_event(event)
-        self._check_writer()
+        requester = self._requester()
         known = EVENT_FIELDS[event]
         if unknown := [it for it in payload if it not in known]:
             raise InvalidRequest(
@@ -166,7 +175,10 @@ class _Server:
         name = rules.topic(payload.get("id"), "id")
         if event == "untrack":
             return Change(name, None)
-        return Change(name, Presence.checked(payload.get("key"), payload.get("meta", {})))
+        presence = Presence.checked(payload.get("key"), payload.get("meta", {}))
+        await self._reach_agent()
+        self._registrar.check_user(requester)
+        return Change(name, presence)
 
     def reason(self, error: DiscoError) -> str:
         text = f"refused a request on a presence socket: {without_excerpts(error.message)}"

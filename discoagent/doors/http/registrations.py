@@ -5,7 +5,8 @@ requester in `meta.via` (`http/UID`, or `http/token` for requests from other hos
 that user and root change or end the instance. The kernel reports the user.
 
 A door that runs as root, or as the agent's own user, may do everything at the agent: no policy and
-no owner would stop it. It therefore acts for these two users alone.
+no owner would stop it. It therefore acts for these two users alone. The agent may return as another
+user, so a request that has waited for it is judged again.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import has_full_token, has_read_token, read_token_refusal
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.endpoints import parse_ip
-from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused
+from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, NoInstance, Refused
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
 from discoagent.model.instance import Event, Instance, Json
 from discoagent.system import network
@@ -69,13 +70,17 @@ class Registrar:
         user = _user_of(request)
         if user is None:
             raise Refused("the kernel does not report which user sends this request", kind="owner")
-        if user not in {TOKEN, ROOT, f"http/{os.geteuid()}"} and self._is_privileged():
+        self.check_user(user)
+        return user
+
+    def check_user(self, requester: str) -> None:
+        """Raise Refused if this door is privileged, and does not act for this user."""
+        if _is_ordinary(requester) and self._is_privileged():
             raise Refused(
                 "discoagent-http runs as a privileged user, so it accepts changes only from that "
                 "user and root; run it as a user of its own, as its systemd unit does",
                 kind="owner",
             )
-        return user
 
     def check_listener(self, request: web.BaseRequest) -> None:
         """Raise Refused if the user that makes a request may not listen to broadcasts.
@@ -95,12 +100,11 @@ class Registrar:
             ) from None
 
     def _is_privileged(self) -> bool:
-        """Return whether this process is root or the agent's user."""
-        if os.geteuid() == 0:
-            return True
-        with suppress(OSError):
-            return os.stat(str(self._follower.status["socket"])).st_uid == os.geteuid()
-        return True
+        """Return whether this process is root or the agent's user. Raises AgentUnavailable."""
+        own, agent = os.geteuid(), self._follower.agent_uid
+        if own != 0 and agent is None:
+            raise AgentUnavailable("the agent has not answered yet")
+        return own in (0, agent)
 
     async def register(
         self,
@@ -148,7 +152,7 @@ class Registrar:
                 await self._ask_owner(requester, key)
             return await self._confirmed(key, register(replace=True))
 
-        return await self._in_turn(key, work)
+        return await self._in_turn(requester, key, work)
 
     async def renew(self, requester: str, service: str, instance_id: str) -> Instance:
         """Renew the lease of an instance."""
@@ -174,7 +178,7 @@ class Registrar:
                 await self._ask_owner(requester, key)
             return await self._confirmed(key, change(self._name(key)), ends=ends)
 
-        return await self._in_turn(key, work)
+        return await self._in_turn(requester, key, work)
 
     async def change_node(
         self, requester: str, what: str, change: Callable[[], Awaitable[object]]
@@ -198,14 +202,23 @@ class Registrar:
     def _name(self, key: Key) -> str:
         return f"{key[0]}/{key[1]}@{self._follower.node}"
 
-    async def _in_turn(self, key: Key, work: Callable[[], Awaitable[Instance]]) -> Instance:
+    async def _in_turn(
+        self, requester: str, key: Key, work: Callable[[], Awaitable[Instance]]
+    ) -> Instance:
         """Do work under the lock of an instance. If the agent restarts, this waits for it.
 
         Otherwise a client that starts or ends meanwhile would fail, or leave its instance behind.
         For the same reason the work waits if the agent is at a limit, while a query fails.
         """
+
+        async def attempt() -> Instance:
+            if _is_ordinary(requester):
+                await self._follower.refresh_agent_uid()
+                self.check_user(requester)
+            return await work()
+
         async with self._turns.setdefault(key, asyncio.Lock()):
-            return await self._follower.over_restart(work, waits_at_limit=True)
+            return await self._follower.over_restart(attempt, waits_at_limit=True)
 
     def _follower_has_all(self) -> bool:
         """Return whether the follower knows the owners, which saves a request to the agent."""
@@ -264,6 +277,11 @@ class Registrar:
             seen = self._seen.get((about.service, about.id))
             if seen is not None:
                 seen.append(None if event.kind == "removed" else about)
+
+
+def _is_ordinary(requester: str) -> bool:
+    """Return whether this is a user for whom a privileged door does not act."""
+    return requester not in {TOKEN, ROOT, f"http/{os.geteuid()}"}
 
 
 def _ids(instance: Instance | None) -> set[tuple[str, object]]:

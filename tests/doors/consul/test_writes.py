@@ -205,6 +205,13 @@ def test_a_client_reads_its_own_write(host):
         list(clients.map(work, ["quick-1", "quick-2", "quick-3"]))
 
 
+class UnprivilegedRegistrar(Registrar):
+    """It acts for other users, although it runs as the agent's."""
+
+    def _is_privileged(self):
+        return False
+
+
 def beside_a_follower(socket, scenario):
     async def run():
         async with AsyncDisco(socket) as disco, asyncio.timeout(DEADLINE):
@@ -225,7 +232,7 @@ ONE, OTHER = f"http/{OWNER}", f"http/{STRANGER}"
 
 def test_of_two_users_at_once_one_gets_an_id(host):
     async def scenario(follower, _):
-        registrar = Registrar(follower, write=True)
+        registrar = UnprivilegedRegistrar(follower, write=True)
         both = (registrar.register(it, "raced", "1", meta={}, ttl=None) for it in (ONE, OTHER))
         first, second = await asyncio.gather(*both, return_exceptions=True)
         assert (first.meta["via"], type(second)) == (ONE, Refused)
@@ -235,7 +242,7 @@ def test_of_two_users_at_once_one_gets_an_id(host):
 
 def test_owners_hold_while_the_follower_is_behind(host, monkeypatch):
     async def scenario(follower, running):
-        registrar = Registrar(follower, write=True)
+        registrar = UnprivilegedRegistrar(follower, write=True)
         await registrar.register(OTHER, "late", "1", meta={}, ttl=None)
         running.cancel()  # it goes on showing this owner, and lacks all that follows
         monkeypatch.setattr(registrations, "SHOWN_SECONDS", 0)
@@ -268,7 +275,7 @@ def test_the_next_request_finds_a_new_id_though_events_are_late(tmp_path):
 
 def test_a_registration_is_one_request_to_the_agent(host, monkeypatch):
     async def scenario(follower, _):
-        registrar = Registrar(follower, write=True)
+        registrar = UnprivilegedRegistrar(follower, write=True)
         monkeypatch.delattr(AsyncDisco, "get")
         monkeypatch.setattr(registrations, "SHOWN_SECONDS", DEADLINE)
         for port in (1, 2, 2):
