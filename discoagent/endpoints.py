@@ -10,7 +10,8 @@ import queue
 import socket
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from discoagent.core.limits import ENDPOINT_BYTES_MAX
@@ -24,6 +25,11 @@ IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 PORT_MAX = 65_534  # the PUB listens on the port after it
 LOOKUP_TIMEOUT = 5.0  # seconds for one DNS lookup
+STALE_AFTER = 0.3  # seconds without an answer, after which the last addresses of a name are used
+LOOKUPS_MAX = 1_024  # at a time; peers choose the names
+NAMES_KEPT = 4_096
+
+_NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 
 class Endpoint(NamedTuple):
@@ -176,86 +182,154 @@ def _scoped(address: tuple[str | int, ...] | tuple[int, bytes]) -> str:
     return f"{host}%{scope}" if scope and "%" not in host else host
 
 
+_Answer = list[Endpoint] | OSError
+
+
+class _Resolver:
+    """The running lookups, which callers share, and the last addresses of names. Thread-safe.
+
+    Each lookup has a daemon thread. An executor is joined at exit, and would delay that until the
+    resolver answers.
+    """
+
+    def __init__(self) -> None:
+        self._running: dict[Endpoint, tuple[float, set[Callable[[_Answer], None]]]] = {}
+        self._last: dict[Endpoint, list[Endpoint]] = {}  # the oldest first
+        self._lock = threading.Lock()
+
+    @contextlib.contextmanager
+    def asking(self, endpoint: Endpoint, take: Callable[[_Answer], None]) -> Iterator[float]:
+        """Let any thread pass the answer to `take` during a block; yield the age of the lookup."""
+        with self._lock:
+            now = time.monotonic()
+            try:
+                began, takers = self._running.get(endpoint) or self._start(endpoint, now)
+            except RuntimeError as error:  # also if the limit of tasks is reached
+                began, takers = now, set()
+                take(OSError(f"cannot look up {endpoint.host!r}: {error}"))
+            takers.add(take)
+        try:
+            yield now - began
+        finally:
+            with self._lock:
+                takers.discard(take)
+
+    def forget(self, endpoint: Endpoint) -> None:
+        """Drop the last addresses of a name."""
+        with self._lock:
+            self._last.pop(endpoint, None)
+
+    def patience(self, endpoint: Endpoint, age: float) -> float:
+        """Return the seconds to wait for a lookup that has this age."""
+        return max(STALE_AFTER - age, 0.0) if endpoint in self._last else LOOKUP_TIMEOUT
+
+    def result(self, endpoint: Endpoint, answer: _Answer | None) -> list[Endpoint]:
+        """Return the addresses in an answer, or else the last ones. Raises OSError."""
+        if found := answer if isinstance(answer, list) else self._last.get(endpoint):
+            return list(found)  # a copy, because callers use their list up
+        unanswered = f"cannot look up {endpoint.host!r}: no answer in {LOOKUP_TIMEOUT:g} s"
+        raise OSError(str(answer or unanswered))
+
+    def _start(
+        self, endpoint: Endpoint, now: float
+    ) -> tuple[float, set[Callable[[_Answer], None]]]:
+        if len(self._running) >= LOOKUPS_MAX:
+            raise RuntimeError(f"{LOOKUPS_MAX} other lookups have no answer")
+        name = f"look up {endpoint.host}"
+        threading.Thread(target=self._run, args=(endpoint,), name=name, daemon=True).start()
+        self._running[endpoint] = now, set()
+        return self._running[endpoint]
+
+    def _run(self, endpoint: Endpoint) -> None:
+        answer: _Answer
+        try:
+            answer = addresses(endpoint)
+        except OSError as error:
+            answer = error
+        with self._lock:
+            if isinstance(answer, list):
+                self._last.pop(endpoint, None)
+                self._last[endpoint] = answer
+                if len(self._last) > NAMES_KEPT:
+                    del self._last[next(iter(self._last))]
+            elif not _is_temporary(answer.__cause__):
+                self._last.pop(endpoint, None)
+            for take in self._running.pop(endpoint)[1]:
+                take(answer)
+
+
+_resolver = _Resolver()
+
+
+def _is_temporary(error: BaseException | None) -> bool:
+    return isinstance(error, OSError) and error.errno not in _NO_SUCH_NAME
+
+
 def looked_up(wanted: Collection[Endpoint], seconds: float) -> dict[Endpoint, list[Endpoint]]:
     """Look up all these hosts in parallel, blocking for at most `seconds`.
 
-    Hosts that were not found are missing in the result. A resolver that does not answer blocks only
-    its own thread.
+    Hosts that were not found now are missing in the result.
     """
     found = {each: [each] for each in wanted if is_literal(each.host)}
     asked = set(wanted) - found.keys()
-    answers: queue.SimpleQueue[tuple[Endpoint, list[Endpoint]]] = queue.SimpleQueue()
+    answers: queue.SimpleQueue[tuple[Endpoint, _Answer]] = queue.SimpleQueue()
 
-    def look_up(endpoint: Endpoint) -> None:
-        try:
-            at = addresses(endpoint)
-        except OSError:
-            at = []
-        answers.put((endpoint, at))
+    def take(endpoint: Endpoint, answer: _Answer) -> None:
+        answers.put((endpoint, answer))
 
-    for endpoint in asked:
-        try:
-            threading.Thread(target=look_up, args=(endpoint,), daemon=True).start()
-        except RuntimeError:  # the limit of tasks is reached
-            answers.put((endpoint, []))
-    end = time.monotonic() + seconds
-    with contextlib.suppress(queue.Empty):
+    with contextlib.ExitStack() as lookups, contextlib.suppress(queue.Empty):
+        for endpoint in asked:
+            lookups.enter_context(_resolver.asking(endpoint, partial(take, endpoint)))
+        end = time.monotonic() + seconds
         for _ in asked:
-            endpoint, at = answers.get(timeout=max(end - time.monotonic(), 0))
-            found[endpoint] = at
-    return {endpoint: at for endpoint, at in found.items() if at}
+            endpoint, answer = answers.get(timeout=max(end - time.monotonic(), 0))
+            if isinstance(answer, list):
+                found[endpoint] = list(answer)
+    return found
 
 
-async def resolve(endpoint: Endpoint) -> list[Endpoint]:
+async def resolve(endpoint: Endpoint, *, fresh: bool = False) -> list[Endpoint]:
     """Look up all addresses of the host without blocking the event loop.
 
-    Raises OSError with a sentence that names the host, also after LOOKUP_TIMEOUT.
+    Its last addresses are returned after STALE_AFTER, or after a temporary error, unless they must
+    be `fresh`. Otherwise it raises OSError with a sentence that names the host, also after
+    LOOKUP_TIMEOUT.
     """
     if is_literal(endpoint.host):
         return [endpoint]
     import asyncio  # here, because parsing endpoints does not need it
 
     loop = asyncio.get_running_loop()
-    answer: asyncio.Future[list[Endpoint] | OSError] = loop.create_future()
-    # A daemon thread, not the loop's executor: the executor is joined at exit, and would delay it
-    # until the resolver answers.
-    thread = threading.Thread(
-        target=_look_up, args=(endpoint, loop, answer), name=f"look up {endpoint.host}", daemon=True
-    )
-    try:
-        thread.start()
-    except RuntimeError as error:  # the limit of tasks is reached
-        raise OSError(f"cannot look up {endpoint.host!r}: {error}") from None
-    try:
-        async with asyncio.timeout(LOOKUP_TIMEOUT):  # `wait_for` of 3.11 may swallow a cancellation
-            found = await answer
-    except TimeoutError:
-        found = OSError(f"cannot look up {endpoint.host!r}: no answer in {LOOKUP_TIMEOUT:g} s")
-    if isinstance(found, OSError):
-        raise found
-    return found
+    arrival: asyncio.Future[_Answer] = loop.create_future()
+    answer = None
+    if fresh:
+        _resolver.forget(endpoint)
+
+    def take(found: _Answer) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop was closed meanwhile
+            loop.call_soon_threadsafe(_settle, arrival, found)
+
+    with _resolver.asking(endpoint, take) as age, contextlib.suppress(TimeoutError):
+        # Not `wait_for`: that of 3.11 may swallow a cancellation.
+        async with asyncio.timeout(_resolver.patience(endpoint, age)):
+            answer = await arrival
+    return _resolver.result(endpoint, answer)
 
 
-def _look_up(
-    endpoint: Endpoint,
-    loop: "asyncio.AbstractEventLoop",
-    answer: "asyncio.Future[list[Endpoint] | OSError]",
-) -> None:
-    """Run `addresses` in this thread, and pass the result to the event loop."""
-    found: list[Endpoint] | OSError
-    try:
-        found = addresses(endpoint)
-    except OSError as error:
-        found = error
-    with contextlib.suppress(RuntimeError):  # the loop was closed meanwhile
-        loop.call_soon_threadsafe(_settle, answer, found)
+def resolve_blocking(endpoint: Endpoint) -> list[Endpoint]:
+    """Do the same as `resolve`, in the caller's thread."""
+    if is_literal(endpoint.host):
+        return [endpoint]
+    answers: queue.SimpleQueue[_Answer] = queue.SimpleQueue()
+    answer = None
+    with _resolver.asking(endpoint, answers.put) as age, contextlib.suppress(queue.Empty):
+        answer = answers.get(timeout=_resolver.patience(endpoint, age))
+    return _resolver.result(endpoint, answer)
 
 
-def _settle(
-    answer: "asyncio.Future[list[Endpoint] | OSError]", found: list[Endpoint] | OSError
-) -> None:
-    if not answer.done():
-        answer.set_result(found)
+def _settle(arrival: "asyncio.Future[_Answer]", found: _Answer) -> None:
+    if not arrival.done():
+        arrival.set_result(found)
 
 
 def preferred(found: Collection[Endpoint]) -> Endpoint:

@@ -27,7 +27,7 @@ from discoagent.config.settings import DOORS
 from discoagent.core.entry import MemberRecord
 from discoagent.core.replica import Replica
 from discoagent.errors import Refused
-from discoagent.system import file_rights, mounts, unit_checks
+from discoagent.system import accounts, file_rights, mounts, unit_checks
 from discoagent.system.interpreter import module_command
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
@@ -137,7 +137,7 @@ async def _register_services(loaded: Config) -> ReloadOutcome:
         reload=lambda **_: None,
     )
     try:
-        return registry.services.apply()
+        return registry.services.apply(patience=accounts.PATIENT_SECONDS)
     finally:
         registry.close()
 

@@ -9,15 +9,19 @@ extra is missing) and 4 (permission).
 import asyncio
 import logging
 import os
-from asyncio.subprocess import Process
+import signal
+import subprocess
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from discoagent.agent.health.command import Process
 from discoagent.agent.health.process_reaper import ProcessReaper
+from discoagent.agent.host.threads import Workers
 from discoagent.api.socket_path import daemon_path
 from discoagent.config.settings import DOORS
+from discoagent.syscalls import pidfd_open
 from discoagent.system.interpreter import module_command
 from discoagent.system.troubles import Troubles
 
@@ -25,6 +29,7 @@ _log = logging.getLogger("discoagent")
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.2, 5.0  # before the next start; doubled each time
 STEADY_SECONDS = 10.0  # after which the next pause is the shortest again
 STOP_SECONDS = 2.0
+LOOK_SECONDS = 0.01  # for the end of a door that is being stopped
 FINAL = frozenset({2, 4})
 
 
@@ -45,7 +50,6 @@ class DoorStart(NamedTuple):
             yield
             return
         reaper = ProcessReaper()
-        reaper.begin()
         path = daemon_path(socket)
         tasks = [
             asyncio.create_task(_run(reaper, table, self.arguments(table, path), self.environ()))
@@ -87,7 +91,7 @@ async def _run(
         began = loop.time()
         try:
             code = await _run_once(reaper, argv, environ)
-        except (OSError, RuntimeError) as error:  # no file descriptor or task is left
+        except OSError as error:  # no file descriptor or task is left
             ending = f"cannot be started ({error})"
         else:
             ending = f"ended with code {code}"
@@ -102,26 +106,47 @@ async def _run(
 
 
 async def _run_once(reaper: ProcessReaper, argv: Sequence[str], environ: Mapping[str, str]) -> int:
-    """Run a door until it ends; return its exit code. Raises an exception if it cannot start."""
-    process = await asyncio.create_subprocess_exec(
-        *argv, env=environ, stdin=asyncio.subprocess.DEVNULL, start_new_session=True
-    )
-    reaper.watch(process.pid)
+    """Run a door until it ends; return its exit code. Raises OSError if it cannot start."""
+
+    os.umask(umask := os.umask(0o077))  # the agent changes it for a moment, while the thread runs
+
+    def start() -> Process:
+        reaper.begin()
+        process = subprocess.Popen(
+            argv, env=environ, stdin=subprocess.DEVNULL, start_new_session=True, umask=umask
+        )
+        reaper.watch(process.pid)
+        return process
+
+    with closing(Workers(asyncio.get_running_loop())) as workers:  # its disk may hang
+        starting = workers.do(start)
+        try:
+            await asyncio.shield(starting)
+            await _end_of(starting.result())
+        finally:
+            await asyncio.wait([starting], timeout=STOP_SECONDS)
+            if starting.done() and starting.exception() is None:
+                await _stop(starting.result())
+                reaper.forget(starting.result().pid)
+    return starting.result().wait()
+
+
+async def _end_of(process: Process) -> None:
+    """Wait until a process has ended. Raises OSError if no file descriptor is left."""
+    loop, ended, pidfd = asyncio.get_running_loop(), asyncio.Event(), pidfd_open(process.pid)
     try:
-        return await process.wait()
+        loop.add_reader(pidfd, ended.set)
+        await ended.wait()
     finally:
-        await _stop(process)
-        reaper.forget(process.pid)
+        loop.remove_reader(pidfd)
+        os.close(pidfd)
 
 
 async def _stop(process: Process) -> None:
     """End a process that still runs: first by SIGTERM, then by SIGKILL."""
-    if process.returncode is None:
-        with suppress(ProcessLookupError):
-            process.terminate()
-        try:
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        process.send_signal(number)
+        with suppress(TimeoutError):
             async with asyncio.timeout(STOP_SECONDS):
-                await process.wait()
-        except TimeoutError:
-            process.kill()
-            await process.wait()
+                while process.poll() is None:  # noqa: ASYNC110 - no descriptor may be left
+                    await asyncio.sleep(LOOK_SECONDS)

@@ -1,7 +1,6 @@
 """Reading the key files, of the cluster and of the WAN, which no other user may know or change."""
 
 import errno
-import grp
 import os
 import stat
 from collections.abc import Collection, Iterator, Mapping
@@ -12,7 +11,7 @@ from discoagent.config.config import Config
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, parse_keys
-from discoagent.system import file_rights, mounts
+from discoagent.system import accounts, file_rights, mounts
 from discoagent.system.escapes import printable
 from discoagent.system.text_files import TextFileError, read_text
 from discoagent.system.toml_files import clipped
@@ -84,10 +83,9 @@ def exposed_keys(
 
 def _group_of_socket(config: Config) -> str:
     """Return the configured group if it exists; else the socket keeps the agent's own."""
-    with suppress(KeyError):
-        return grp.getgrnam(config.socket_group).gr_name
-    with suppress(KeyError):
-        return grp.getgrgid(os.getegid()).gr_name
+    with suppress(accounts.UnansweredError):
+        if group := accounts.group_named(config.socket_group) or accounts.group_with(os.getegid()):
+            return group.gr_name
     return AGENT
 
 

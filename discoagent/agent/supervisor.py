@@ -18,6 +18,7 @@ from functools import partial
 
 from discoagent import endpoints
 from discoagent.agent.driver import Clock
+from discoagent.agent.health.command import start_programs_without_the_lock
 from discoagent.agent.host import capabilities
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
@@ -381,6 +382,7 @@ def _prepare_process() -> None:
     Commands that the agent starts must not inherit its capabilities. Raises Refused without pidfds.
     """
     capabilities.keep_to_ourselves()
+    start_programs_without_the_lock()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         with contextlib.suppress(ValueError, OSError):

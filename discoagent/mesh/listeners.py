@@ -12,7 +12,7 @@ import struct
 
 import zmq
 
-from discoagent.endpoints import PORT_MAX, Endpoint, addresses, is_literal, preferred
+from discoagent.endpoints import PORT_MAX, Endpoint, preferred, resolve_blocking
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
 from discoagent.mesh.curve import serve
 from discoagent.model.cluster_key import ClusterKey
@@ -96,10 +96,8 @@ def listen_alone(at: Endpoint, field: str) -> socket.socket:
 
 
 def _bind_address(bind: Endpoint, field: str = "bind") -> str:
-    if is_literal(bind.host):
-        return bind.host
     try:
-        found = addresses(bind)
+        found = resolve_blocking(bind)
     except OSError as error:
         raise InvalidRequest(f"{field}: cannot listen on {bind}: {error}", field=field) from error
     return preferred(found).host

@@ -6,9 +6,7 @@ application is a member, to use the socket.
 """
 
 import errno
-import grp
 import os
-import pwd
 import re
 import shlex
 import stat
@@ -19,7 +17,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from discoagent.system import mounts
+from discoagent.system import accounts, mounts
 from discoagent.system.safe_paths import ExposedError
 from discoagent.system.text_files import TextFileError
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, HIDDEN, Unit
@@ -100,8 +98,10 @@ def exposure(path: str | Path, groups: Collection[str] = (AGENT,)) -> str | None
     if file.st_mode & stat.S_IROTH and all(it.st_mode & stat.S_IXOTH for it in above):
         return "all users"
     for group in groups:
-        with suppress(KeyError):
-            gid = grp.getgrnam(group).gr_gid
+        with suppress(accounts.UnansweredError):
+            if (found := accounts.group_named(group)) is None:
+                continue
+            gid = found.gr_gid
             way = zip(real.parents, above, strict=True)
             if _permits(real, file, gid, os.R_OK) and all(
                 _permits(*it, gid, os.X_OK) for it in way
@@ -119,8 +119,8 @@ def secret_remedy(path: str | Path, unit_name: str = AGENT) -> str:
         return "where it is mounted from, give it mode 0644 within a private directory"
     path, own, unit = Path(path).absolute(), _own_name(), Unit(unit_name)
     is_of_unit = unit.installed and path.is_relative_to(CONFIG_DIRECTORY)
-    account = unit.account if is_of_unit else None
-    user = own if account is None else account.pw_name
+    account = _user_of(unit) if is_of_unit else None
+    user = account or own
     if user == own and (remedy := _way_remedy(path)):
         return remedy
     if account is not None and _is_key_of_host(path):
@@ -197,9 +197,22 @@ def _is_ours(path: Path) -> bool:
     return False
 
 
+def _user_of(unit: Unit) -> str | None:
+    """Return the name of `unit.account`; if its lookup hangs, what the unit calls that user."""
+    if unit.is_dynamic and unit.user != AGENT:
+        return None
+    try:
+        name = unit.user
+        found = accounts.user_with(int(name)) if name.isdigit() else accounts.user_named(name)
+    except accounts.UnansweredError:
+        return unit.user
+    return None if found is None else found.pw_name
+
+
 def _own_name() -> str:
-    with suppress(KeyError):
-        return pwd.getpwuid(os.geteuid()).pw_name
+    with suppress(accounts.UnansweredError):
+        if (user := accounts.user_with(os.geteuid())) is not None:
+            return user.pw_name
     return str(os.geteuid())
 
 

@@ -10,13 +10,11 @@ Nothing but a file is opened: opening a named pipe would block, and reading a de
 
 import contextlib
 import errno
-import grp
 import os
-import pwd
 import stat
 from pathlib import Path
 
-from discoagent.system import mounts
+from discoagent.system import accounts, mounts
 
 LINKS_MAX = 40  # as the kernel follows
 _KINDS = {
@@ -134,9 +132,9 @@ def _check_one(directory: str, trusted: set[int], *, last: bool) -> None:
 
 def _is_private(gid: int) -> bool:
     """Return whether this is the user's own group, without other members."""
-    try:
-        user, group = pwd.getpwuid(os.geteuid()), grp.getgrgid(gid)
-    except KeyError:
+    user = accounts.user_with(os.geteuid(), accounts.PATIENT_SECONDS)
+    group = accounts.group_with(gid, accounts.PATIENT_SECONDS)
+    if user is None or group is None:
         return False
     own = user.pw_gid == gid and group.gr_name == user.pw_name
     return own and set(group.gr_mem) <= {user.pw_name}

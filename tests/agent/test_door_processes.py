@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import subprocess
 
 import pytest
 
@@ -13,16 +14,16 @@ def test_a_door_that_cannot_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
     attempts = 0
 
     async def story() -> None:
-        again = asyncio.Event()
+        loop, again = asyncio.get_running_loop(), asyncio.Event()
 
-        async def fail(*_: object, **_options: object) -> None:
+        def fail(*_: object, **_options: object) -> None:
             nonlocal attempts
             attempts += 1
-            if attempts > 1:
-                again.set()
+            if attempts > 2:  # each start also tries the group killer
+                loop.call_soon_threadsafe(again.set)
             raise OSError(errno.EMFILE, "Too many open files")
 
-        monkeypatch.setattr(asyncio, "create_subprocess_exec", fail)
+        monkeypatch.setattr(subprocess, "Popen", fail)
         async with DoorStart({"http": "127.0.0.1:0"}, None, ()).running(None), asyncio.timeout(5):
             await again.wait()
 

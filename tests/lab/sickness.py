@@ -114,22 +114,26 @@ class SickHost:
         finally:
             flag.unlink()
 
-    @contextmanager
     def mount_hangs(self, directory):
-        """Cover a directory with a FUSE file system that has no server, during a block."""
-        device = os.open("/dev/fuse", os.O_RDWR)
-        try:
-            options = f"fd={device},rootmode=40000,user_id=0,group_id=0,allow_other"
-            mount = ["mount", "-ic", "-t", "fuse", "-o", options, "hung", directory]
-            self.run(*mount, pass_fds=[device])
-        except BaseException:
-            os.close(device)
-            raise
-        try:
-            yield
-        finally:
-            os.close(device)  # whatever waits gets an error now
-            self.run("umount", "-icl", directory)
+        """Let a directory of this host hang during a block."""
+        return hung_mount(self.run, directory)
+
+
+@contextmanager
+def hung_mount(run, directory):
+    """Cover a directory with a FUSE file system that has no server; `run` enters its host."""
+    device = os.open("/dev/fuse", os.O_RDWR)
+    try:
+        options = f"fd={device},rootmode=40000,user_id=0,group_id=0,allow_other"
+        run("mount", "-ic", "-t", "fuse", "-o", options, "hung", directory, pass_fds=[device])
+    except BaseException:
+        os.close(device)
+        raise
+    try:
+        yield
+    finally:
+        os.close(device)  # whatever waits gets an error now
+        run("umount", "-icl", directory)
 
 
 class SickPair:

@@ -1,10 +1,13 @@
 """Endpoints are read, looked up, and chosen by the rule of the contract."""
 
 import asyncio
+import queue
 import re
+import socket
 
 import pytest
 
+from discoagent import endpoints
 from discoagent.endpoints import (
     Endpoint,
     addresses,
@@ -14,6 +17,7 @@ from discoagent.endpoints import (
     parse,
     resolve,
 )
+from tests.agent.harness import wait_until
 
 
 @pytest.mark.parametrize(
@@ -116,12 +120,75 @@ def test_an_unknown_name() -> None:
         asyncio.run(resolve(Endpoint("nobody.invalid", 7800)))
 
 
-def test_an_unanswered_look_up_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The loop does not wait for a resolver without an answer, nor does its end."""
-    monkeypatch.setattr("discoagent.endpoints.LOOKUP_TIMEOUT", 0.0)
+@pytest.fixture
+def answers(monkeypatch):
+    """A resolver that gives each lookup the next address or error code, when there is one."""
+    queued = queue.SimpleQueue()
 
-    with pytest.raises(OSError, match="cannot look up 'localhost': no answer in 0 s"):
-        asyncio.run(resolve(Endpoint("localhost", 7800)))
+    def getaddrinfo(_, port, **__):
+        if isinstance(answer := queued.get(timeout=30), int):
+            raise socket.gaierror(answer, f"error {answer}")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (answer, port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(endpoints, "_resolver", endpoints._Resolver())
+    yield queued
+    for _ in list(endpoints._resolver._running):
+        queued.put(socket.EAI_NONAME)
+    wait_until(lambda: not endpoints._resolver._running)
+
+
+def host(name="a.test", **options):
+    return asyncio.run(resolve(Endpoint(name, 1), **options)).pop().host
+
+
+def test_an_unanswered_look_up_ends(monkeypatch, answers):
+    """Neither the loop nor its end waits for it. A name has one thread, and these are bounded."""
+    monkeypatch.setattr(endpoints, "LOOKUP_TIMEOUT", 0.0)
+    monkeypatch.setattr(endpoints, "LOOKUPS_MAX", 2)
+
+    for name in ("a", "a", "a", "b"):
+        with pytest.raises(OSError, match=f"cannot look up '{name}': no answer in 0 s"):
+            host(name)
+    with pytest.raises(OSError, match="cannot look up 'c': 2 other lookups have no answer"):
+        endpoints.resolve_blocking(Endpoint("c", 1))
+    assert endpoints.looked_up([Endpoint("a", 1), Endpoint("c", 1)], 0.0) == {}
+
+
+def test_the_last_addresses_outlast_an_outage_of_the_resolver(monkeypatch, answers):
+    def settled():
+        wait_until(lambda: not endpoints._resolver._running)
+
+    answers.put("10.0.0.1")
+    assert host() == "10.0.0.1"
+    answers.put(socket.EAI_AGAIN)
+    assert host() == "10.0.0.1"
+    settled()
+    assert [host(), host()] == ["10.0.0.1"] * 2  # without any answer
+    assert endpoints.resolve_blocking(Endpoint("a.test", 1)) == [Endpoint("10.0.0.1", 1)]
+
+    answers.put("10.0.0.2")  # late
+    settled()
+    monkeypatch.setattr(endpoints, "STALE_AFTER", 30.0)
+    answers.put(socket.EAI_AGAIN)
+    assert host() == "10.0.0.2"
+
+    for code in (socket.EAI_NONAME, socket.EAI_AGAIN):
+        answers.put(code)
+        with pytest.raises(OSError, match=f"error {code}"):
+            host()
+
+
+def test_last_addresses_are_bounded_and_can_be_refused(monkeypatch, answers):
+    monkeypatch.setattr(endpoints, "NAMES_KEPT", 1)
+    for answer in ("10.0.0.1", "10.0.0.2", socket.EAI_AGAIN, socket.EAI_AGAIN):
+        answers.put(answer)
+
+    assert [host("a"), host("b")] == ["10.0.0.1", "10.0.0.2"]
+    with pytest.raises(OSError, match="cannot look up 'a'"):
+        host("a")
+    with pytest.raises(OSError, match="cannot look up 'b'"):
+        host("b", fresh=True)
 
 
 def test_a_look_up_is_cancelled_even_as_its_answer_arrives(monkeypatch):

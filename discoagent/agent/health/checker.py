@@ -11,12 +11,12 @@ from typing import Any
 from discoagent.agent.health.connector import Connector
 from discoagent.agent.health.exec_check import Running, Users
 from discoagent.agent.health.grpc_check import GrpcChecks
+from discoagent.agent.health.host_names import HostNames
 from discoagent.agent.health.http_check import HttpChecks
 from discoagent.agent.health.port_check import Ports
 from discoagent.agent.health.process_reaper import Orphans, ProcessReaper
 from discoagent.agent.health.schedule import Hurry, Pace, Schedule, Slot
 from discoagent.agent.health.state import UNKNOWN, CheckOutcome, Health
-from discoagent.agent.health.targets import Barred
 from discoagent.agent.health.tcp_check import Connecting
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.lifetimes import LATE, Leases
@@ -47,6 +47,7 @@ PACES = {
     "exec": Pace(50.0, 10),
 }
 STARTED_PER_TURN = 32
+COMMAND_THREADS = 64  # of a user; a program that waits for a disk may hold one beyond its timeout
 STARVED_SECONDS = 5.0  # a check that waits so long for its turn, and a whole interval, is reported
 
 
@@ -127,6 +128,7 @@ class Checker:
         self._environment = environment
         self._barred = barred
         self._workers: dict[int, Workers] = {}  # by user, because one user may block all of them
+        self._names: dict[int, HostNames] = {}  # the same
         self._scheduled: Counter[int] = Counter()  # the number of checks of each user
         self.guard = ProcessReaper()
         self._orphans = Orphans(loop, self.guard, self._has_commands) if adopts else None
@@ -144,7 +146,9 @@ class Checker:
         self._web, self._grpc = HttpChecks(connector), GrpcChecks(connector)
         self.ports = Ports(loop, self._own_workers)
         self._not_run = Troubles("checks", lasts=UNTIL_ENDED)
+        self._not_loaded = Troubles("checks", lasts=UNTIL_ENDED)
         self._starved = Troubles("checks")
+        self._lookups = Troubles("lookup")
 
     # -- entries
 
@@ -237,10 +241,12 @@ class Checker:
         self._words.close()
         self._deadlines.close()
         self.ports.close()
-        for workers in (self._own_workers, *self._workers.values()):
+        of_names = (it.workers for it in self._names.values())
+        for workers in (self._own_workers, *self._workers.values(), *of_names):
             workers.close()
         self.guard.close()
         self._starved.clear()
+        self._lookups.clear()
 
     def report_ttl(self, key: Key, state: str, note: str, check: str | None = None) -> bool | None:
         """Process an owner's report for a `ttl` check; return whether the state changed.
@@ -289,7 +295,7 @@ class Checker:
             one.slot = self._schedule.add(one, check.kind, entry.uid, interval, now, hurry=hurry)
             if awaited or hurry is Hurry.BOOT:
                 one.slot.repeat_sooner()
-            self._scheduled[entry.uid] += 1
+            self._count_in(entry.uid)
         return one
 
     def _drop(self, checks: list[ScheduledCheck]) -> None:
@@ -298,6 +304,7 @@ class Checker:
             self._words.end(one)
             self._deadlines.end(one)
             self._not_run.end(one)
+            self._not_loaded.end(one)
             if one.slot is None:
                 continue
             self._schedule.drop(one.slot)
@@ -308,17 +315,29 @@ class Checker:
         while checks:  # the entry and the slot refer back to a check; cycles are rarely collected
             checks.pop().slot = None
 
+    def _count_in(self, uid: int) -> None:
+        self._scheduled[uid] += 1
+        if uid not in self._workers:
+            self._workers[uid] = Workers(self._loop, COMMAND_THREADS)
+        if uid not in self._names:
+            self._names[uid] = HostNames(self._loop, self._lookups)
+
     def _count_out(self, uid: int) -> None:
         self._scheduled[uid] -= 1
         if not self._scheduled[uid]:
             del self._scheduled[uid]
-            # Not at once: with a new pool for each check, a user could block ever more threads.
-            self._workers_of(uid).when_idle(partial(self._forget_user, uid))
+            # Not at once: with new pools for each check, a user could block ever more threads.
+            self._workers[uid].when_idle(partial(self._forget_commands, uid))
+            self._names[uid].workers.when_idle(partial(self._forget_names, uid))
 
-    def _forget_user(self, uid: int) -> None:
+    def _forget_commands(self, uid: int) -> None:
         if uid not in self._scheduled:
             self._workers.pop(uid).close()
             self._users.forget(uid)
+
+    def _forget_names(self, uid: int) -> None:
+        if uid not in self._scheduled:
+            self._names.pop(uid).workers.close()
 
     # -- running checks
 
@@ -368,29 +387,42 @@ class Checker:
             "give them a longer `interval` or a shorter `timeout`",
         )
 
-    def _report_not_run(self, one: ScheduledCheck, outcome: CheckOutcome) -> None:
-        why = outcome.output.rpartition(": ")[2]  # the text before that may name the command
-        self._not_run.report(
-            one,
-            f"cannot run the {one.health.check.kind} check of {_name(one.entry)}, so it stays "
-            f"{one.health.state}: {why}",
-            "raise LimitNOFILE=, TasksMax= or MemoryMax= in the unit if the agent lacks files, "
-            "tasks or memory; otherwise remove the check",
-        )
+    def _report_obstacles(self, one: ScheduledCheck, outcome: CheckOutcome) -> None:
+        """Report that a check could not be run, or its program not be loaded; or that it could."""
+        if outcome.state == UNKNOWN:
+            why = outcome.output.rpartition(": ")[2]  # the text before that may name the command
+            self._not_run.report(
+                one,
+                f"cannot run the {one.health.check.kind} check of {_name(one.entry)}, so it stays "
+                f"{one.health.state}: {why}",
+                "raise LimitNOFILE=, TasksMax= or MemoryMax= in the unit if the agent lacks files, "
+                "tasks or memory; otherwise remove that cause, or the check",
+            )
+        else:
+            self._not_run.end(one)
+        if one.running is not None and one.running.was_not_loaded:
+            self._not_loaded.report(
+                one,
+                f"the exec check of {_name(one.entry)} fails, because its program cannot be loaded "
+                "in time",
+                "check whether the disk or the mount with that program hangs",
+            )
+        else:
+            self._not_loaded.end(one)
 
     def _ask(self, one: ScheduledCheck) -> Callable[[], object]:
         check = one.health.check
         done = partial(self._take, one)
         uid = one.entry.uid
         barred = partial(self._barred, uid)
-        workers = self._workers_of(uid)
+        names = self._names[uid]
         match check.kind:
             case "tcp":
                 where = _where(check, one.entry)
                 timeout = check.timeout_ms / 1000
-                return Connecting(self._loop, workers, where, timeout, done, barred=barred).cancel
+                return Connecting(self._loop, names, where, timeout, done, barred=barred).cancel
             case "grpc":
-                return self._grpc.ask(check, _where(check, one.entry), barred, workers, done)
+                return self._grpc.ask(check, _where(check, one.entry), barred, names, done)
             case "exec":
                 return self._run(one, check, done)
             case "port":
@@ -398,13 +430,7 @@ class Checker:
                 assert check.target is not None
                 return self.ports.check(uid, one.entry.pid, int(check.target), done).cancel
             case _:
-                return self._get(one, check, barred, done)
-
-    def _workers_of(self, uid: int) -> Workers:
-        workers = self._workers.get(uid)
-        if workers is None:
-            workers = self._workers[uid] = Workers(self._loop)
-        return workers
+                return self._web.ask(check, _url(check, one.entry), barred, names, done)
 
     def expect_orphans(self) -> None:
         """End what the commands of `guard` leave behind; call it before each one starts."""
@@ -418,12 +444,13 @@ class Checker:
         self, one: ScheduledCheck, check: Check, done: Callable[[CheckOutcome], None]
     ) -> Callable[[], object]:
         if one.running is not None and one.running.lingers:
+            one.running.cancel()  # its process may not have existed at the first attempt
             done(CheckOutcome.failed("the last run was killed but has not ended yet"))
             return _nothing
         self.expect_orphans()
         one.running = Running(
             self._loop,
-            self._workers_of(one.entry.uid),
+            self._workers[one.entry.uid],
             check.command,
             check.timeout_ms / 1000,
             done,
@@ -436,27 +463,13 @@ class Checker:
         self._commands = [it for it in self._commands if it.lingers] + [one.running]
         return one.running.cancel
 
-    def _get(
-        self,
-        one: ScheduledCheck,
-        check: Check,
-        barred: Barred,
-        done: Callable[[CheckOutcome], None],
-    ) -> Callable[[], object]:
-        return self._web.ask(
-            check, _url(check, one.entry), barred, self._workers_of(one.entry.uid), done
-        )
-
     def _take(self, one: ScheduledCheck, outcome: CheckOutcome) -> None:
         """Process the outcome of a check."""
         if one.slot is None:  # it was dropped in the turn in which its run ended
             return
         now = self._loop.time()
         took = now - one.slot.due
-        if outcome.state == UNKNOWN:
-            self._report_not_run(one, outcome)
-        else:
-            self._not_run.end(one)
+        self._report_obstacles(one, outcome)
         # Only a pause of the agent makes a run outlast its timeout, and then the service may have
         # answered in time. Never twice in a row: a starved agent must still detect failures.
         paused = took > one.health.check.timeout_ms / 1000 + LATE

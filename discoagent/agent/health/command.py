@@ -10,19 +10,33 @@ import contextlib
 import os
 import signal
 import subprocess
+import sys
 import threading
 from collections.abc import Callable
+from errno import EAGAIN
 from typing import IO, NamedTuple, TypeAlias
 
-from discoagent.agent.health.process_reaper import ProcessReaper
+from discoagent.agent.health.process_reaper import ProcessReaper, children, started
 from discoagent.agent.host.threads import Workers
 from discoagent.syscalls import pidfd_open
 
 READ_BYTES = 64 * 1024
 LAST_WAIT = 0.2  # seconds to wait for a killed command when the agent ends
 FLOOD_PAUSE = 0.05  # seconds between two reads of excess output
+PREPARE_SECONDS = 5.0  # until a thread is free, and has looked up the command's user
+OOM_SCORE = 0  # the least that a command has
 
 Process: TypeAlias = "subprocess.Popen[bytes]"
+Spawn = Callable[[], Process]
+
+
+def start_programs_without_the_lock() -> None:
+    """Let other threads run while a program is loaded, which may take for ever on a hung mount.
+
+    Early releases of 3.11 hold Python's lock from vfork until exec (CPython issue 104372).
+    """
+    if sys.version_info < (3, 11, 6):
+        subprocess._USE_VFORK = False  # type: ignore[misc]  # noqa: SLF001 - documented for this
 
 
 class StartError(Exception):
@@ -33,7 +47,8 @@ class Ending(NamedTuple):
     """How a run has ended. `errors` is empty unless stderr has a pipe of its own.
 
     Without a `code`, the run has `failed` to `run` or to `watch` the command because of `error`,
-    or the command was killed because of its `time` or its `output`.
+    or the command was killed because of its `time` or its `output`, or the time was over before
+    the kernel could `load` it.
     """
 
     code: int | None
@@ -61,7 +76,7 @@ class CommandRun:
         self,
         loop: asyncio.AbstractEventLoop,
         workers: Workers,
-        spawn: Callable[[], Process],
+        prepare: Callable[[], Spawn],
         timeout: float,
         done: Callable[[Ending], None],
         *,
@@ -69,10 +84,11 @@ class CommandRun:
         output_bytes: int,
         ends_when_full: bool = False,
     ) -> None:
-        """`spawn` starts the command in a new session. It runs in a thread, as a disk may be slow.
+        """`prepare` returns a function that starts the command in a new session.
 
-        The first `output_bytes` of each pipe are kept. With `ends_when_full`, the command is killed
-        when its stdout has as many.
+        Both run in a thread, as a disk may be slow. The `timeout` begins between them. The first
+        `output_bytes` of each pipe are kept. With `ends_when_full`, the command is killed when
+        its stdout has as many.
         """
         self._loop = loop
         self._guard = guard
@@ -85,8 +101,12 @@ class CommandRun:
         self._starting = True
         self._spawned: Process | None = None  # until the event loop has it
         self._began = threading.Event()
-        self._timer = loop.call_later(timeout, self._give_up, "time")
-        workers.do(lambda: self._begin(spawn)).add_done_callback(self._take_start)
+        self._timeout = timeout
+        self._spawn_began: float | None = None
+        self._spawning_thread: int | None = None
+        self.was_not_loaded = False
+        self._timer = loop.call_later(timeout, self._check_time, loop.time() + PREPARE_SECONDS)
+        workers.do(lambda: self._begin(prepare)).add_done_callback(self._take_start)
 
     @property
     def lingers(self) -> bool:
@@ -110,13 +130,34 @@ class CommandRun:
         elif self._spawned is not None:
             self._reap(self._spawned)
 
-    def _begin(self, spawn: Callable[[], Process]) -> Process:
+    def _begin(self, prepare: Callable[[], Spawn]) -> Process:
         self._guard.begin()
-        process = spawn()
+        spawn = prepare()
+        if self._over:
+            raise StartError("it is not needed any more")
+        self._spawning_thread, self._spawn_began = threading.get_native_id(), self._loop.time()
+        try:
+            process = spawn()
+        finally:
+            self._spawning_thread = None
         self._guard.watch(process.pid)
         self._spawned = process
         self._began.set()
+        _raise_oom_score(process.pid)
         return process
+
+    def _check_time(self, prepared_by: float) -> None:
+        began = self._spawn_began
+        left = (prepared_by if began is None else began + self._timeout) - self._loop.time()
+        if left > 0:
+            pause = min(left, self._timeout)
+            self._timer = self._loop.call_later(pause, self._check_time, prepared_by)
+        elif began is None:
+            error = OSError(EAGAIN, "no thread was free to start it")
+            self._end(Ending(None, failed="run", error=error))
+        else:
+            self.was_not_loaded = self._spawning_thread is not None
+            self._give_up("load" if self.was_not_loaded else "time")
 
     def _take_start(self, start: "asyncio.Future[Process]") -> None:
         self._starting, self._spawned = False, None
@@ -151,6 +192,12 @@ class CommandRun:
             for pipe in self._pipes:
                 pipe.close()
             _kill_group(self._process)
+        elif (thread := self._spawning_thread) is not None:
+            # Popen has not returned the pid yet. The kill also frees its thread.
+            loading = set(children(os.getpid(), thread)) - started
+            for pid in loading if self._spawning_thread is not None else ():
+                with contextlib.suppress(ProcessLookupError, PermissionError):
+                    os.kill(pid, signal.SIGKILL)
 
     def _ended(self) -> None:
         """Process the end of the command, and read the rest of its output."""
@@ -237,6 +284,17 @@ class _Pipe:
 
 def _pipes(process: Process) -> list[IO[bytes]]:
     return [it for it in (process.stdout, process.stderr) if it is not None and not it.closed]
+
+
+def _raise_oom_score(pid: int) -> None:
+    """Take the agent's protection from the OOM killer from a command, and from its children."""
+    with contextlib.suppress(OSError):  # it has ended, or the agent may not change it
+        with open(f"/proc/{pid}/oom_score_adj", "r+b", buffering=0) as score:
+            if int(score.read()) >= OOM_SCORE:
+                return
+            score.write(b"%d" % OOM_SCORE)
+        for child in children(pid, pid):  # those that it starts later inherit the new score
+            _raise_oom_score(child)
 
 
 def _kill_group(process: Process) -> None:

@@ -14,9 +14,8 @@ from typing import Any, TypeVar
 
 from discoagent.agent.health.state import CheckOutcome, error_text
 from discoagent.agent.health.targets import Barred
-from discoagent.agent.health.tcp_check import Done, addresses_of, is_to_itself
+from discoagent.agent.health.tcp_check import Done, is_to_itself
 from discoagent.agent.host.threads import Workers
-from discoagent.endpoints import is_literal
 from discoagent.model.check import CRITICAL, Check
 
 GOODBYE_SECONDS = 1.0  # for the end of a TLS connection
@@ -76,19 +75,10 @@ class Connector:
         }
 
     async def connect(
-        self,
-        where: tuple[str, int],
-        barred: Barred,
-        workers: Workers,
-        take: Callable[[socket], Awaitable[T]],
+        self, found: list[str], port: int, barred: Barred, take: Callable[[socket], Awaitable[T]]
     ) -> T:
-        """Connect to the first address of a host that accepts; `take` hands the socket to the loop.
-
-        `workers` resolve host names.
-        """
-        host, port = where
-        found = [host] if is_literal(host) else await workers.do(lambda: addresses_of(host, port))
-        problem = OSError(f"{host} has no address")
+        """Connect to the first address that accepts; `take` hands the socket to the loop."""
+        problem = OSError("its host has no address")
         for address in found:
             if why := barred(address):
                 problem = OSError(EACCES, why)

@@ -4,11 +4,10 @@ It has a clean environment, and the first KiB of its output counts. `command.py`
 """
 
 import asyncio
-import contextlib
 import os
-import pwd
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from discoagent.agent.health import scripts
@@ -18,9 +17,11 @@ from discoagent.agent.health.state import OUTPUT_BYTES, UNKNOWN, CheckOutcome
 from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
 from discoagent.model.check import CRITICAL, PASSING, WARNING
+from discoagent.system import accounts
 
 SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NOBODY_S_GROUP = 65_534
+ABOUT_THE_USER = ("HOME", "USER", "LOGNAME")
 NOT_FOUND = 127  # the exit code of `env` and of a shell without the program
 
 Done = Callable[[CheckOutcome], None]
@@ -64,24 +65,28 @@ class Users:
         """Return a user's groups and home directory; a uid without a name has no groups.
 
         Raises NoUserError if the name that a uid had before is gone, or belongs to another uid: the
-        user was deleted, and the uid may have been given to another one.
+        user was deleted, and the uid may have been given to another one. Raises UnansweredError if
+        it is not known which user or groups these are.
         """
         environment = {"PATH": SEARCH_PATH, "LANG": "C.UTF-8", "HOME": "/", "SHELL": "/bin/sh"}
-        gid = NOBODY_S_GROUP
-        groups: tuple[int, ...] = ()
-        name = None
-        with contextlib.suppress(KeyError):
-            known = pwd.getpwuid(uid)
-            name = known.pw_name
-            environment |= {"HOME": known.pw_dir, "USER": name, "LOGNAME": name}
-            gid = known.pw_gid
-            groups = tuple(os.getgrouplist(name, gid))
+        try:
+            known = accounts.user_with(uid)
+        except accounts.UnansweredError:
+            if uid != self._agent_uid:
+                raise
+            known = None
+            environment |= {it: os.environ[it] for it in ABOUT_THE_USER if it in os.environ}
+        name = None if known is None else known.pw_name
+        if known is not None:
+            environment |= {"HOME": known.pw_dir, "USER": known.pw_name, "LOGNAME": known.pw_name}
         if uid == self._agent_uid:
             return User(None, None, None, environment)
         before = self._names.setdefault(uid, name) if name is not None else self._names.get(uid)
         if before != name:
             raise NoUserError(f"not run: its owner, {before} (uid {uid}), does not exist any more")
-        return User(uid, gid, groups, environment)
+        if known is None:
+            return User(uid, NOBODY_S_GROUP, (), environment)
+        return User(uid, known.pw_gid, tuple(accounts.groups_of(known)), environment)
 
 
 class Running(CommandRun):
@@ -103,7 +108,7 @@ class Running(CommandRun):
         super().__init__(
             loop,
             workers,
-            lambda: _spawn(command, users.find(uid), environment),
+            lambda: partial(_spawn, command, users.find(uid), environment),
             timeout,
             lambda ending: done(_outcome(ending, command[0], timeout)),
             guard=guard,
@@ -139,6 +144,13 @@ def _outcome(ending: Ending, program: str, timeout: float) -> CheckOutcome:
         return CheckOutcome(CRITICAL, what + error.detail, what + error.reason)
     if error is not None:
         return CheckOutcome.of_error(error, what)
+    if ending.failed == "load":
+        return CheckOutcome.failed(f"{what}it was not read from its disk within {timeout:g} s")
+    return _judged(ending, timeout)
+
+
+def _judged(ending: Ending, timeout: float) -> CheckOutcome:
+    """Return the outcome of a command that has run."""
     output = ending.output.decode(errors="replace").strip()
     if ending.code is None:
         brief = f"not completed within {timeout:g} s"

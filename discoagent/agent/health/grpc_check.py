@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from discoagent.agent.health.connector import Cancel, Connector
+from discoagent.agent.health.host_names import HostNames
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.agent.health.targets import Barred
 from discoagent.agent.health.tcp_check import Done
-from discoagent.agent.host.threads import Workers
 from discoagent.model.check import Check
 from discoagent.system.extras import missing
 
@@ -24,16 +24,13 @@ class GrpcChecks:
         self._connector = connector
 
     def ask(
-        self, check: Check, where: tuple[str, int], barred: Barred, workers: Workers, done: Done
+        self, check: Check, where: tuple[str, int], barred: Barred, names: HostNames, done: Done
     ) -> Cancel:
-        """Call a server; `done` is called once, unless the returned function is called first.
-
-        `workers` resolve host names.
-        """
-        return self._connector.start(check, partial(self._ask, check, where, barred, workers), done)
+        """Call a server; `done` is called once, unless the returned function is called first."""
+        return self._connector.start(check, partial(self._ask, check, where, barred, names), done)
 
     async def _ask(
-        self, check: Check, where: tuple[str, int], barred: Barred, workers: Workers
+        self, check: Check, where: tuple[str, int], barred: Barred, names: HostNames
     ) -> CheckOutcome:
         connector = self._connector
         try:
@@ -44,8 +41,13 @@ class GrpcChecks:
         name = (check.target or "").partition("/")[2]
         # A proxy routes by the authority, so it has the name that the certificate has.
         host = tls["server_hostname"] if tls and check.tls_server_name else where[0]
-        connect = partial(connector.connect, where, barred, workers)
-        async with asyncio.timeout(check.timeout_ms / 1000):
+        timeout = check.timeout_ms / 1000
+        deadline = connector.loop.time() + timeout
+        found = await names.find(where[0], timeout)
+        if isinstance(found, CheckOutcome):
+            return found
+        connect = partial(connector.connect, found, where[1], barred)
+        async with asyncio.timeout_at(deadline):
             return await call((host, where[1]), name, tls, connect)
 
 

@@ -14,12 +14,12 @@ from functools import partial
 from urllib.parse import SplitResult, urlsplit
 
 from discoagent.agent.health.connector import Cancel, Connector
+from discoagent.agent.health.host_names import HostNames
 from discoagent.agent.health.http_request import PORTS, Request, site_of
 from discoagent.agent.health.http_response import Body, Head, read_head
 from discoagent.agent.health.state import OUTPUT_BYTES, CheckOutcome
 from discoagent.agent.health.targets import Barred
 from discoagent.agent.health.tcp_check import Done
-from discoagent.agent.host.threads import Workers
 from discoagent.model.check import CRITICAL, PASSING, WARNING, Check
 
 REDIRECTS_MAX = 5
@@ -39,31 +39,33 @@ class HttpChecks:
         self._connector = connector
         self._loop = connector.loop
 
-    def ask(self, check: Check, url: str, barred: Barred, workers: Workers, done: Done) -> Cancel:
-        """Request a URL; `done` is called once, unless the returned function is called first.
-
-        `workers` resolve host names.
-        """
+    def ask(self, check: Check, url: str, barred: Barred, names: HostNames, done: Done) -> Cancel:
+        """Request a URL; `done` is called once, unless the returned function is called first."""
 
         def report(outcome: CheckOutcome) -> None:
             state, output, reason = outcome
             done(CheckOutcome(state, _discreet(output, check), _discreet(reason, check)))
 
-        return self._connector.start(check, partial(self._ask, check, url, barred, workers), report)
+        return self._connector.start(check, partial(self._ask, check, url, barred, names), report)
 
-    async def _ask(self, check: Check, url: str, barred: Barred, workers: Workers) -> CheckOutcome:
+    async def _ask(self, check: Check, url: str, barred: Barred, names: HostNames) -> CheckOutcome:
         """Run the check once. Raises an exception if there is no valid response."""
         if url.startswith("https:"):
             await self._connector.tls(check, "")  # loading the certificates does not count
-        deadline = self._loop.time() + check.timeout_ms / 1000
+        timeout = check.timeout_ms / 1000
+        deadline = self._loop.time() + timeout
         request = Request(urlsplit(url), check.header, check.method, check.body)
         own_host = request.at.hostname
         for _ in range(REDIRECTS_MAX + 1):
             at = request.at
             # Another host is verified by its own name.
             asked = check if at.hostname == own_host else check._replace(tls_server_name=None)
+            called = None if at.hostname == own_host else "the host of a redirect"
+            found = await names.find(at.hostname or "", timeout, until=deadline, called=called)
+            if isinstance(found, CheckOutcome):
+                return found
             async with asyncio.timeout_at(deadline):
-                reader, writer = await self._connect(asked, at, barred, workers)
+                reader, writer = await self._connect(asked, at, found, barred)
             with closing(writer):
                 writer.write(request.encode())
                 async with asyncio.timeout_at(deadline):
@@ -101,12 +103,12 @@ class HttpChecks:
         return CheckOutcome(state, f"{said}\n{text}".rstrip(), brief)
 
     async def _connect(
-        self, check: Check, at: SplitResult, barred: Barred, workers: Workers
+        self, check: Check, at: SplitResult, found: list[str], barred: Barred
     ) -> Streams:
         host, port = at.hostname or "", at.port or PORTS[at.scheme]
         tls = await self._connector.tls(check, host) if at.scheme == "https" else {}
         return await self._connector.connect(
-            (host, port), barred, workers, lambda it: asyncio.open_connection(sock=it, **tls)
+            found, port, barred, lambda it: asyncio.open_connection(sock=it, **tls)
         )
 
 

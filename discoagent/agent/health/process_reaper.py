@@ -39,12 +39,13 @@ class ProcessReaper:
     def __init__(self) -> None:
         self._groups: set[int] = set()
         self._killer: subprocess.Popen[bytes] | None = None
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # the event loop takes it, so it is not held during a start
+        self._one_start = threading.Lock()
         self._unguarded = Troubles("checks", lasts=UNTIL_ENDED)
 
     def begin(self) -> None:
-        """Start the group killer. Call it before starting a command."""
-        with self._lock:
+        """Start the group killer. Call it in a thread, before starting a command."""
+        with self._one_start:
             if self._killer is None:
                 self._begin()
 
@@ -76,7 +77,7 @@ class ProcessReaper:
 
     def _begin(self) -> None:
         try:
-            self._killer = subprocess.Popen(
+            killer = subprocess.Popen(
                 [sys.executable, "-I", "-S", str(PROGRAM)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
@@ -90,11 +91,13 @@ class ProcessReaper:
             self._unguarded.report(None, text, f"check that it can start {sys.executable}")
             return
         self._unguarded.end(None)
-        started.add(self._killer.pid)
-        assert self._killer.stdin is not None
-        os.set_blocking(self._killer.stdin.fileno(), False)
-        for group in self._groups:
-            self._tell(group)
+        started.add(killer.pid)
+        assert killer.stdin is not None
+        os.set_blocking(killer.stdin.fileno(), False)
+        with self._lock:
+            self._killer = killer
+            for group in self._groups:
+                self._tell(group)
 
     def _tell(self, number: int) -> None:
         if self._killer is None:
@@ -175,11 +178,17 @@ class Orphans:
 
 def _strangers() -> list[int]:
     """Return the children of the main thread that the agent has not started."""
+    return [pid for pid in children(os.getpid(), os.getpid()) if pid not in started]
+
+
+def children(process: int, thread: int) -> list[int]:
+    """Return the pids of the children of one thread."""
+    own = "self" if process == os.getpid() else process
     try:
-        text = Path(f"/proc/self/task/{os.getpid()}/children").read_text(encoding="ascii")
+        with open(f"/proc/{own}/task/{thread}/children", "rb") as file:
+            return [int(pid) for pid in file.read().split()]
     except OSError:  # a kernel without CONFIG_PROC_CHILDREN, or no file descriptor is left
         return []
-    return [pid for pid in map(int, text.split()) if pid not in started]
 
 
 def _group(pid: int) -> int:

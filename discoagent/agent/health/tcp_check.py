@@ -10,9 +10,9 @@ import os
 import socket
 from collections.abc import Callable
 
+from discoagent.agent.health.host_names import Found, HostNames
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.agent.health.targets import Barred
-from discoagent.agent.host.threads import Workers
 from discoagent.endpoints import is_literal
 from discoagent.model.check import PASSING
 
@@ -28,7 +28,7 @@ class Connecting:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        workers: Workers,
+        names: HostNames,
         where: tuple[str, int],
         timeout: float,
         done: Done,
@@ -40,14 +40,14 @@ class Connecting:
         self._barred = barred
         self._done = done
         self._socket: socket.socket | None = None
-        self._lookup: asyncio.Future[list[str]] | None = None
+        self._lookup: asyncio.Future[Found] | None = None
         self._timer: asyncio.TimerHandle | None = None
         if is_literal(where[0]):
             self._connect([where], timeout)
             return
-        self._timer = loop.call_later(timeout, self._give_up, timeout)
-        self._lookup = workers.do(lambda: addresses_of(*where))
-        self._lookup.add_done_callback(lambda found: self._found(found, timeout))
+        until = loop.time() + timeout
+        self._lookup = names.find(where[0], timeout)
+        self._lookup.add_done_callback(lambda ended: self._found(ended, timeout, until))
 
     def cancel(self) -> None:
         """End the attempt; `done` is not called any more."""
@@ -55,21 +55,21 @@ class Connecting:
             self._timer.cancel()
         if self._lookup is not None:
             self._lookup.cancel()
+            self._lookup = None
         if self._socket is not None:
             self._loop.remove_writer(self._socket)
             self._socket.close()
             self._socket = None
 
-    def _found(self, found: "asyncio.Future[list[str]]", timeout: float) -> None:
-        if found.cancelled():
+    def _found(self, ended: asyncio.Future[Found], timeout: float, until: float) -> None:
+        if self._lookup is None:  # the attempt was cancelled
             return
-        self._lookup = None
-        error = found.exception()
-        if error is not None:
-            self._end(CheckOutcome.of_error(error, f"cannot look up {self._where[0]}: "))
+        found = ended.result()
+        if isinstance(found, CheckOutcome):
+            self._end(found)
         else:
-            port = self._where[1]
-            self._connect([(host, port) for host in found.result()], timeout)
+            self._timer = self._loop.call_at(until, self._give_up, timeout)
+            self._connect([(host, self._where[1]) for host in found], timeout)
 
     def _connect(self, addresses: list[tuple[str, int]], timeout: float) -> None:
         """Connect to the first address; if that is refused, to the next one."""
@@ -141,13 +141,3 @@ def is_to_itself(connected: socket.socket) -> bool:
         return bool(connected.getsockname() == connected.getpeername())
     except OSError:  # the other end has closed it, so it exists
         return False
-
-
-def addresses_of(host: str, port: int) -> list[str]:
-    """Resolve a host name; this may take long."""
-    try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except socket.gaierror:
-        os.close(os.dup(0))  # if no file descriptor is left, this raises the true reason
-        raise
-    return [str(address[0]) for *_, address in found]

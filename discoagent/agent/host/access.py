@@ -7,9 +7,9 @@ yet, each method raises NamesUnknownError.
 from collections.abc import Iterable, Sequence
 
 from discoagent.agent.host.credentials import ClientCredentials
-from discoagent.agent.host.user_names import UserNames
+from discoagent.agent.host.user_names import NamesUnknownError, UserNames
 from discoagent.config.policy import EVERYBODY, Policy, srv_service
-from discoagent.errors import Refused
+from discoagent.errors import AgentUnavailable, Refused
 from discoagent.model.instance import unpack_owner
 
 
@@ -108,8 +108,18 @@ class Privileges:
                 )
 
     def sees_output(self, asker: ClientCredentials, owner: bytes) -> bool:
-        """Return whether the client may see the output of this owner's checks (maybe secrets)."""
-        return asker.uid == unpack_owner(owner).uid or self.is_operator(asker)
+        """Return whether the client may see the output of this owner's checks (maybe secrets).
+
+        While its groups cannot be looked up it may not, so that its query gets an answer.
+        """
+        try:
+            return asker.uid == unpack_owner(owner).uid or self.is_operator(asker)
+        except NamesUnknownError as unknown:
+            if not unknown.is_late:
+                raise
+        except AgentUnavailable:  # too many of its requests wait
+            pass
+        return False
 
     def is_trusted(self, uid: int) -> bool:
         """Return whether a user may do everything: root, or the agent's own user."""
@@ -118,7 +128,7 @@ class Privileges:
     def _may(self, asker: ClientCredentials, names: Sequence[str]) -> bool:
         if self.is_trusted(asker.uid) or EVERYBODY in names:
             return True
-        return bool(names) and not self._names.of(asker).isdisjoint(names)
+        return bool(names) and not self._names.of(asker, names).isdisjoint(names)
 
 
 def _reserved(glob: str, users: Sequence[str]) -> str:

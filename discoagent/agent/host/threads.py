@@ -22,19 +22,18 @@ Job = Callable[[], None]
 class Workers:
     """A thread pool that starts its threads when they are needed."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, most: int = WORKERS_MAX) -> None:
+        """Of the `most` threads, those beyond `WORKERS_MAX` end when they have no work."""
         self._loop = loop
+        self._most = most
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._threads = 0
-        self._pending = 0
         self._unfinished = 0  # jobs; one may block its thread long after its future was cancelled
         self._on_idle: Job | None = None
 
     def do(self, work: Callable[[], T]) -> "asyncio.Future[T]":
         """Run `work` in a thread. It is not started any more if the future is cancelled before."""
         future: asyncio.Future[T] = self._loop.create_future()
-        self._pending += 1
-        future.add_done_callback(self._done)
 
         def job() -> None:
             if future.done():
@@ -47,7 +46,7 @@ class Workers:
             else:
                 self._tell(_succeed, future, result)
 
-        if self._threads < min(self._pending, WORKERS_MAX) and not self._start_thread():
+        if self._threads < min(self._unfinished + 1, self._most) and not self._start_thread():
             future.set_exception(
                 OSError(EAGAIN, "no thread can be started: the limit of tasks is reached")
             )
@@ -75,15 +74,15 @@ class Workers:
             self._jobs.put(None)
         self._threads = 0
 
-    def _done(self, _: "asyncio.Future[T]") -> None:
-        self._pending -= 1
-
     def _tell(self, tell: Callable[..., None], *arguments: object) -> None:
         with suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self._finish, tell, *arguments)
 
     def _finish(self, tell: Callable[..., None], *arguments: object) -> None:
         self._unfinished -= 1
+        if self._threads > max(self._unfinished, WORKERS_MAX):
+            self._jobs.put(None)
+            self._threads -= 1
         tell(*arguments)
         if self._on_idle is not None:
             self.when_idle(self._on_idle)

@@ -2,36 +2,43 @@
 
 A host may look up the names of users and groups at a server (LDAP), which takes a while, or does
 not answer. So the agent looks them up in threads, and a request that depends on them waits.
+A request that the names found so far permit does not wait for the others.
 """
 
 import asyncio
-import grp
-import os
-import pwd
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from typing import NamedTuple
 
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.threads import Workers
 from discoagent.errors import AgentUnavailable
-from discoagent.system.troubles import Troubles
+from discoagent.system import accounts
 
 KNOWN_SECONDS = 60.0  # after which the names of a user are looked up again
 USERS_KEPT = 1_024
 WAITING_MAX = 64  # requests of a user that wait for its names
-SLOW_SECONDS = 5.0  # after which a lookup is reported, again and again
-_REMEDY = "check the sources of users and groups in /etc/nsswitch.conf"
+RETRY_SECONDS = 1.0  # after a lookup without an answer
 
 Names = frozenset[str]
 _Key = tuple[int, int]
 
 
-class NamesUnknownError(Exception):
-    """The names of a user are being looked up. Repeat the request when `known` is done."""
+class _Found(NamedTuple):
+    names: Names
+    is_complete: bool
 
-    def __init__(self, known: asyncio.Future[Names]) -> None:
+
+class NamesUnknownError(Exception):
+    """The names of a user are being looked up. Repeat the request when `known` is done.
+
+    `is_late`: a lookup has already had no answer.
+    """
+
+    def __init__(self, known: asyncio.Future[None], *, is_late: bool) -> None:
         super().__init__("the agent is still looking up the user's name and groups")
         self.known = known
+        self.is_late = is_late
 
 
 class UserNames:
@@ -40,75 +47,68 @@ class UserNames:
     def __init__(self, workers: Workers, now: Callable[[], float] = time.monotonic) -> None:
         self._workers = workers
         self._now = now
-        self._known: dict[_Key, tuple[float, Names]] = {}
-        self._sought: dict[_Key, asyncio.Future[Names]] = {}
+        self._known: dict[_Key, tuple[float, _Found]] = {}
+        self._sought: dict[_Key, asyncio.Future[None]] = {}
         self._waiting: dict[_Key, int] = {}
-        self._lookups = Troubles("lookup")
 
-    def of(self, asker: ClientCredentials) -> Names:
+    def of(self, asker: ClientCredentials, enough: Collection[str] = ()) -> Names:
         """Return the names and numbers of a client's user and groups; groups begin with `@`.
 
-        Names that may be outdated are returned, and looked up again. Raises NamesUnknownError if
-        there are none yet, and AgentUnavailable if too many requests wait for them.
+        Names that may be outdated are returned, and looked up again. So is a part of the names, if
+        it has one of `enough`. Raises NamesUnknownError if they are not known yet, and
+        AgentUnavailable if too many requests wait for them.
         """
         key = (asker.uid, asker.gid)
         known = self._known.get(key)
-        if known is None:
-            waiting = self._waiting[key] = self._waiting.get(key, 0) + 1
-            if waiting > WAITING_MAX:
-                raise AgentUnavailable(
-                    f"the groups of uid {asker.uid} are still being looked up", kind="limit"
-                )
-            raise NamesUnknownError(self._seek(key))
-        if self._now() - known[0] > KNOWN_SECONDS:
-            self._seek(key)
-        return known[1]
+        if known is not None:
+            at, (names, is_complete) = known
+            if is_complete or not names.isdisjoint(enough):
+                if self._now() - at > KNOWN_SECONDS:
+                    self._seek(key)
+                return names
+        waiting = self._waiting[key] = self._waiting.get(key, 0) + 1
+        if waiting > WAITING_MAX:
+            raise AgentUnavailable(
+                f"the groups of uid {asker.uid} are still being looked up", kind="limit"
+            )
+        pause = 0.0 if known is None else RETRY_SECONDS
+        raise NamesUnknownError(self._seek(key, pause), is_late=known is not None)
 
-    def _seek(self, key: _Key) -> asyncio.Future[Names]:
-        sought = self._sought.get(key)
-        if sought is None:
-            sought = self._sought[key] = self._workers.do(lambda: _looked_up(*key))
-            sought.add_done_callback(lambda found: self._found(key, found))
-            sought.get_loop().call_later(SLOW_SECONDS, self._report_slow, key, sought)
-        return sought
+    def _seek(self, key: _Key, pause: float = 0.0) -> asyncio.Future[None]:
+        if key not in self._sought:
+            loop = asyncio.get_running_loop()
+            self._sought[key] = loop.create_future()
+            loop.call_later(pause, self._look_up, key)
+        return self._sought[key]
 
-    def _report_slow(self, key: _Key, sought: asyncio.Future[Names]) -> None:
-        if not sought.done():
-            text = f"the lookup of the groups of uid {key[0]} hangs, and its requests may wait"
-            self._lookups.report(key, text, _REMEDY)
-            sought.get_loop().call_later(SLOW_SECONDS, self._report_slow, key, sought)
+    def _look_up(self, key: _Key) -> None:
+        ended = self._workers.do(lambda: _looked_up(*key))
+        ended.add_done_callback(lambda _: self._found(key, ended))
 
-    def _found(self, key: _Key, found: asyncio.Future[Names]) -> None:
-        del self._sought[key]
+    def _found(self, key: _Key, ended: asyncio.Future[_Found]) -> None:
         self._waiting.pop(key, None)
+        self._known.pop(key, None)
         if len(self._known) >= USERS_KEPT:
-            self._known.clear()
-        failed = found.cancelled() or found.exception() is not None
-        self._known[key] = self._now(), _numbers(*key) if failed else found.result()
-        if not failed:
-            self._lookups.end(key)
-        elif not found.cancelled():
-            text = f"cannot look up the groups of uid {key[0]}, so [policy] knows only its number"
-            self._lookups.report(key, f"{text}: {found.exception()}", _REMEDY)
+            del self._known[next(iter(self._known))]
+        # Without a thread, the numbers are all that is known.
+        numbers = _Found(frozenset((str(key[0]), f"@{key[1]}")), is_complete=False)
+        self._known[key] = self._now(), numbers if ended.exception() else ended.result()
+        self._sought.pop(key).set_result(None)
 
 
-def _numbers(uid: int, gid: int) -> Names:
-    return frozenset((str(uid), f"@{gid}"))
-
-
-def _looked_up(uid: int, gid: int) -> Names:
-    names, groups = {str(uid)}, {gid}
+def _looked_up(uid: int, gid: int) -> _Found:
+    names, groups, is_complete = {str(uid)}, {gid}, True
     try:
-        user = pwd.getpwuid(uid)
-    except KeyError:
-        pass
-    else:
-        names.add(user.pw_name)
-        groups.update(os.getgrouplist(user.pw_name, user.pw_gid))
-    for group in groups:
-        names.add(f"@{group}")
+        if (user := accounts.user_with(uid)) is not None:
+            names.add(user.pw_name)
+            groups |= accounts.groups_of(user)
+    except accounts.UnansweredError:
+        is_complete = False
+    for number in groups:
+        names.add(f"@{number}")
         try:
-            names.add(f"@{grp.getgrgid(group).gr_name}")
-        except KeyError:
-            continue
-    return frozenset(names)
+            if (group := accounts.group_with(number)) is not None:
+                names.add(f"@{group.gr_name}")
+        except accounts.UnansweredError:
+            is_complete = False
+    return _Found(frozenset(names), is_complete)

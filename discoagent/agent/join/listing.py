@@ -108,7 +108,7 @@ class Listing:
         self._run = CommandRun(
             agent.loop,
             agent.workers,
-            self._spawn,
+            lambda: self._spawn,
             TIMEOUT,
             lambda it: None if ending.done() else ending.set_result(it),
             guard=agent.checker.guard,
@@ -277,6 +277,8 @@ def _cause(ending: Ending) -> str:
         return f"cannot {ending.failed} it: {reason}"
     if ending.failed == "time":
         return f"it was killed, because it had not ended within {TIMEOUT:g} s"
+    if ending.failed == "load":
+        return f"cannot load it: it was not read from its disk within {TIMEOUT:g} s"
     if ending.failed == "output":
         return f"it was killed, because it printed more than {OUTPUT_BYTES_MAX // 1024} KiB"
     return f"it failed ({ending.how})"

@@ -7,7 +7,6 @@ A lock file is taken first, because a second agent could otherwise replace the s
 import asyncio
 import contextlib
 import fcntl
-import grp
 import logging
 import os
 import socket
@@ -21,7 +20,7 @@ from discoagent.api import protocol
 from discoagent.api.socket_path import check_path
 from discoagent.api.zmtp import MessageReader
 from discoagent.errors import Conflict, DiscoError, InvalidRequest, Refused
-from discoagent.system import safe_paths
+from discoagent.system import accounts, safe_paths
 from discoagent.system.safe_paths import ExposedError
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
@@ -97,6 +96,7 @@ class Listener:
         except BaseException:
             self._lock.release()
             raise
+        self._give_to_group(patience=None)
 
     def _bind(self) -> socket.socket:
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -115,20 +115,25 @@ class Listener:
             ) from None
         finally:
             os.umask(former)
-        self._give_to_group()
         return listener
 
-    def _give_to_group(self) -> None:
+    def _give_to_group(self, patience: float | None = 0.0) -> None:
         """Give the socket to its group. If the group does not exist, this is only logged."""
         path, group = self.path, self._group
         self._faults.end("group")
+        self._awaits_group = False
         if not group:
             return
         try:
-            os.lchown(path, -1, grp.getgrnam(group).gr_gid)
-        except KeyError:
-            text = "socket: there is no group %r, so only uid %d, its group and root can use %s"
-            _log.info(text, group, os.geteuid(), path)
+            if (found := accounts.group_named(group, patience)) is not None:
+                os.lchown(path, -1, found.gr_gid)
+            else:
+                text = "socket: there is no group %r, so only uid %d, its group and root can use %s"
+                _log.info(text, group, os.geteuid(), path)
+        except accounts.UnansweredError as error:
+            self._awaits_group = True
+            text = f"socket: cannot give {path} to its group yet: {error.strerror}"
+            self._faults.report("group", text, accounts.REMEDY)
         except OSError as error:
             text = f"socket: cannot give {path} to group {group!r}: {error.strerror}"
             remedy = "add the agent's user to that group or set `socket_group`, then restart it"
@@ -145,6 +150,8 @@ class Listener:
             self._report_lost(f"cannot read {self.path}: {error.strerror}")
         else:
             self._faults.end("lost")
+            if self._awaits_group:
+                self._give_to_group()
         return True
 
     def renew(self) -> None:
@@ -159,6 +166,7 @@ class Listener:
             return
         self.socket.close()
         self.socket = listener
+        self._give_to_group()
         text = f"socket: {self.path} was removed: created it again"
         self._removals.report(None, text, "keep the programs that clean up away from its directory")
 

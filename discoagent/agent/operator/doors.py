@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from discoagent.agent.operator.findings import Finding, State
 from discoagent.config.config import DoorPlace
-from discoagent.endpoints import is_wildcard, parse
+from discoagent.endpoints import Endpoint, is_wildcard, parse, resolve
 
 DOOR_ANSWER_SECONDS = 1.0
 LOOKUP_SECONDS = 2.0
@@ -167,7 +167,7 @@ async def _exchange(listen: str, request: bytes, *, to_end: bool = False) -> byt
     host, port = parse(listen, any_port=True, port_max=65_535)
     if is_wildcard(host):
         host = "::1" if ":" in host else "127.0.0.1"
-    reader, writer = await asyncio.open_connection(host, port)
+    reader, writer = await _connect(Endpoint(host, port))
     try:
         writer.write(request)
         return await (reader.readexactly if to_end else reader.read)(ANSWER_BYTES_MAX)
@@ -177,11 +177,20 @@ async def _exchange(listen: str, request: bytes, *, to_end: bool = False) -> byt
         writer.close()
 
 
+async def _connect(at: Endpoint) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Connect to the first address that accepts. asyncio's own lookup could fill its executor."""
+    *others, last = await resolve(at)
+    for address in others:
+        with suppress(OSError):
+            return await asyncio.open_connection(*address)
+    return await asyncio.open_connection(*last)
+
+
 async def _resolves(name: str) -> bool:
-    """Return whether the resolver of this host finds a name."""
+    """Return whether the resolver of this host finds a name now."""
     with suppress(OSError, TimeoutError):
         async with asyncio.timeout(LOOKUP_SECONDS):
-            return bool(await asyncio.get_running_loop().getaddrinfo(name, None))
+            return bool(await resolve(Endpoint(name, 0), fresh=True))
     return False
 
 

@@ -1,6 +1,5 @@
 """What service files of any format declare, and their errors, each with its file and line."""
 
-import pwd
 from typing import NamedTuple
 
 from discoagent.agent.local_api.operations import RegisterCall
@@ -34,15 +33,11 @@ class Service(NamedTuple):
     """For Consul's files: all that have a part of it. It stays as it is while one is invalid."""
 
     def uid(self, default: int) -> int:
-        """Return the uid of its user. Raises InvalidRequest if this host has no such user."""
+        """Return the uid of its user. Raises InvalidRequest for a name that no uid has replaced."""
         if not isinstance(self.user, str):
             return default if self.user is None else self.user
-        try:
-            return pwd.getpwnam(self.user).pw_uid
-        except (KeyError, ValueError):
-            advice = "; write a uid without quotes" if self.user.isdigit() else ""
-            message = f"user: there is no user {clipped(self.user)}{advice}"
-            raise InvalidRequest(message, field="user") from None
+        advice = "; write a uid without quotes" if self.user.isdigit() else ""
+        raise InvalidRequest(f"user: there is no user {clipped(self.user)}{advice}", field="user")
 
     @property
     def id(self) -> str:

@@ -174,6 +174,7 @@ class LocalRegistry:
 
     def close(self) -> None:
         """Stop all checks and timers. No entry ends because of this."""
+        self.services.close()
         self.maintenance.close()
         self._node.close()
         self.instances.losses.clear()

@@ -1,12 +1,13 @@
 """The instances of service files, which are registered at the start and changed by a reload.
 
 A reload applies the differences: unchanged services are not touched. If a file is invalid, its
-services stay as they are, and all other files are applied.
+services stay as they are, and all other files are applied. A service whose user cannot be looked up
+stays as it is too, and is applied as soon as that user is found.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
@@ -23,7 +24,10 @@ from discoagent.core.entry import CauseWord, Entry, Key, Kind
 from discoagent.core.limits import NODE_CHECKS_MAX
 from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json, Lifetime, file_owner, is_of_a_file, unpack_owner
+from discoagent.system import accounts
+from discoagent.system.toml_files import clipped
 
+RETRY_SECONDS = 1.0  # between two looks for the users that have had no answer
 TURN = 0.02  # seconds for the changes of a reload before other work gets a turn
 
 _log = logging.getLogger("discoagent")
@@ -60,6 +64,15 @@ class ReloadOutcome(NamedTuple):
         }
 
 
+class _Reading(NamedTuple):
+    """What the files declare. `unanswered` has the services whose users are not known yet."""
+
+    wanted: dict[Key, Service]
+    unanswered: dict[Key, Problem]
+    checks: list[FileCheck]
+    outcome: ReloadOutcome
+
+
 class Reloads(Protocol):
     """Reloads the whole configuration for `actor`; with `dry_run` only finds the differences."""
 
@@ -93,6 +106,7 @@ class ServiceFiles:
         self._reload = reload
         self._origins: dict[Key, str] = {}
         self._sources: dict[Key, tuple[str, ...]] = {}
+        self._retry: asyncio.TimerHandle | None = None
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
         """Return the handler of each operation."""
@@ -105,31 +119,63 @@ class ServiceFiles:
 
         return {ReloadCall: reload}
 
-    def apply(self, *, dry_run: bool = False, actor: bytes = b"") -> ReloadOutcome:
-        """Apply the differences to the files; with `dry_run` only return them."""
-        warnings: list[str] = []
-        checks: list[FileCheck] = []
-        wanted, problems = read_all(self._directory, warnings, checks)
-        outcome = ReloadOutcome([], problems, warnings, [])
-        self._compare_checks(checks, outcome, actor, dry_run=dry_run)
-        for _ in self._compare(wanted, outcome, actor, dry_run=dry_run):
+    def apply(
+        self, *, dry_run: bool = False, actor: bytes = b"", patience: float | None = None
+    ) -> ReloadOutcome:
+        """Apply the differences to the files; with `dry_run` only return them.
+
+        `patience`: the seconds to wait for each user, in place of the usual second.
+        """
+        reading = self._read(patience)
+        self._compare_checks(reading.checks, reading.outcome, actor, dry_run=dry_run)
+        for _ in self._compare(reading, reading.wanted, actor, dry_run=dry_run):
             pass
-        return outcome
+        return reading.outcome
 
     async def apply_in_turns(self, *, dry_run: bool, actor: bytes) -> ReloadOutcome:
         """Do the same, while the agent answers requests and sends heartbeats."""
         loop = asyncio.get_running_loop()
-        warnings: list[str] = []
-        checks: list[FileCheck] = []
-        wanted, problems = await asyncio.to_thread(read_all, self._directory, warnings, checks)
-        outcome = ReloadOutcome([], problems, warnings, [])
-        self._compare_checks(checks, outcome, actor, dry_run=dry_run)
+        if not dry_run:
+            self.close()
+        reading = await asyncio.to_thread(self._read, None)
+        self._compare_checks(reading.checks, reading.outcome, actor, dry_run=dry_run)
         until = loop.time() + TURN
-        for _ in self._compare(wanted, outcome, actor, dry_run=dry_run):
+        for _ in self._compare(reading, reading.wanted, actor, dry_run=dry_run):
             if loop.time() >= until:
                 await asyncio.sleep(0)
                 until = loop.time() + TURN
-        return outcome
+        return reading.outcome
+
+    def close(self) -> None:
+        """Stop waiting for users."""
+        if self._retry is not None:
+            self._retry.cancel()
+
+    def _read(self, patience: float | None) -> _Reading:
+        warnings: list[str] = []
+        checks: list[FileCheck] = []
+        wanted, problems = read_all(self._directory, warnings, checks)
+        unanswered = _find_users(wanted, list(wanted), patience)
+        outcome = ReloadOutcome([], [*problems, *unanswered.values()], warnings, [])
+        return _Reading(wanted, unanswered, checks, outcome)
+
+    def _retry_later(self, reading: _Reading, actor: bytes) -> None:
+        loop = asyncio.get_running_loop()
+        self._retry = loop.call_later(RETRY_SECONDS, self._apply_late, reading, actor)
+
+    def _apply_late(self, before: _Reading, actor: bytes) -> None:
+        """Apply the services whose users have been found since, as their files were then."""
+        unanswered = _find_users(before.wanted, before.unanswered, 0.0)
+        if len(unanswered) == len(before.unanswered):
+            self._retry_later(before, actor)
+            return
+        solved = {problem for key, problem in before.unanswered.items() if key not in unanswered}
+        problems = [it for it in self.problems if it not in solved]
+        reading = _Reading(
+            before.wanted, unanswered, [], ReloadOutcome([], problems, self.warnings, [])
+        )
+        for _ in self._compare(reading, before.unanswered, actor, dry_run=False):
+            pass
 
     def _compare_checks(
         self, wanted: list[FileCheck], outcome: ReloadOutcome, actor: bytes, *, dry_run: bool
@@ -147,15 +193,19 @@ class ServiceFiles:
                 outcome.problems.append(Problem(file, line, error.field, error.message))
 
     def _compare(
-        self, wanted: Mapping[Key, Service], outcome: ReloadOutcome, actor: bytes, *, dry_run: bool
+        self, reading: _Reading, keys: Iterable[Key], actor: bytes, *, dry_run: bool
     ) -> Iterator[None]:
-        """Add all differences to the outcome, and apply them unless `dry_run`; one at a time."""
+        """Add the differences to the outcome, and apply them unless `dry_run`; one at a time.
+
+        Only the services in `keys` are added or changed.
+        """
+        wanted, unanswered, _, outcome = reading
         self._instances.settle()  # so that waiting registrations are compared as well
         bad = {problem.file for problem in outcome.problems}
-        for key, service in wanted.items():
+        for key in keys:
             yield
-            if bad.isdisjoint(self._sources.get(key, ())):
-                self._compare_one(key, service, outcome, actor, dry_run=dry_run)
+            if key not in unanswered and bad.isdisjoint(self._sources.get(key, ())):
+                self._compare_one(key, wanted[key], outcome, actor, dry_run=dry_run)
         for entry in self._unwanted(wanted, bad):
             if entry is not None:
                 origin = self._origins.get(entry.key)
@@ -167,6 +217,8 @@ class ServiceFiles:
             yield
         if not dry_run:
             self.problems, self.warnings = outcome.problems, outcome.warnings
+            if unanswered:
+                self._retry_later(reading, actor)
             yield from _log_changes(outcome)
 
     def _compare_one(
@@ -210,6 +262,27 @@ class ServiceFiles:
                 origin = self._origins.get(key)
                 gone = origin is not None and origin not in bad
             yield entry if gone else None
+
+
+def _find_users(
+    wanted: dict[Key, Service], keys: Iterable[Key], patience: float | None
+) -> dict[Key, Problem]:
+    """Replace the names of users by their uids; return a problem for each that has no answer."""
+    by_name: dict[str, list[Key]] = {}
+    for key in keys:
+        if isinstance(name := wanted[key].user, str):
+            by_name.setdefault(name, []).append(key)
+    unanswered: dict[Key, Problem] = {}
+    for name, owned in by_name.items():
+        try:
+            if (user := accounts.user_named(name, patience)) is not None:
+                wanted.update((key, wanted[key]._replace(user=user.pw_uid)) for key in owned)
+        except accounts.UnansweredError:
+            text = f"user: the lookup of {clipped(name)} has had no answer; the agent keeps trying"
+            unanswered |= {
+                it: Problem(wanted[it].file, wanted[it].line, "user", text) for it in owned
+            }
+    return unanswered
 
 
 def _log_changes(outcome: ReloadOutcome) -> Iterator[None]:

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from discoagent.agent.health import tcp_check
+from discoagent.agent.health import host_names
 from discoagent.agent.health.checker import ScheduledCheck
 from discoagent.agent.health.tcp_check import is_to_itself
 from discoagent.agent.host import capabilities
@@ -197,11 +197,13 @@ def test_names_that_hang_delay_no_other_user(monkeypatch: pytest.MonkeyPatch) ->
     """A name server that does not answer blocks a thread for each name that a user asks for."""
     answer = threading.Event()
 
-    def look_up(_host: str, _port: int) -> list[str]:
-        answer.wait(DEADLINE)
+    def look_up(host: str) -> list[str]:
+        if host != "localhost":
+            answer.wait(2 * DEADLINE)
         return ["127.0.0.1"]
 
-    monkeypatch.setattr(tcp_check, "addresses_of", look_up)
+    monkeypatch.setattr(host_names, "addresses_of", look_up)
+    monkeypatch.setattr(host_names, "THREADS_MAX", WORKERS_MAX)
 
     async def story(world: World) -> None:
         lease = {"service": "x", "lifetime": ["lease", 60_000]}
@@ -209,9 +211,10 @@ def test_names_that_hang_delay_no_other_user(monkeypatch: pytest.MonkeyPatch) ->
             names = [Check.tcp(f"h{name}.test:1", timeout=60).packed() for name in range(8)]
             world.ask("register", STRANGER, id=f"x{number}", checks=names, **lease)
         await until(lambda: threads_named("worker") >= WORKERS_MAX)
-        well = Check.exec(["true"], interval=0.1, timeout=5).packed()
-        world.ask("register", service="mine", checks=[well], **STATIC)
-        await until(lambda: states(world)[-1] == "passing")
+        with a_port() as listener:
+            well = Check.tcp(f"localhost:{listener.getsockname()[1]}", interval=0.1).packed()
+            world.ask("register", service="mine", checks=[well], **STATIC)
+            await until(lambda: states(world)[-1] == "passing")
         answer.set()
 
     in_world(story)
@@ -221,16 +224,19 @@ def test_the_threads_of_a_user_end_with_its_last_check(monkeypatch: pytest.Monke
     """Blocked threads still count for the user, so it gets no more by registering again."""
     answer, blocked = threading.Event(), set()
 
-    def look_up(_host: str, _port: int) -> list[str]:
+    def look_up(_host: str) -> list[str]:
         blocked.add(threading.current_thread())
         answer.wait(DEADLINE)
         return ["127.0.0.1"]
 
-    monkeypatch.setattr(tcp_check, "addresses_of", look_up)
+    monkeypatch.setattr(host_names, "addresses_of", look_up)
+    monkeypatch.setattr(host_names, "THREADS_MAX", WORKERS_MAX)
 
     async def story(world: World) -> None:
         for timeout in (60, 0.1):
-            names = [Check.tcp(f"h{it}.test:1", timeout=timeout).packed() for it in range(8)]
+            names = [
+                Check.tcp(f"h{it}-{timeout}.test:1", timeout=timeout).packed() for it in range(8)
+            ]
             world.ask("register", service="x", checks=names, **STATIC)
             await until(lambda: len(blocked) >= WORKERS_MAX)
             if timeout < 1:

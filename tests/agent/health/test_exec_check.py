@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from discoagent.agent.health import command as commands
 from discoagent.agent.health.command import FLOOD_PAUSE, _Pipe
 from discoagent.agent.health.exec_check import NOBODY_S_GROUP, Running, Users, may_run_as
-from discoagent.agent.health.process_reaper import ProcessReaper
+from discoagent.agent.health.process_reaper import ProcessReaper, children
 from discoagent.agent.health.state import UNKNOWN, CheckOutcome
 from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
-from tests.agent.harness import scratch_directory
+from tests.agent.harness import scratch_directory, wait_until
 from tests.loop_time import skip
 from tests.processes import command_line
 
@@ -130,6 +131,34 @@ def test_the_agent_is_invisible_to_it() -> None:
     descriptors = [line for line in lines if line.isdigit() and len(line) < 3]
     assert set(descriptors) <= {"0", "1", "2", "3"}  # ls itself opens the directory
     assert "/" in lines
+
+
+def test_the_oom_score_is_raised_also_for_early_children(monkeypatch):
+    """The test may not lower its own score, so it raises the one for commands."""
+    watch = ProcessReaper.watch
+
+    def watch_late(self, pid):
+        wait_until(lambda: children(pid, pid))
+        watch(self, pid)
+
+    monkeypatch.setattr(commands, "OOM_SCORE", 999)
+    monkeypatch.setattr(ProcessReaper, "watch", watch_late)
+    raised = "until grep -qx 999 /proc/self/oom_score_adj; do sleep 0.01; done"
+
+    assert sh(f"({raised}); {raised}").state == "passing"
+
+
+def test_the_wait_for_the_user_does_not_count_in_the_timeout(monkeypatch):
+    def find(self, uid):
+        time.sleep(1.1)
+        return real(self, uid)
+
+    real = Users.find
+    monkeypatch.setattr(Users, "find", find)
+
+    assert outcome_of("true", within=1).state == "passing"
+    monkeypatch.setattr(commands, "PREPARE_SECONDS", 0.0)
+    assert outcome_of("true", within=0.01).state == UNKNOWN
 
 
 def test_one_that_hangs() -> None:

@@ -14,9 +14,11 @@ from h2.connection import H2Connection
 
 from discoagent.agent.health.connector import Connector
 from discoagent.agent.health.grpc_check import GrpcChecks
+from discoagent.agent.health.host_names import HostNames
 from discoagent.agent.host.threads import Workers
 from discoagent.client import Disco
 from discoagent.model.check import Check
+from discoagent.system.troubles import Troubles
 from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
 from tests.agent.health.servers import PRIVATE_CA, certified, never_answers, says, serving
 from tests.agent.health.test_headers import command
@@ -46,7 +48,9 @@ async def asked(port, name="", *, barred=lambda _: None, within=DEADLINE, **opti
     check, outcome = Check.grpc(f"/{name}", timeout=within, **options), loop.create_future()
     with closing(Workers(loop)) as workers:
         checks = GrpcChecks(Connector(loop, workers))
-        checks.ask(check, ("127.0.0.1", port), barred, workers, outcome.set_result)
+        checks.ask(
+            check, ("127.0.0.1", port), barred, HostNames(loop, Troubles(None)), outcome.set_result
+        )
         return await outcome
 
 

@@ -8,14 +8,15 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from discoagent.agent.health import connector, http_check
+from discoagent.agent.health import connector, host_names, http_check
 from discoagent.agent.health.connector import Connector
+from discoagent.agent.health.host_names import HostNames
 from discoagent.agent.health.http_check import BODY_BYTES_MAX, HttpChecks
 from discoagent.agent.health.http_request import Request
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.agent.health.targets import Barred
-from discoagent.agent.host.threads import Workers
 from discoagent.model.check import Check
+from discoagent.system.troubles import Troubles
 from tests.agent.health.servers import (
     PRIVATE_CA,
     SHOP,
@@ -42,15 +43,17 @@ async def asked(
 ) -> CheckOutcome:
     """Ask once."""
     loop = asyncio.get_running_loop()
-    workers = Workers(loop)
+    names = HostNames(loop, Troubles(None))
     outcome: asyncio.Future[CheckOutcome] = loop.create_future()
     try:
         check = Check.http(url, timeout=within, **options)
-        HttpChecks(Connector(loop, workers)).ask(check, url, barred, workers, outcome.set_result)
+        HttpChecks(Connector(loop, names.workers)).ask(
+            check, url, barred, names, outcome.set_result
+        )
         async with asyncio.timeout(DEADLINE):
             return await outcome
     finally:
-        workers.close()
+        names.workers.close()
 
 
 def outcome_of(
@@ -370,6 +373,20 @@ def test_no_server() -> None:
     assert asyncio.run(story()) == ["critical", "critical"]
 
 
+def test_a_name_that_is_not_found_is_named_unless_the_server_chose_it(monkeypatch):
+    def addresses_of(_):
+        raise OSError(-2, "not known")
+
+    monkeypatch.setattr(host_names, "addresses_of", addresses_of)
+
+    async def redirect(_, writer):
+        writer.write(b"HTTP/1.1 302 Found\r\nLocation: http://secret.test/\r\n\r\n")
+        await writer.drain()
+
+    assert asyncio.run(asked("http://web.test/")).reason == "cannot look up web.test: not known"
+    assert outcome_of(redirect).reason == "cannot look up the host of a redirect: not known"
+
+
 def test_names_are_looked_up() -> None:
     """By the system."""
     assert outcome_of(says("200 OK"), url="http://localhost:{port}/").state == "passing"
@@ -461,16 +478,16 @@ def test_certificates_that_cannot_be_loaded_once(monkeypatch: pytest.MonkeyPatch
 
     async def story() -> list[str]:
         loop = asyncio.get_running_loop()
-        workers = Workers(loop)
-        web = HttpChecks(Connector(loop, workers))
+        names = HostNames(loop, Troubles(None))
+        web = HttpChecks(Connector(loop, names.workers))
         states = []
         async with serving(says("200 OK"), certified()) as port, asyncio.timeout(DEADLINE):
             check = Check.http(f"https://localhost:{port}/", timeout=PATIENT)
             for _ in range(2):
                 outcome: asyncio.Future[CheckOutcome] = loop.create_future()
-                web.ask(check, str(check.target), nowhere, workers, outcome.set_result)
+                web.ask(check, str(check.target), nowhere, names, outcome.set_result)
                 states.append((await outcome).state)
-        workers.close()
+        names.workers.close()
         return states
 
     assert asyncio.run(story()) == ["unknown", "passing"]
@@ -481,7 +498,7 @@ def test_a_cancelled_check_has_no_outcome() -> None:
 
     async def story() -> list[CheckOutcome]:
         loop = asyncio.get_running_loop()
-        workers = Workers(loop)
+        names = HostNames(loop, Troubles(None))
         outcomes: list[CheckOutcome] = []
         reached: asyncio.Future[None] = loop.create_future()
 
@@ -490,14 +507,14 @@ def test_a_cancelled_check_has_no_outcome() -> None:
             await never_answers(reader, writer)
 
         async with serving(handle) as port:
-            web = HttpChecks(Connector(loop, workers))
+            web = HttpChecks(Connector(loop, names.workers))
             check = Check.http(f"http://127.0.0.1:{port}/", timeout=PATIENT)
-            cancel = web.ask(check, str(check.target), nowhere, workers, outcomes.append)
+            cancel = web.ask(check, str(check.target), nowhere, names, outcomes.append)
             async with asyncio.timeout(DEADLINE):
                 await reached
             cancel()
             await asyncio.gather(*web._connector._running, return_exceptions=True)
-        workers.close()
+        names.workers.close()
         return outcomes
 
     assert asyncio.run(story()) == []
@@ -508,20 +525,20 @@ def test_a_check_that_is_cancelled_in_any_turn_does_not_fail_the_next():
 
     async def story():
         loop = asyncio.get_running_loop()
-        workers = Workers(loop)
-        web, outcomes = HttpChecks(Connector(loop, workers)), asyncio.Queue()
+        names = HostNames(loop, Troubles(None))
+        web, outcomes = HttpChecks(Connector(loop, names.workers)), asyncio.Queue()
         async with serving(says("200 OK"), certified()) as port:
             url = f"https://127.0.0.1:{port}/"
             check = Check.http(url, timeout=PATIENT, tls_skip_verify=True)
             said = set()
             for turns in range(30):
-                cancel = web.ask(check, url, nowhere, workers, lambda _: None)
+                cancel = web.ask(check, url, nowhere, names, lambda _: None)
                 for _ in range(turns):
                     await asyncio.sleep(0)
                 cancel()
-                web.ask(check, url, nowhere, workers, outcomes.put_nowait)
+                web.ask(check, url, nowhere, names, outcomes.put_nowait)
                 said.add((await outcomes.get()).output)
-        workers.close()
+        names.workers.close()
         return said
 
     assert asyncio.run(story()) == {"200 OK"}

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.health import connector, targets
+from discoagent.agent.health import host_names, targets
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.config import config
 from discoagent.config.config import ConfigError
@@ -90,7 +90,7 @@ def led(to: Callable[[int], str], *, redirected: bool) -> tuple[CheckOutcome, in
 def test_http(host: str, redirected: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The rule applies to the address of the connection, whatever the URL or a redirect names."""
 
-    monkeypatch.setattr(connector, "addresses_of", lambda _host, _port: [ELSEWHERE])
+    monkeypatch.setattr(host_names, "addresses_of", lambda _host: [ELSEWHERE])
     outcome, reached = led(lambda port: f"http://{host}:{port}/", redirected=redirected)
 
     assert reached == 0

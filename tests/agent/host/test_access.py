@@ -29,9 +29,10 @@ NAMES = {61_001: ("alice", ["staff"]), 61_002: ("bob", []), 4_001: ("", [])}
 def users(monkeypatch: pytest.MonkeyPatch) -> None:
     """The users of a host."""
 
-    def looked_up(uid: int, gid: int) -> frozenset[str]:
+    def looked_up(uid, gid):
         name, groups = NAMES.get(uid, ("", []))
-        return frozenset({str(uid), name, f"@{gid}", *(f"@{group}" for group in groups)} - {""})
+        names = {str(uid), name, f"@{gid}", *(f"@{group}" for group in groups)} - {""}
+        return user_names._Found(frozenset(names), is_complete=True)
 
     monkeypatch.setattr(user_names, "_looked_up", looked_up)
 

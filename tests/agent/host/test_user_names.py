@@ -1,53 +1,53 @@
 """The names of users and groups, which are looked up in threads."""
 
 import asyncio
-import threading
-from contextlib import suppress
 
 import pytest
 
 from discoagent.agent.host import user_names
+from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import NamesUnknownError, UserNames
+from discoagent.config.policy import Policy
 from discoagent.errors import AgentUnavailable
-from discoagent.system import troubles
-from tests.agent.harness import DEADLINE
-from tests.mesh.peers import until
+from discoagent.model.instance import file_owner
+from discoagent.system import accounts
 
-ALICE = ClientCredentials(1_001, 100, 0, in_container=True)
+NOBODY = ClientCredentials(65_534, 65_534, 0, in_container=True)
 
 
-def test_a_server_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the requests that depend on it wait, and no more than a few."""
-    answers = threading.Event()
+def test_a_server_that_does_not_answer(monkeypatch):
+    """Only the requests that depend on it wait, and no more than a few. None is refused for it."""
+    outage = [accounts.UnansweredError("the groups")]
 
-    def looked_up(uid: int, _: int) -> frozenset[str]:
-        answers.wait(DEADLINE)
-        raise OSError(f"no answer for {uid}")
+    def groups_of(_):
+        if outage:
+            raise outage[0]
+        return {0}
 
-    def reported(text: str) -> bool:
-        return any(text in it.text for it in troubles.current())
+    monkeypatch.setattr(accounts, "groups_of", groups_of)
+    monkeypatch.setattr(user_names, "RETRY_SECONDS", 0.01)
 
-    monkeypatch.setattr(user_names, "_looked_up", looked_up)
-    monkeypatch.setattr(user_names, "SLOW_SECONDS", 0.01)
-
-    async def story() -> None:
+    async def story():
         workers = Workers(asyncio.get_running_loop())
         names = UserNames(workers)
+        privileges = Privileges(99, Policy(operators=("@root",)), names)
         with pytest.raises(NamesUnknownError) as unknown:
-            names.of(ALICE)
-        await until(lambda: reported("the groups of uid 1001 hangs"))
+            privileges.sees_output(NOBODY, file_owner(0))
+        await unknown.value.known
+        assert "nobody" in names.of(NOBODY, ["alice", "nobody"])
+        assert not privileges.sees_output(NOBODY, file_owner(0))
         for _ in range(user_names.WAITING_MAX - 1):
-            with pytest.raises(NamesUnknownError):
-                names.of(ALICE)
-        with pytest.raises(AgentUnavailable, match="uid 1001 are still being looked up"):
-            names.of(ALICE)
-        answers.set()
-        with suppress(OSError):
-            await unknown.value.known
-        assert names.of(ALICE) == {"1001", "@100"}
-        assert reported("knows only its number: no answer for 1001")
+            with pytest.raises(NamesUnknownError) as unknown:
+                privileges.is_operator(NOBODY)
+        with pytest.raises(AgentUnavailable, match="uid 65534 are still being looked up"):
+            privileges.is_operator(NOBODY)
+        assert not privileges.sees_output(NOBODY, file_owner(0))
+
+        outage.clear()
+        await unknown.value.known
+        assert privileges.sees_output(NOBODY, file_owner(0))
         workers.close()
 
     asyncio.run(story())
@@ -55,5 +55,5 @@ def test_a_server_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_system_s_own_users() -> None:
     """Names come from the user database; unknown users have numbers."""
-    assert {"0", "root", "@0", "@root"} <= user_names._looked_up(0, 0)
-    assert {"4001", "@65534"} <= user_names._looked_up(4_001, 65_534)
+    assert {"0", "root", "@0", "@root"} <= user_names._looked_up(0, 0).names
+    assert {"4001", "@65534"} <= user_names._looked_up(4_001, 65_534).names

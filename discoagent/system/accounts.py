@@ -1,0 +1,208 @@
+"""Lookups of users and groups that wait only for a limited time.
+
+A host may ask a server for them (LDAP), and the C library has no timeout. So each lookup has a
+daemon thread, which callers with the same question share. If it does not answer in time, they get
+the last answer to that question.
+
+A source that gives up often looks like one that has found nothing, and its client may then fail at
+once for a while. So for some time after a lookup that has failed, or was slow and may lack
+something, answers are *doubted*: no user or group is taken to be gone, and no list of groups to be
+complete.
+"""
+
+import errno
+import grp
+import os
+import pwd
+import threading
+import time
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+from discoagent.system.troubles import Troubles
+
+WAIT_SECONDS = 1.0
+PATIENT_SECONDS = 5.0  # for callers that cannot ask again
+STALE_AFTER = 0.25  # seconds of waiting, if there is an earlier answer
+BRIEF_SECONDS = 0.02  # while another lookup hangs; enough for /etc/passwd
+SLOW_SECONDS = 2.0
+DOUBT_SECONDS = 15.0
+LOOKUPS_MAX = 64
+ANSWERS_KEPT = 4_096
+REMEDY = "check the sources of users and groups in /etc/nsswitch.conf"
+# Other codes may stand for "not found", by getpwnam(3).
+_FAILURES = (errno.EAGAIN, errno.EIO, errno.ETIMEDOUT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+
+
+class UnansweredError(OSError):
+    """A lookup has hung or failed, and there is no earlier answer."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(errno.EAGAIN, f"the lookup of {what} has had no answer")
+
+
+def user_with(uid: int, seconds: float | None = None) -> pwd.struct_passwd | None:
+    """Return the user with a uid, or None. Like the next functions, it raises UnansweredError."""
+    found: pwd.struct_passwd | None = _directory.ask(f"uid {uid}", lambda: _user(uid), seconds)
+    return found
+
+
+def user_named(name: str, seconds: float | None = None) -> pwd.struct_passwd | None:
+    """Return the user with a name, or None."""
+    what = f"the user {name!r}"
+    found: pwd.struct_passwd | None = _directory.ask(what, lambda: _user(name), seconds)
+    return found
+
+
+def group_with(gid: int, seconds: float | None = None) -> grp.struct_group | None:
+    """Return the group with a gid, or None."""
+    found: grp.struct_group | None = _directory.ask(f"gid {gid}", lambda: _group(gid), seconds)
+    return found
+
+
+def group_named(name: str, seconds: float | None = None) -> grp.struct_group | None:
+    """Return the group with a name, or None."""
+    what = f"the group {name!r}"
+    found: grp.struct_group | None = _directory.ask(what, lambda: _group(name), seconds)
+    return found
+
+
+def groups_of(user: pwd.struct_passwd) -> frozenset[int]:
+    """Return the gids of a user. This asks every source, also for a local user."""
+    what = f"the groups of {user.pw_name!r} (uid {user.pw_uid}, gid {user.pw_gid})"
+    found: frozenset[int] = _directory.ask(what, lambda: _group_list(user), None)
+    return found
+
+
+class _Directory:
+    """The running lookups and the last answers, by their questions in words. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._running: dict[str, tuple[float, threading.Event]] = {}
+        self._answers: dict[str, Any] = {}  # the oldest first
+        self._doubted_until = -inf
+        self._missed: set[str] = set()  # the questions that have caused the doubt
+        self._lock = threading.Lock()
+        self._troubles = Troubles("lookup")
+
+    def ask(self, what: str, look_up: Callable[[], Any], seconds: float | None) -> Any:
+        """Return the answer, or the last one when the lookup has lasted for `seconds`."""
+        with self._lock:
+            now = time.monotonic()
+            if seconds is None:
+                hangs = any(now - began >= WAIT_SECONDS for began, _ in self._running.values())
+                seconds = BRIEF_SECONDS if hangs else WAIT_SECONDS
+            if what in self._answers:
+                seconds = min(seconds, STALE_AFTER)
+            running = self._running.get(what) or self._start(what, look_up, now)
+        if running is not None:
+            began, ended = running
+            is_over = ended.wait(began + seconds - now)
+            if not is_over and (age := time.monotonic() - began) >= WAIT_SECONDS:
+                self._troubles.report(what, f"the lookup of {what} hangs, for {age:.0f} s", REMEDY)
+        with self._lock:
+            if what not in self._answers:
+                raise UnansweredError(what)
+            return self._answers[what]
+
+    def _start(
+        self, what: str, look_up: Callable[[], Any], now: float
+    ) -> tuple[float, threading.Event] | None:
+        if len(self._running) >= LOOKUPS_MAX:
+            return None
+        try:
+            threading.Thread(target=self._run, args=(what, look_up), daemon=True).start()
+        except RuntimeError:
+            text = "cannot look up users and groups, because the limit of tasks is reached"
+            self._troubles.report(None, text, "raise TasksMax= in the unit")
+            return None
+        self._running[what] = now, threading.Event()
+        return self._running[what]
+
+    def _run(self, what: str, look_up: Callable[[], Any]) -> None:
+        found, problem = None, ""
+        try:
+            found = look_up()
+        except (OSError, ImportError) as error:  # no descriptor may be left to load ctypes
+            problem = f"has failed: {error}"
+        with self._lock:
+            began, ended = self._running.pop(what)
+            now = time.monotonic()
+            if now - began >= SLOW_SECONDS:
+                problem = problem or f"took {now - began:.0f} s, so a source may have given up"
+            self._judge(what, found, now, has_problem=bool(problem))
+            self._keep(what, found, is_doubted=now < self._doubted_until)
+        if problem:
+            self._troubles.report(what, f"the lookup of {what} {problem}", REMEDY)
+        else:
+            self._troubles.end(what)
+        ended.set()
+
+    def _judge(self, what: str, found: Any, now: float, *, has_problem: bool) -> None:
+        """Begin to doubt answers, or end that because the source has found what it had missed."""
+        if now >= self._doubted_until or len(self._missed) >= ANSWERS_KEPT:
+            self._missed.clear()
+        if not isinstance(found, frozenset | None):
+            if what in self._missed:
+                self._doubted_until = now
+        elif has_problem:
+            self._missed.add(what)
+            self._doubted_until = now + DOUBT_SECONDS
+
+    def _keep(self, what: str, found: Any, *, is_doubted: bool) -> None:
+        if is_doubted and isinstance(found, frozenset | None):
+            return
+        self._answers.pop(what, None)
+        if len(self._answers) >= ANSWERS_KEPT:
+            del self._answers[next(iter(self._answers))]
+        self._answers[what] = found
+
+
+_directory = _Directory()
+
+
+def _user(key: int | str) -> pwd.struct_passwd | None:
+    began = time.monotonic()
+    try:
+        return pwd.getpwuid(key) if isinstance(key, int) else pwd.getpwnam(key)
+    except ValueError:  # no name has such a character
+        return None
+    except KeyError:  # which Python also raises for an error
+        if time.monotonic() - began < SLOW_SECONDS and (code := _error_for(key)) in _FAILURES:
+            raise OSError(code, os.strerror(code)) from None
+        return None
+
+
+def _error_for(key: int | str) -> int:
+    """Look a user up again, and return the error code of the C library."""
+    import ctypes  # few agents need its memory
+
+    libc, result = ctypes.CDLL(None), ctypes.c_void_p()
+    entry, text = ctypes.create_string_buffer(256), ctypes.create_string_buffer(4_096)
+    rest = entry, text, ctypes.c_size_t(len(text)), ctypes.byref(result)
+    if isinstance(key, int):
+        return int(libc.getpwuid_r(ctypes.c_uint32(key), *rest))
+    return int(libc.getpwnam_r(os.fsencode(key), *rest))
+
+
+def _group(key: int | str) -> grp.struct_group | None:
+    try:
+        return grp.getgrgid(key) if isinstance(key, int) else grp.getgrnam(key)
+    except (KeyError, ValueError, OverflowError):
+        return None
+
+
+def _group_list(user: pwd.struct_passwd) -> frozenset[int]:
+    """Call getgrouplist(3). `os.getgrouplist` would hold Python's lock, and stop all threads."""
+    import ctypes
+
+    function, room = ctypes.CDLL(None).getgrouplist, 1_024
+    while True:
+        gids, count = (ctypes.c_uint32 * room)(), ctypes.c_int(room)
+        name, own = os.fsencode(user.pw_name), ctypes.c_uint32(user.pw_gid)
+        if function(name, own, gids, ctypes.byref(count)) >= 0:
+            return frozenset(gids[: count.value])
+        if count.value <= room:  # otherwise it is the room that the list needs
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+        room = count.value
