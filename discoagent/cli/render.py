@@ -45,8 +45,8 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
         1: "--once: the template, the check or CMD of --exec failed",
         2: "invalid command line, OUT is no path for a file, or jinja2 is missing",
         4: "this user may not write OUT",
-        5: "--once: the agent was not ready, or isolated, or a datacenter was unreachable, until "
-        "--timeout was over",
+        5: "--once: the agent was not ready, isolated or alone, or a datacenter was unreachable, "
+        "until --timeout was over",
         7: "--once: the disk of OUT is full, or fails",
     },
     formats=(),
@@ -85,8 +85,8 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
     "--allow-empty",
     type=DURATION_OR_0,
     default=5.0,
-    help="If a service in OUT has lost all instances, leave OUT as it is for DURATION.  "
-    "[default: 5s]",
+    help="If a service in OUT has lost all instances, leave OUT as it is for DURATION, which does "
+    "not pass while the agent is alone.  [default: 5s]",
 )
 @click.option(
     "--mode",
@@ -113,9 +113,9 @@ def render(
     fields of `discoctl list -o json`.
 
     OUT is replaced by rename, at most twice a second, and never while the agent is away, not ready
-    or isolated. If the template or the check fails, OUT stays as it is until the next change.
-    `-` is stdout; a device or a pipe is written to. For a container, mount the directory of OUT: a
-    file that is mounted alone keeps its old text.
+    or isolated. If the template fails, OUT stays as it is until the next change; a check that fails
+    is repeated. `-` is stdout; a device or a pipe is written to. For a container, mount the
+    directory of OUT: a file that is mounted alone keeps its old text.
 
     The instances of another datacenter stay while it is stale, and are left out while it is
     unreachable. If it is unreachable from the start, OUT stays as it is for the agent's

@@ -1,17 +1,18 @@
 """Keeps the file of `render` up to date: when it is written, and when its commands run.
 
 The file stays as it is while the agent is not ready or isolated, and for some seconds after a
-service has lost all its instances. So a proxy continues with its last good configuration.
+service has lost all its instances. Those seconds do not pass while the agent is alone, because it
+then knows no instance of another node. So a proxy continues with its last good configuration.
 """
 
 import shlex
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from discoagent.cli.remote_services import RemoteServices
+from discoagent.cli.shell import run_script
 from discoagent.cli.template import NAMES_SECONDS, Template
 from discoagent.client.choice import WatchedInstances
 from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired
@@ -26,7 +27,8 @@ RETRY_SECONDS = 1.0  # before another attempt if the agent is not ready, or the 
 LOOK_SECONDS = 1.0  # between two checks of the nodes, whose changes are no events
 REMOTE_SECONDS = 0.1  # between two looks at the watches of other datacenters
 COMMAND_SECONDS = 60.0  # for --check and --exec
-EXEC_PAUSE_MAX = 60.0  # between two runs of a failing --exec; the pauses double up to this
+PAUSE_MAX = 60.0  # between two runs of a failing command; the pauses double up to this
+UNNAMED = "any service"  # of an older file whose template lists all services
 
 
 def attempts(
@@ -107,7 +109,7 @@ class RetrySchedule:
     def failed(self, now: float) -> None:
         """Record a failure."""
         self.due = now + self._pause
-        self._pause = min(self._pause * 2, EXEC_PAUSE_MAX)
+        self._pause = min(self._pause * 2, PAUSE_MAX)
 
     def reset(self) -> None:
         """Forget the failures."""
@@ -140,7 +142,12 @@ class Rendering:
         self._linked = True
         # The services with instances in the file; None: any, it is older than this process.
         self._filled: set[str] | None = None if target.read() else set()
+        self._elsewhere: set[str] = set()  # those with an instance on another node
         self._empty_since: dict[str, float] = {}
+        self._alone = False
+        self._awaited: set[str] = set()  # the services that the agent has lacked while it was alone
+        self._refused: bytes | None = None  # the text for which --check has last failed
+        self._check_retry = RetrySchedule()
         self.exec_retry = RetrySchedule()
 
     def take_link(self, up: bool) -> None:  # noqa: FBT001 - called by the client
@@ -185,15 +192,31 @@ class Rendering:
         """Put a text into the file, unless it is there; return the same as `attempt`."""
         again = time.monotonic() + NAMES_SECONDS if self._template.used_names else None
         if text != self._target.read():
+            if self._awaits_peers():
+                return self._wait(now)
             if (until := self._full_until(now)) > now:
                 names = ", ".join(sorted(self._empty_since))
                 self._say(f"{self._target.path} stays as it is for now: no instances of {names}")
                 return None, min(until, again or until)
             if not self._write(text):
-                return FAILED, again
+                due = self._plan_check(text)
+                return FAILED, min(due, again or due)
         self._filled = {name for name, number in self._template.used.items() if number}
+        self._elsewhere = self._template.used_elsewhere & self._filled
         self._empty_since.clear()
+        self._awaited, self._refused = set(), None
         return DONE if self.exec_retry.due is None else FAILED, again
+
+    def _plan_check(self, text: bytes) -> float:
+        """Return when to check a refused text again. As for --exec, a new text begins anew."""
+        retry, now = self._check_retry, time.monotonic()
+        if text != self._refused:
+            self._refused = text
+            retry.reset()
+        if retry.due is None or retry.is_due(now):  # else a change has caused this attempt
+            retry.failed(now)
+        assert retry.due is not None
+        return retry.due
 
     def execute(self) -> None:
         """Run the command of --exec; if it fails, plan the next run."""
@@ -211,9 +234,30 @@ class Rendering:
             status = None
         if status is None:
             return "the agent is away"
+        self._alone = status["alone"]
         if not status["ready"]:
             return "the agent is not ready yet"
         return "the agent is isolated from its peers" if status["isolated"] else None
+
+    def _awaits_peers(self) -> bool:
+        """Return whether the file would lose a service that a lone agent cannot know."""
+        if not (self._alone and self._allow_empty):
+            return False
+        used, lists_all = self._template.used, self._template.used_services
+        empty = {name for name, number in used.items() if not number}
+        if self._filled is None:
+            self._awaited = empty | ({UNNAMED} if lists_all else set())
+        else:  # a loop over all services does not name those that are gone
+            gone = self._elsewhere - used.keys() if lists_all else set()
+            self._awaited = (empty & self._elsewhere) | gone
+        if not self._awaited:
+            return False
+        self._empty_since.clear()  # the instances of the first peer arrive only after its greeting
+        self.hindrance = (
+            f"the agent is alone, and may lack instances of {', '.join(sorted(self._awaited))}; "
+            "if it is alone on purpose, use --allow-empty 0"
+        )
+        return True
 
     def _full_until(self, now: float) -> float:
         """Return the time until which the file stays as it is because a service is empty."""
@@ -222,6 +266,7 @@ class Rendering:
         if not any(used.values()):  # a loop over all services does not name those that are gone
             empty += self._filled or ()
         lost = [name for name in empty if self._filled is None or name in self._filled]
+        lost += (name for name in self._awaited if not used.get(name))
         self._empty_since = {name: self._empty_since.get(name, now) for name in lost}
         return max(self._empty_since.values(), default=now) + self._allow_empty if lost else now
 
@@ -245,18 +290,10 @@ class Rendering:
         if command is None:
             return True
         script = command if file is None else command.replace("{}", shlex.quote(str(file)))
-        try:
-            code = subprocess.run(  # its output goes to stderr: stdout is for data
-                ["/bin/sh", "-c", script],
-                stdin=subprocess.DEVNULL,
-                stdout=2,
-                timeout=COMMAND_SECONDS,
-                check=False,
-            ).returncode
-        except subprocess.TimeoutExpired:
+        code = run_script(script, COMMAND_SECONDS)
+        if code is None:
             self._say(f"`{command}` was stopped after {COMMAND_SECONDS:g} s")
-            return False
-        if code:
+        elif code:
             self._say(f"`{command}` failed with code {code}")
         return code == 0
 

@@ -87,8 +87,9 @@ class Template:
         {% endfor %}
 
     After `render`, `used` has the number of instances of each service in the text; one of
-    another datacenter is `NAME in DC` there.
-    `used_members` is True if the text depends on the nodes, `used_names` if on host names.
+    another datacenter is `NAME in DC` there. `used_elsewhere` has those of them with an instance on
+    another node. `used_members` is True if the text depends on the nodes, `used_names` if on host
+    names, and `used_services` if on the list of all services.
     """
 
     def __init__(
@@ -105,7 +106,10 @@ class Template:
         self._instances = instances
         self._remote = remote
         self._members = members
+        self._node = node
         self.used: dict[str, int] = {}
+        self.used_elsewhere: set[str] = set()
+        self.used_services = False
         self._used_as: dict[tuple[str, str], str] = {}  # by datacenter and service
         self.used_members = False
         self.used_names = False
@@ -132,6 +136,7 @@ class Template:
     def render(self) -> str:
         """Return the text. Raises jinja2.TemplateError, and what an expression in it raises."""
         self.used, self.used_members, self.used_names = {}, False, False
+        self.used_elsewhere, self.used_services = set(), False
         self._used_as.clear()
         self._remote.start_over()
         try:
@@ -171,6 +176,8 @@ class Template:
         self.used[key] = self.used.get(key, 0) + len(found)
         if found:
             self._used_as[found[0].datacenter, name] = key
+            if dc is not None or any(it.node != self._node for it in found):
+                self.used_elsewhere.add(key)
         return sorted(found, key=lambda it: (it.node, it.id))
 
     def _resolvable(self, instances: Iterable[Instance]) -> list[Instance]:
@@ -186,6 +193,7 @@ class Template:
         return [it for it in given if it.address not in unresolved]
 
     def _services(self) -> list[Json]:
+        self.used_services = True
         return [
             {"service": name, "total": len(held), "usable": sum(it.usable for it in held.values())}
             for name, held in sorted(self._instances.services.items())

@@ -1,10 +1,11 @@
 """`render`: a file that follows the services, and stays whole whatever fails."""
 
+import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -13,9 +14,10 @@ import pytest
 
 from discoagent.cli.rendering import APART_SECONDS, RenderSchedule, RetrySchedule
 from discoagent.client import Disco
+from discoagent.system.proc import stat_of
 from tests.agent.harness import wait_until
 from tests.cli.agents import Agent
-from tests.cli.ctl import ANSWER_SECONDS, ARGV, Ask, environment, remark, started
+from tests.cli.ctl import ANSWER_SECONDS, ARGV, Ask, ended, environment, remark, started
 from tests.cli.stubs import STATUS
 from tests.client.stub import Reply, Stub, friendly
 
@@ -364,3 +366,55 @@ def test_at_most_two_files_a_second() -> None:
 
     assert min(apart) >= APART_SECONDS
     assert max(apart) <= 1.2
+
+
+def test_a_failed_check_is_repeated(disco: Disco, out: Path) -> None:
+    """It needs no change of the services for that."""
+    broken = out.with_name("broken")
+    disco.register("web", port=80, address="10.0.0.1", ttl="1h")
+    ending = disco.register("web", port=81, address="10.0.0.1", ttl="1h")
+    with rendering(out, "--check", f"test ! -e {broken}") as process:
+        broken.touch()
+        ending.close()
+        assert remark(process).endswith("failed with code 1")
+        broken.unlink()
+        wait_until(lambda: out.read_text() == "10.0.0.1:80\n")
+
+
+IMPATIENT = """
+from discoagent.cli import main, rendering
+rendering.COMMAND_SECONDS = 0.5
+main()
+"""
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+@pytest.mark.usefixtures("disco")
+def test_a_command_that_takes_too_long_ends_with_its_children(out: Path, terminal: bool) -> None:
+    """What a command has started in time stays, and a terminal remains usable for the commands."""
+    daemon, child = out.with_name("daemon"), out.with_name("child")
+    check = f"nohup sleep 600 >/dev/null 2>&1 & echo $! >{daemon}"
+    if terminal:
+        check = f"read password </dev/tty && {{ {check}; }}"
+    then = f"sh -c 'echo $$ >{child}; exec nohup sleep 600 >/dev/null 2>&1' && echo done"
+    words = ["render", template(out), out, "--once", "--check", check, "--exec", then]
+    keyboard, device = os.openpty()
+    os.write(keyboard, b"typed\n")
+    try:
+        ran = subprocess.run(
+            ["setsid", "--wait", *["--ctty"] * terminal, sys.executable, "-c", IMPATIENT, *words],
+            env=environment(),
+            stdin=device,
+            stderr=subprocess.PIPE,
+            text=True,
+            check=False,
+        )
+        assert ran.returncode == 1
+        assert ran.stderr.endswith("&& echo done` was stopped after 0.5 s\n")
+        assert ended(int(child.read_text()))
+        assert not stat_of(int(daemon.read_text())).has_ended
+    finally:
+        with suppress(ProcessLookupError, FileNotFoundError):
+            os.kill(int(daemon.read_text()), signal.SIGKILL)
+        os.close(keyboard)
+        os.close(device)

@@ -4,6 +4,7 @@ import os
 import random
 import re
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -15,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent import Check
+from discoagent import Check, Disco
 from tests.agent.harness import scratch_directory, wait_until
 from tests.doors.programs import ProgramHost, get, missing
 from tests.house.project import ROOT
@@ -234,6 +235,51 @@ def test_nginx_by_template_under_load(host: ProgramHost) -> None:
 
     assert found == {f"{address}:8080" for address in BACKENDS}
     assert further <= seconds * 2 + 2  # and one that was being written when the count began
+
+
+def test_nginx_keeps_its_servers_beside_a_lone_agent_and_follows_after_a_failed_check(
+    host: ProgramHost,
+) -> None:
+    """The servers are registered at another agent, which is gone when the proxy's restarts."""
+    out, broken = host.directory / "lone.conf", host.directory / "broken"
+    one, two = (f"{address}:8080" for address in BACKENDS)
+    near, far = (str(host.directory / f"{it}.sock") for it in ("near", "far"))
+    render = [*RENDER, str(EXAMPLES / "nginx" / "web.conf.j2"), str(out), "--socket", near]
+    render += ["--wait-for-agent", "--allow-empty", "50ms"]
+
+    def agent(path, *flags):
+        flags += ("--node", Path(path).stem, "--socket", path, "--state-dir", f"{path}.state")
+        flags += ("--cluster", "lone", "--set", "timing.restart_grace=0s")
+        return host.running(sys.executable, "-m", "discoagent.agent", *flags)
+
+    def has_said(text):
+        return any(text in it.read_text() for it in host.directory.glob("*.log"))
+
+    own = partial(agent, near, "--bind", "127.0.0.1:7810", "--join", "127.0.0.1:7820")
+    with ExitStack() as agents, Disco(far, timeout=DEADLINE) as disco:
+        agents.enter_context(agent(far, "--bind", "127.0.0.1:7820"))
+        wait_until(Path(far).exists)
+        for name, address in zip(("one", "two"), BACKENDS, strict=True):
+            disco.register("web", port=8080, address=address, id=name, static=True, hold=False)
+        agents.enter_context(own())
+        host.lab.run(1, [*render, "--once"])
+        with (
+            nginx(host, out) as reload,
+            host.running(*render, "--check", f"test ! -e {broken}", "--exec", reload),
+        ):
+            wait_until(lambda: host.answers(8000) == {one, two})
+            broken.touch()
+            disco.deregister("web/two")
+            wait_until(partial(has_said, "broken` failed with code 1"))
+            broken.unlink()
+            wait_until(lambda: host.answers(8000) == {one})
+
+            agents.close()
+            with own():
+                wait_until(partial(has_said, "the agent is alone, and may lack instances of web"))
+                with pytest.raises(subprocess.CalledProcessError, match="exit status 5"):
+                    host.lab.run(1, [*render, "--once", "--timeout", "1s"])
+                assert host.answers(8000) == {one}
 
 
 def follow(script: str, out: Path, reload: str, *flags: str) -> list[str]:

@@ -22,6 +22,8 @@ TREE = {
     "/etc/resolv.conf": "nameserver 127.0.0.1\n",
     "/etc/discoagent/render/web.j2": "{% for it in service('web') %}{{ it.id }} {% endfor %}",
     "/etc/discoagent/render/web.env": "OUT=/run/web\nEXEC=cp /run/web /run/copy && touch /run/ok\n",
+    "/etc/discoagent/render/once.j2": "text",
+    "/etc/discoagent/render/once.env": "OUT=/run/once\nOPTIONS=--once\n",
 }
 WITH_TOKEN = f"""
 cd /etc/discoagent
@@ -97,7 +99,7 @@ def addresses(host: Installed, name: str) -> set[str]:
 
 
 def test_names_and_files() -> None:
-    """The door has port 53 and outlives its agent; a file is written, and its command runs."""
+    """The door has port 53 and outlives its agent; a file is written, also after SIGHUP."""
     config = 'node = "n"\n[dns]\nlisten = "127.0.0.1:53"\n'
     with installed("10-port-53.conf", config=config, tree=TREE) as host:
         host.check("systemctl", "start", "discoagent-dns", "discoagent-render@web")
@@ -108,6 +110,15 @@ def test_names_and_files() -> None:
         host.ctl("register", "web", "--id", "1", "--static", "--address", "10.0.0.1")
         until(lambda: addresses(host, "web.service") == {"10.0.0.1"}, "the name")
         until(lambda: host.run("cat", "/run/copy").stdout == "1 ", "the file")
+        host.check("sh", "-c", "echo -n edited >> /etc/discoagent/render/web.j2")
+        host.check("systemctl", "kill", "--signal=HUP", "discoagent-render@web")
+        until(lambda: host.run("cat", "/run/copy").stdout == "1 edited", "the edited template")
+
+        host.check("systemctl", "start", "discoagent-render@once")
+        until(lambda: host.property("SubState", "discoagent-render@once") == "dead", "its end")
+        assert host.check("cat", "/run/once") == "text"
+        assert host.property("NRestarts", "discoagent-render@once") == "0"
+
         host.check("systemctl", "stop", "discoagent")
         assert addresses(host, "web.service") == {"10.0.0.1"}
         host.check("systemctl", "start", "discoagent")

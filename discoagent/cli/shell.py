@@ -1,0 +1,52 @@
+"""Runs a command of `render` in a shell, for a limited time.
+
+What a command leaves behind in time, such as a daemon, is never touched.
+"""
+
+import os
+import signal
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+
+def run_script(script: str, seconds: float) -> int | None:
+    """Return the exit code of a script, or None if it was killed with its children for its time.
+
+    It gets a process group of its own, except on a terminal: there that would keep Ctrl-C from it,
+    and stop a `sudo` that asks for a password.
+    """
+    apart = not _has_terminal()
+    with subprocess.Popen(  # its output goes to stderr: stdout is for data
+        ["/bin/sh", "-c", script],
+        stdin=subprocess.DEVNULL,
+        stdout=2,
+        process_group=0 if apart else None,
+    ) as shell:
+        try:
+            return shell.wait(seconds)
+        except subprocess.TimeoutExpired:
+            for pid in [-shell.pid] if apart else _descendants(shell.pid):
+                with suppress(ProcessLookupError, PermissionError):
+                    os.kill(pid, signal.SIGKILL)
+            return None
+        finally:
+            shell.kill()  # no effect if it has ended
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
+
+
+def _descendants(pid: int) -> list[int]:
+    """Return a process and its descendants; parents come first, so that none starts another."""
+    found = [pid]
+    for parent in found:
+        with suppress(OSError):  # it has ended meanwhile
+            for children in Path(f"/proc/{parent}/task").glob("*/children"):
+                found.extend(map(int, children.read_bytes().split()))
+    return found
