@@ -97,6 +97,7 @@ DEAR = {
         "test_a_template_has_all_that_is_known",
         "test_the_same_text_is_no_change",
     ),
+    "cli/test_render_alone.py": (),
     "cli/test_run.py": (
         "test_the_instance_exists_as_long_as_the_command_runs",
         "test_kill_9_of_the_command",
@@ -158,6 +159,7 @@ DEAR = {
         "test_changes_and_the_presence_socket",
     ),
     "doors/test_unread_streams.py": ("test_a_blocking_listener",),
+    "doors/test_users_over_restarts.py": ("test_their_requests_wait_and_the_owners_still_count",),
     "doors/test_whole_lists.py": ("test_only_what_has_changed_is_encoded_and_only_once",),
     "examples/test_examples.py": (
         "test_a_shell_service_is_listed_as_long_as_it_runs",
