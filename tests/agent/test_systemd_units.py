@@ -54,6 +54,14 @@ def test_a_command_without_memory_ends_alone() -> None:
     assert option("OOMPolicy") == ["continue"]
 
 
+@pytest.mark.parametrize("name", ["", "-http", "-dns", "-containers"])
+def test_an_application_runs_out_of_memory_first(name):
+    lines = UNIT.with_stem(f"discoagent{name}").read_text(encoding="utf-8").splitlines()
+
+    assert "OOMScoreAdjust=-200" in lines
+    assert any(re.fullmatch(r"MemoryLow=\d+M", it) for it in lines)
+
+
 def test_a_start_that_must_fail_again_is_not_repeated() -> None:
     """Installation, configuration, permission, conflict: an operator has to solve these first."""
     assert option("RestartPreventExitStatus") == ["1 2 4 6 203"]
