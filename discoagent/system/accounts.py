@@ -176,7 +176,10 @@ def _user(key: int | str) -> pwd.struct_passwd | None:
 
 def _error_for(key: int | str) -> int:
     """Look a user up again, and return the error code of the C library."""
-    import ctypes  # few agents need its memory
+    try:
+        import ctypes  # few agents need its memory
+    except ModuleNotFoundError:  # a Python that was built without libffi
+        return 0
 
     libc, result = ctypes.CDLL(None), ctypes.c_void_p()
     entry, text = ctypes.create_string_buffer(256), ctypes.create_string_buffer(4_096)
@@ -195,8 +198,10 @@ def _group(key: int | str) -> grp.struct_group | None:
 
 def _group_list(user: pwd.struct_passwd) -> frozenset[int]:
     """Call getgrouplist(3). `os.getgrouplist` would hold Python's lock, and stop all threads."""
-    import ctypes
-
+    try:
+        import ctypes
+    except ModuleNotFoundError:
+        return frozenset(os.getgrouplist(user.pw_name, user.pw_gid))
     function, room = ctypes.CDLL(None).getgrouplist, 1_024
     while True:
         gids, count = (ctypes.c_uint32 * room)(), ctypes.c_int(room)

@@ -2,13 +2,18 @@
 
 The floor is a bare asyncio loop that makes as many connections a second to the same port, each in a
 timer of its own, and closes them. The agent's share when it is idle is subtracted.
+
+The second figure is the CPU time of one run of an `exec` check, with that of its command `true`.
+Its floor is `subprocess.run` in a process that does nothing else.
 """
 
+import os
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from socket import create_server, socket
 
 from discoagent.model.check import Check
@@ -16,11 +21,20 @@ from tests.agent.harness import scratch_directory, start_agent, wait_until
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import ROOT, load_of
 from tests.benchmarks.kit.report import at_most, row, title
+from tests.processes import Running
 
 CHECKS = 1_000
 INTERVAL = 5.0
 SECONDS = 30.0
 SERVICE = "checked"
+COMMAND_PAUSE = 0.1
+RUNS = f"""
+import subprocess, time
+print("ready", flush=True)
+while True:
+    subprocess.run(["true"], stdout=subprocess.PIPE)
+    time.sleep({COMMAND_PAUSE} - time.time() % {COMMAND_PAUSE})
+"""
 CONNECTS = """
 import asyncio, socket
 PORT, COUNT, INTERVAL = %d, %d, %r
@@ -63,6 +77,35 @@ def main(*, checks: int = CHECKS, interval: float = INTERVAL, seconds: float = S
         at_most("CPU", busy, 10, " %"),
         ratio=busy / floor,
     )
+    run, bare = _exec_check(seconds), _bare_commands(seconds)
+    row("a run of an exec check", f"{run * 1e3:.2f} ms", f"{bare * 1e3:.2f} ms", ratio=run / bare)
+
+
+def _exec_check(seconds: float) -> float:
+    with scratch_directory() as directory, start_agent(directory) as agent, agent.raw() as asker:
+        check = Check.exec(["true"], interval=COMMAND_PAUSE).packed()
+        asker.register(SERVICE, lifetime=["static"], checks=[check])
+        wait_until(lambda: asker.list(SERVICE, usable=True))
+        return _per_command(agent.pid, seconds)
+
+
+def _bare_commands(seconds: float) -> float:
+    with Running([sys.executable, "-c", RUNS]) as process:
+        process.line("ready")
+        return _per_command(process.process.pid, seconds)
+
+
+def _per_command(pid: int, seconds: float) -> float:
+    """Return the CPU time of a process and its ended children for each `COMMAND_PAUSE`."""
+
+    def ticks() -> int:
+        return sum(
+            map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:15])
+        )
+
+    before = ticks()
+    load.pause(seconds)
+    return max(ticks() - before, 1) / os.sysconf("SC_CLK_TCK") * COMMAND_PAUSE / seconds
 
 
 def _registrations(checks: int, port: int, interval: float) -> Iterator[bytes]:

@@ -93,7 +93,7 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     ),
     "checks": (
         partial(checks.main, checks=3, interval=0.1, seconds=0.1),
-        ["3 checks, share of a core"],
+        ["3 checks, share of a core", "a run of an exec check"],
     ),
     "closed_tabs": (
         partial(closed_tabs.main, visits=20, expiry=0.1, seconds=0.5),

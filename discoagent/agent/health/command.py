@@ -10,13 +10,13 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Callable
 from errno import EAGAIN
 from typing import IO, NamedTuple, TypeAlias
 
 from discoagent.agent.health.process_reaper import ProcessReaper, children, started
+from discoagent.agent.health.spawning import VFORK_HOLDS_THE_LOCK
 from discoagent.agent.host.threads import Workers
 from discoagent.syscalls import pidfd_open
 
@@ -31,11 +31,8 @@ Spawn = Callable[[], Process]
 
 
 def start_programs_without_the_lock() -> None:
-    """Let other threads run while a program is loaded, which may take for ever on a hung mount.
-
-    Early releases of 3.11 hold Python's lock from vfork until exec (CPython issue 104372).
-    """
-    if sys.version_info < (3, 11, 6):
+    """Let `subprocess` use fork in this process, if `spawning.py` finds that necessary."""
+    if VFORK_HOLDS_THE_LOCK:
         subprocess._USE_VFORK = False  # type: ignore[misc]  # noqa: SLF001 - documented for this
 
 

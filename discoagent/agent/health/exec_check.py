@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from discoagent.agent.health import scripts
+from discoagent.agent.health import scripts, spawning
 from discoagent.agent.health.command import CommandRun, Ending, Process, StartError
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.agent.health.state import OUTPUT_BYTES, UNKNOWN, CheckOutcome
@@ -118,18 +118,14 @@ class Running(CommandRun):
 
 def _spawn(command: Sequence[str], user: User, environment: Mapping[str, str]) -> Process:
     try:
-        return subprocess.Popen(
+        return spawning.start(
             command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
+            {**user.environment, **environment},
             stderr=subprocess.STDOUT,
-            bufsize=0,
             cwd="/",
-            env={**user.environment, **environment},
             user=user.uid,
             group=user.gid,
             extra_groups=user.groups,
-            start_new_session=True,
         )
     except OSError as error:
         scripts.explain(error, command[0], SEARCH_PATH, user.uid)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from discoagent import endpoints
-from discoagent.agent.health import scripts
+from discoagent.agent.health import scripts, spawning
 from discoagent.agent.health.command import CommandRun, Ending, Process
 from discoagent.agent.join.source import SHOWN_MAX, SUBJECT, Surroundings, counted, listed
 from discoagent.agent.operator.findings import Finding, State
@@ -125,16 +125,9 @@ class Listing:
         self._remove_home()
         self._home = tempfile.mkdtemp(prefix="discoagent-join-")
         environment = {key: it for key, it in os.environ.items() if key not in FOR_THE_AGENT}
+        environment["HOME"] = self._home
         try:
-            return subprocess.Popen(
-                self._entry.words,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                bufsize=0,
-                env={**environment, "HOME": self._home},
-                start_new_session=True,
-            )
+            return spawning.start(self._entry.words, environment, stderr=subprocess.PIPE, cwd=None)
         except OSError as error:
             program = self._entry.words[0]
             path = os.path.abspath(program) if "/" in program else program
