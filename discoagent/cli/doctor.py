@@ -1,14 +1,15 @@
 """Diagnosis of the agent on this host: `doctor` checks its setup, `bundle` packs its state."""
 
-import grp
 import io
 import os
 import stat
+import subprocess
 import sys
 import tarfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -28,10 +29,11 @@ from discoagent.client import Diagnosis, Disco
 from discoagent.client.versions import versions
 from discoagent.errors import AgentUnavailable, DiscoError, Refused, TimeoutExpired
 from discoagent.model.instance import Instance, Json
-from discoagent.system import output_files
+from discoagent.system import accounts, output_files
 from discoagent.system.unit_files import AGENT, Unit
 from discoagent.system.verdicts import Verdict, run_check, split_remedy
 
+CHECK_SECONDS = 30.0
 CONNECT_SECONDS = 1.0
 GROUP_MAY, ALL_MAY = 0o060, 0o006  # connecting takes the right to write; clients also read
 OPEN_TO_GROUP = (
@@ -96,8 +98,20 @@ def _check_units() -> Verdict:
     The agent judges its own files. This adds the doors, changed units, and a new installation.
     """
     verdict = Verdict(AGENT)
-    if Unit(AGENT).installed:
-        verdict.take(AGENT, run_check([str(programs.directory() / AGENT), "--check-config"]))
+    if not Unit(AGENT).installed:
+        return verdict
+    skipped = "the next start of the units was not checked, because"
+    try:
+        if (root := accounts.user_with(0)) is not None:
+            accounts.groups_of(root)  # systemd would wait for the groups of the unit's user
+        argv = [str(programs.directory() / AGENT), "--check-config"]
+        verdict.take(AGENT, run_check(argv, seconds=CHECK_SECONDS))
+    except accounts.UnansweredError:
+        text = f"{skipped} groups cannot be looked up, which also holds up a start by systemd"
+        verdict.warnings.append(f"{text}; {accounts.REMEDY}")
+    except subprocess.TimeoutExpired:
+        text = f"{skipped} `{AGENT} --check-config` had not ended after {CHECK_SECONDS:g} s"
+        verdict.warnings.append(f"{text}; check whether a disk or a mount hangs")
     return verdict
 
 
@@ -193,10 +207,10 @@ def _how_to_get_in(paths: list[str]) -> str:
 
 
 def _group(gid: int) -> str:
-    try:
-        return grp.getgrgid(gid).gr_name
-    except KeyError:
-        return str(gid)
+    with suppress(accounts.UnansweredError):
+        if (group := accounts.group_with(gid)) is not None:
+            return group.gr_name
+    return str(gid)
 
 
 HIDDEN = "(hidden)"

@@ -69,9 +69,9 @@ def split_remedy(message: str) -> tuple[str, str]:
 
 
 def run_check(
-    argv: list[str], environ: dict[str, str] | None = None
+    argv: list[str], environ: dict[str, str] | None = None, seconds: float | None = None
 ) -> "subprocess.CompletedProcess[str]":
-    """Run a program that prints a verdict, for `Verdict.take`."""
+    """Run a program that prints a verdict, for `Verdict.take`. Raises TimeoutExpired."""
     try:
         return subprocess.run(
             argv,
@@ -80,6 +80,7 @@ def run_check(
             capture_output=True,
             encoding="utf-8",
             errors="replace",
+            timeout=seconds,
             check=False,
         )
     except OSError as error:

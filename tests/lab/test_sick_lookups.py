@@ -3,7 +3,7 @@
 import os
 import socket
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -11,9 +11,9 @@ import pytest
 from discoagent import Check
 from discoagent.agent.health.host_names import THREADS_MAX
 from discoagent.errors import Refused
-from tests.agent.harness import wait_until
+from tests.agent.harness import AgentProcess, start_agent, wait_until
 from tests.agent.users import asked
-from tests.lab.sickness import ANSWER_SECONDS, REMOTE, SICK_SECONDS, TEAM, sick_pair
+from tests.lab.sickness import ANSWER_SECONDS, REMOTE, SICK_SECONDS, TEAM, TIMING, sick_pair
 from tests.processes import command_line
 
 pytestmark = pytest.mark.lab
@@ -189,8 +189,33 @@ def a_port():
         yield listener.getsockname()[1]
 
 
+def test_a_peer_with_a_name_restarts_while_the_resolver_hangs():
+    with sick_pair() as pair:
+        with start_agent(pair.directory, "peer") as first:
+            bind = first.bind
+        named = {**TIMING, "advertise": bind.replace("127.0.0.1", "peer.sick.test")}
+        flags = ["--bind", bind, "--cluster", "test", "--insecure"]
+        flags += [f"--set={key}={value}" for key, value in named.items()]
+
+        def start_peer(service):
+            peer = pair.peer = pair.host.inside(AgentProcess)(pair.directory, "peer", flags)
+            peer.logged("ready ")
+            with peer.raw() as asker:
+                asker.register(service, address="127.0.0.1", lifetime=["static"])
+            return peer
+
+        with start_peer("before"):
+            pair.start_sick()
+            wait_until(lambda: states(pair.sick, "before"))
+        with pair.host.names_hang(), start_peer("after"):
+            wait_until(lambda: states(pair.sick, "after") == ["passing"])
+            with pair.peer.raw() as asker:
+                asker.register("later", address="127.0.0.1", lifetime=["static"])
+            wait_until(lambda: states(pair.sick, "later"), ANSWER_SECONDS)
+
+
 def test_the_resolver_hangs():
-    with sick_pair() as pair, a_port() as port, ExitStack() as later:
+    with sick_pair() as pair, a_port() as port:
         pair.start()
         disco = pair.disco
         disco.register(
@@ -225,6 +250,6 @@ def test_the_resolver_hangs():
             assert threads(pair.sick) <= idle + THREADS_MAX + 4  # those of `doctor`
 
         wait_until(lambda: set(states(pair.peer, "named")) == {"passing"})
-        later.enter_context(pair.host.names_hang())
-        wait_until(lambda: "critical" in states(pair.peer, "named"))
-        assert stops_promptly(pair.sick)
+        with pair.host.names_hang():
+            wait_until(lambda: "critical" in states(pair.peer, "named"))
+            assert stops_promptly(pair.sick)

@@ -1,0 +1,58 @@
+"""The shipped units on a sick host."""
+
+import shutil
+import time
+
+import pytest
+
+from tests.lab.installed import installed
+from tests.lab.sickness import NSSWITCH, build_source, hung_mount
+from tests.lab.waiting import until
+
+pytestmark = pytest.mark.lab
+
+UNITS = ("discoagent", "discoagent-http", "discoagent-dns")
+SERVICES = """
+[[service]]
+name = "mounted"
+check = { exec = "/srv/checks/ok", interval = "1s", timeout = "500ms" }
+
+[[service]]
+name = "theirs"
+user = "remote"
+check = { exec = "true", interval = "500ms", fall = 1 }
+"""
+TREE = {"/srv/checks/ok": "#!/bin/sh\n", "/etc/discoagent/services.d/sick.toml": SERVICES}
+# Only a process with CAP_SYS_RESOURCE may lower a score, and that of a container often lacks it.
+AS_IN_A_CONTAINER = ("setpriv", "--bounding-set", "-sys_resource", "unshare", "--net")
+
+
+def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
+    def state(service):
+        return host.told("get", service)["state"]
+
+    def run(*argv, **options):
+        host.run(*argv, **options).check_returncode()
+
+    with installed("10-owners.conf", tree=TREE, within=AS_IN_A_CONTAINER) as host:
+        shutil.copy(build_source(tmp_path, "/run"), host.path("/usr/lib"))
+        host.write("/etc/nsswitch.conf", NSSWITCH)
+        host.check("systemctl", "start", *UNITS)
+        pids = [host.property("MainPID", it) for it in UNITS]
+        assert [host.property("OOMScoreAdjust", it) for it in UNITS] == ["-200"] * 3
+        assert host.check("cat", f"/proc/{pids[0]}/oom_score_adj") != "-200\n"
+        until(lambda: state("mounted") == state("theirs") == "passing", "the checks")
+
+        with hung_mount(run, "/srv/checks"):
+            host.write("/run/users", "")
+            try:
+                time.sleep(int(host.property("WatchdogUSec").removesuffix("s")) + 1)
+                findings = host.ctl("doctor", "-o", "json").stdout
+                assert (state("mounted"), state("theirs")) == ("critical", "passing")
+            finally:
+                host.path("/run/users").unlink()
+
+        assert "uid 4321 hangs" in findings
+        assert "cannot be loaded" in findings
+        assert "was not checked" in findings
+        assert [host.property("MainPID", it) for it in UNITS] == pids
