@@ -29,6 +29,7 @@ from discoagent.system.troubles import Troubles
 
 WRITE_AFTER = 0.1  # seconds from a change to its transaction, which includes later changes
 PATIENCE = 0.25  # seconds; then answers are sent even if the disk has not finished
+NO_BOOT = 0  # the hash of no host's boot, so that the next start begins the checks again
 
 
 class Persistence:
@@ -137,7 +138,8 @@ class Persistence:
         self._over = True
         self._changed.clear()
         # The leave is one more step, so an event log that ends before it does not continue.
-        last = self._mark_of(self._own.clock + 1)
+        # The services may stop with the host even if its boot id stays, as in a soft reboot.
+        last = self._mark_of(self._own.clock + 1)._replace(boot=NO_BOOT)
         self._store.replace_entries([last, *filter(outlasts_leaving, self.rows(entries))])
 
     def write_ahead(self) -> int:

@@ -108,6 +108,18 @@ def test_no_peer_sees_a_service_as_usable_before_it_has_started(host, how):
     host.peer_sees(**dict.fromkeys(kept, "passing"))
 
 
+def test_a_leave_ends_the_results_even_if_the_boot_id_stays(host):
+    """As in `systemctl soft-reboot`, or in a container whose host goes on."""
+    host.register("static", host.check())
+    host.peer_sees(static="passing")
+
+    with host.witness() as witness:
+        host.end("leave")
+        host.exits_with(2)
+        host.start()
+        assert host.states_told(witness) == ["pending"]
+
+
 def test_a_check_that_a_file_got_while_the_host_was_off(host):
     host.declare(checked=False)
     host.ask("reload")
