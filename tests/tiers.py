@@ -63,6 +63,7 @@ DEAR = {
     "agent/remote/test_wan_keys.py": (),
     "agent/remote/test_wan_port.py": (),
     "agent/stored/test_durability.py": (),
+    "agent/stored/test_unread_state.py": (),
     "agent/test_cluster.py": (
         "test_registered_here_seen_there",
         "test_a_process_ends_there_too",

@@ -11,6 +11,7 @@ driver          the replica with its clock: runs its effects, and ends each turn
 effect_log      the log of these effects, and of the peers and messages that are refused
 state_log       the log of the peers' states, and of an overload of this agent
 keyring         the cluster keys and the node's own
+key_storage     the files in the state directory that have these keys
 key_files       reads the key files of the cluster and of the WAN
 key_rotation    the operations on cluster keys, and their distribution to all agents
 api_server      passes each request of the local API to the part that executes it

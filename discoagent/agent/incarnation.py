@@ -43,6 +43,8 @@ from discoagent.agent.peers.stalls import Stalls
 from discoagent.agent.registry.local_registry import LocalRegistry, restore
 from discoagent.agent.registry.service_files import Reloads
 from discoagent.agent.settling import Settling
+from discoagent.agent.stored.interim import Interim
+from discoagent.agent.stored.merging import merged
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.api.socket_path import daemon_path
 from discoagent.config.config import Config
@@ -53,6 +55,7 @@ from discoagent.core.effects import (
     Dial,
     Disconnect,
     Emit,
+    EntryEvent,
     Greeted,
     HelloRefused,
     IncarnationTooLow,
@@ -69,7 +72,7 @@ from discoagent.core.messages import DeltaMessage, Envelope, Hello, Parting, Syn
 from discoagent.core.replica import Replica
 from discoagent.core.timing import TICK
 from discoagent.endpoints import Endpoint
-from discoagent.errors import Conflict
+from discoagent.errors import Conflict, DiscoError
 from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.mesh.transport import Transport
 from discoagent.store.store import Recalled, Store
@@ -84,6 +87,13 @@ UNACCEPTED_MAX = 128  # waiting connections, beyond which a start lets them in f
 TRIM_CHUNKS = 8  # of syncs, after which much of the heap may be free
 
 _log = logging.getLogger("discoagent")
+
+
+class StateFound:
+    """The stored state, which the start could not read, is available."""
+
+
+Succession = IncarnationTooLow | AddressChanged | StateFound
 
 
 class Incarnation:
@@ -102,6 +112,7 @@ class Incarnation:
         address: OwnAddress,
         store: Store,
         former: Recalled,
+        interim: Interim | None,
         reload: Reloads,
         next_start: Callable[[], Awaitable[Collection[Finding]]],
         keyring: Keyring,
@@ -111,7 +122,8 @@ class Incarnation:
 
         `former` has the data of the previous incarnation; `start` empties its `entries`. `may_rise`
         returns whether peers may make this agent begin another one now. `next_start` judges the
-        files for `doctor`. Raises DiscoError if something is not available.
+        files for `doctor`. `interim` gets the requests while the stored state is unread. Raises
+        DiscoError if something is not available.
         """
         self._config, self._store, self._former = config, store, former
         self._keyring, self._may_rise, self._address = keyring, may_rise, address
@@ -119,7 +131,7 @@ class Incarnation:
         self._loop = asyncio.get_running_loop()
         self._workers = Workers(self._loop)
         self.privileges = Privileges(os.geteuid(), config.policy, UserNames(self._workers))
-        self.ended: asyncio.Future[IncarnationTooLow | AddressChanged | None]
+        self.ended: asyncio.Future[Succession | None]
         self.ended = self._loop.create_future()
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -143,7 +155,7 @@ class Incarnation:
             self._transport.round_trips,
             RowFormat(config.datacenter),
         )
-        self.registry = self._new_registry(reload)
+        self.registry = self._new_registry(reload, interim)
         self._events = EventStream(
             loop=self._loop,
             replica=self._replica,
@@ -231,6 +243,8 @@ class Incarnation:
         former = {peer.endpoint for peer in self._former.peers}
         self._key_refusals = KeyRefusals(driver, lambda: self._keyring.keys, former)
         driver.publish_to(self._events.publish)
+        if self.registry.local_state.interim is not None:
+            driver.publish_to(self._note_in_interim)
         driver.on(Send, lambda effect: transport.send(effect.endpoints, effect.message))
         driver.on(Answer, lambda effect: transport.answer(effect.to, effect.message))
         driver.on(Broadcast, lambda effect: transport.broadcast(effect.message))
@@ -252,6 +266,10 @@ class Incarnation:
         driver.on(ReportedDown, self._reachability.reported)
         driver.at_end_of_turn(self._discovery.update_readiness)
         driver.start(self.persistence)
+
+    def _note_in_interim(self, events: list[EntryEvent]) -> None:
+        if (interim := self.registry.local_state.interim) is not None:
+            interim.note(self._id, events)
 
     def _caught_up(self) -> None:
         self._events.caught_up()
@@ -300,8 +318,8 @@ class Incarnation:
         features += (BROADCASTS,) if BROADCASTS in record.features else ()
         return replace(record, labels=dict(self._config.labels), features=features)
 
-    def _new_registry(self, reload: Reloads) -> LocalRegistry:
-        return LocalRegistry(
+    def _new_registry(self, reload: Reloads, interim: Interim | None) -> LocalRegistry:
+        registry = LocalRegistry(
             loop=self._loop,
             driver=self._driver,
             queries=self._queries,
@@ -313,6 +331,8 @@ class Incarnation:
             reload=reload,
             adopts=True,
         )
+        registry.local_state.interim = interim
+        return registry
 
     def _new_datacenters(self) -> Datacenters:
         return Datacenters(
@@ -396,6 +416,8 @@ class Incarnation:
             self._driver.greet(found)
         self._look_after_peers()
         self._tick()
+        if self._store.found is not None:  # while the agent waited for its network
+            self._begin_another(StateFound())
 
     def _use_join(self) -> None:
         """Contact the seeds in `join`, and run its sources."""
@@ -445,19 +467,31 @@ class Incarnation:
         self._discovery.readiness.wait(WAIT_MS_MAX, self._settling.trust_store)
 
     def legacy(self) -> Recalled:
-        """Return the data for the next incarnation. Call it before `close`."""
+        """Return the data for the next incarnation. Call it before `close`.
+
+        It includes the stored state, if that was found only now.
+        """
         own = self._replica.own
         good = own.record is not None and own.record.settled
-        return replace(
+        present = replace(
             self._former,
             entries=self.persistence.rows(own),
             peers=self._known_peers.legacy(),
             good=good,
             incarnations=self._events.incarnations(),
         )
+        interim = self.registry.local_state.interim
+        if interim is None or (found := self._store.take_found()) is None:
+            return present
+        return merged(interim, found, present, own)
 
     def store_returned(self) -> None:
-        """Write all entries to the store, which could not be written for a while."""
+        """Write all entries to the store, which could not be used for a while."""
+        if self._store.found is not None:
+            self._begin_another(StateFound())
+            return
+        if not self._store.may_find:
+            self.registry.local_state.interim = None
         self._events.rewrite()
         self._driver.store_returned()
 
@@ -553,6 +587,7 @@ class Incarnation:
     def _look_after_peers(self) -> None:
         """Notice a lost address, send missed keys, report what was dropped, tidy up after syncs."""
         self._reachability.check_address()
+        self._look_after_disk()
         self._cluster_keys.send()
         self._key_refusals.look()
         self._drop_log.report()
@@ -560,6 +595,14 @@ class Incarnation:
             self._chunks_at_trim = chunks
             return_free_memory()
         self._later("peers", SEND_AGAIN, self._look_after_peers)
+
+    def _look_after_disk(self) -> None:
+        self._store.report_stall()
+        try:
+            self._keyring.retry_storage()
+        except DiscoError as error:  # it would have prevented the start
+            if not self.ended.done():
+                self.ended.set_exception(error)
 
     def _end_for_namesake(self, effect: NameConflict) -> None:
         if not self.ended.done():
@@ -575,7 +618,7 @@ class Incarnation:
         )
         self._begin_another(why)
 
-    def _begin_another(self, why: IncarnationTooLow | AddressChanged) -> None:
+    def _begin_another(self, why: Succession) -> None:
         if not self.ended.done():
             self.ended.set_result(why)
 

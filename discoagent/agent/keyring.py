@@ -9,51 +9,21 @@ its first key. It listens without a key until a peer has accepted the key. That 
 longer is `insecure`, so the key is on all hosts, and this agent listens with it, too.
 """
 
-import json
 import logging
-import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, NamedTuple
 
-from discoagent import durable
 from discoagent.agent.key_files import exposed_keys, read_keys
+from discoagent.agent.key_storage import KeyStorage, StoredRing
 from discoagent.config.config import Config
-from discoagent.core.limits import KEY_BYTES
 from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.curve import Keys, NodeKey
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.store.files import NODE_KEY, check_node_key
-from discoagent.store.versions import LaterReleaseError
-from discoagent.system import safe_paths
-from discoagent.system.troubles import UNTIL_ENDED, Troubles
-
-KEY_RING = "keyring"
-KEY_RING_VERSION = 1  # of a file that names none
-_MAKE_WRITABLE = "make the state directory writable for the agent's user, and free space there"
 
 _log = logging.getLogger("discoagent")
-
-
-class _Stored(NamedTuple):
-    """The key ring, the last choice, and the first key of the file at that time.
-
-    `cluster` is the name of their cluster; None in a file of 0.5.0 or earlier.
-    """
-
-    ring: KeyRing = EMPTY_RING
-    chosen: str = ""
-    first_of_file: str = ""
-    cluster: str | None = None
-
-    def is_foreign(self, cluster: str, file: Iterable[ClusterKey]) -> bool:
-        """Return whether the host has moved: its cluster has another name, and other keys."""
-        installed = (ClusterKey(it).fingerprint for it in self.ring.keys)
-        known = {self.first_of_file, *installed, *self.ring.removed}
-        is_related = any(key.fingerprint in known for key in file)
-        return self.cluster not in (None, cluster) and not is_related
 
 
 class Keyring:
@@ -70,27 +40,28 @@ class Keyring:
         self._file: tuple[ClusterKey, ...] = ()
         self._cluster: tuple[ClusterKey, ...] = ()
         self._name = config.cluster
-        stored = _read_ring(directory)
+        self._storage = KeyStorage(directory)
+        stored = self._storage.read_ring()
         self.ring = stored.ring
         self.keys = Keys((None,), NodeKey.new())
         self._insecure = True  # peers without a key have access
         self._accepted = False  # by a peer, so all hosts have the key
-        self._unstored = Troubles("key", lasts=UNTIL_ENDED)
+        self._is_unstored = False  # a change of the ring is in force, but its write has failed
         self.on_change: Callable[[Keys], None] = lambda _: None
         self._file = self.read_file(config)
         if stored.is_foreign(self._name, self._file):  # the new cluster would take over these keys
-            stored = _Stored()
+            stored = StoredRing()
         self.ring, self._chosen, self._first_of_file, self._stored_name = stored
         self.use_file(self._file, insecure=config.insecure)
 
-    def load_node_key(self) -> None:
+    def load_node_key(self, *, at_start: bool = True) -> None:
         """Read or make the node key, if there is a cluster key.
 
         Call it after the store is opened, which sets the key of another node name aside. Installed
         keys that were stored under no name of a cluster, or a former one, get the present name.
         """
         if self._file:
-            self.keys = self.keys._replace(node=_node_key(self._directory, self._unstored))
+            self.keys = self.keys._replace(node=self._storage.node_key(at_start=at_start))
             if self.ring != EMPTY_RING and self._stored_name != self._name:
                 self._write(self.ring, self._chosen)
 
@@ -98,12 +69,7 @@ class Keyring:
         """Return the keys of the key file, and change nothing. Raises as the constructor."""
         keys = read_key_file(config)
         if keys and not self._valid(keys, self.ring):
-            raise Refused(
-                "key_file: all its keys were removed from the cluster: copy the key file from "
-                "another host",
-                kind="key",
-                field="key_file",
-            )
+            raise _all_removed()
         if keys and not self._file and self._directory is not None:
             check_node_key(self._directory / NODE_KEY)
         return keys
@@ -115,7 +81,7 @@ class Keyring:
         """
         former, self._file = self._file, keys
         if not former:
-            self.load_node_key()
+            self.load_node_key(at_start=False)
         self._insecure = insecure or not keys
         if self._file and self._file[0].fingerprint != self._first_of_file:
             self._chosen = self._first_of_file = self._file[0].fingerprint
@@ -175,12 +141,38 @@ class Keyring:
         if not self._changes(merged) or merged.number > latest:
             return
         chosen = merged.used if merged.number > self.ring.number else self._chosen
-        if not self._write(merged, chosen):
+        if not (is_stored := self._write(merged, chosen)):
             merged = replace(merged, keys=merged.keys & self.ring.keys)
             if not self._changes(merged):
                 return
-        self._chosen, self.ring = chosen, merged
+        self._chosen, self.ring, self._is_unstored = chosen, merged, not is_stored
         self._update()
+
+    def retry_storage(self) -> None:
+        """Read the installed keys if the start could not, and store a change whose write failed.
+
+        Raises what a start would: Refused if no key is left, and LaterReleaseError.
+        """
+        if self._storage.is_unread:
+            stored = self._storage.read_ring_again()
+            if stored is None:
+                return
+            if not stored.is_foreign(self._name, self._file):
+                self._restore(stored)
+        if self._is_unstored:
+            self._is_unstored = not self._write(self.ring, self._chosen)
+
+    def _restore(self, stored: StoredRing) -> None:
+        """Merge the stored ring with the changes since the start."""
+        merged = stored.ring.merged(self.ring)
+        if self._file and not self._valid(self._file, merged):
+            raise _all_removed()
+        is_latest_choice = stored.ring.number >= self.ring.number
+        if is_latest_choice and stored.first_of_file == self._first_of_file:
+            self._chosen = stored.chosen
+        self.ring = merged
+        if self._file:
+            self._update()
 
     def _changes(self, ring: KeyRing) -> bool:
         """Return whether this ring is another one, with which the agent still has a key."""
@@ -212,57 +204,15 @@ class Keyring:
         self.on_change(self.keys)
 
     def _write(self, ring: KeyRing, chosen: str) -> bool:
-        """Store the key ring; return whether it survives a crash of the host."""
-        if self._directory is None:
-            return True
-        stored = {
-            "number": ring.number,
-            "used": ring.used,
-            "keys": sorted(secret.hex() for secret in ring.keys),
-            "removed": sorted(ring.removed),
-            "chosen": chosen,
-            "first_of_file": self._first_of_file,
-            "cluster": self._name,
-        }
-        path = self._directory / KEY_RING
-        new = path.with_suffix(".new")
-        try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-            with os.fdopen(safe_paths.open_file(new, flags), "w") as file:
-                json.dump(stored, file)
-                durable.sync_file(file)
-            new.replace(path)
-            durable.sync_directory(self._directory)
-        except OSError as error:
-            text = f"cannot write {path} ({error}): installed keys cannot be used"
-            self._unstored.report(KEY_RING, text, _MAKE_WRITABLE)
-            return False
-        self._unstored.end(KEY_RING)
-        return True
+        return self._storage.write_ring(StoredRing(ring, chosen, self._first_of_file, self._name))
 
 
-def _read_ring(directory: Path | None) -> _Stored:
-    """Return the stored key ring; an empty one if there is none."""
-    path = directory and directory / KEY_RING
-    try:
-        if path is not None:
-            with os.fdopen(safe_paths.open_file(path, os.O_RDONLY), "rb") as file:
-                found: dict[str, Any] = json.load(file)
-            if "version" in found and found["version"] > KEY_RING_VERSION:
-                evidence = f"it has version {found['version']}, not {KEY_RING_VERSION}"
-                raise LaterReleaseError(path, evidence)
-            secrets = frozenset(map(bytes.fromhex, found["keys"]))
-            ring = KeyRing(found["number"], found["used"], secrets, frozenset(found["removed"]))
-            return _Stored(ring, found["chosen"], found["first_of_file"], found.get("cluster"))
-    except FileNotFoundError:
-        pass
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        _log.warning(
-            "cannot read %s (%r): installed keys are fetched again from the other nodes",
-            path,
-            error,
-        )
-    return _Stored()
+def _all_removed() -> Refused:
+    return Refused(
+        "key_file: all its keys were removed from the cluster: copy the key file from another host",
+        kind="key",
+        field="key_file",
+    )
 
 
 def read_key_file(config: Config) -> tuple[ClusterKey, ...]:
@@ -273,31 +223,3 @@ def read_key_file(config: Config) -> tuple[ClusterKey, ...]:
     if config.key_file is None:
         return ()
     return read_keys(config.key_file, "key_file", config.key_file_tried, "hosts")
-
-
-def _node_key(directory: Path | None, unstored: Troubles) -> NodeKey:
-    """Return the key pair of this node, which is made at the first start under its name."""
-    new = NodeKey.new()
-    if directory is None:
-        return new
-    path = directory / NODE_KEY
-    try:
-        with os.fdopen(safe_paths.open_file(path, os.O_RDWR | os.O_CREAT), "r+b") as file:
-            secret = file.read(KEY_BYTES + 1)
-            if len(secret) == KEY_BYTES:
-                return NodeKey(secret)
-            if secret:
-                _log.warning("%s is broken: this node gets a new key", path)
-            file.seek(0)
-            file.truncate()
-            file.write(new.secret)
-            durable.sync_file(file)
-        durable.sync_directory(directory)
-    except OSError as error:
-        unstored.report(
-            NODE_KEY,
-            f"cannot store the node key in {path} ({error}): the agent gets another node key at "
-            "its next start",
-            _MAKE_WRITABLE,
-        )
-    return new

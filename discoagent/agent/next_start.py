@@ -8,6 +8,7 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,9 +23,12 @@ from discoagent.config.config import Config, ConfigError
 from discoagent.mesh.listeners import bind_error
 from discoagent.store.files import check_directory, check_release
 from discoagent.system import network, ports
+from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.verdicts import Verdict, split_remedy
 
 LOOKUP_SECONDS = 1.0  # for the names in `bind` and `gateway.listen`
+
+_guard = StallGuard(3.0)  # so that `doctor` answers even if a file hangs
 
 
 class Running(NamedTuple):
@@ -38,13 +42,16 @@ async def examine(load: Callable[[], Config], running: Running) -> list[Finding]
     """Return the findings of `doctor` on the next start of the agent that runs in this process."""
     verdict = Verdict("discoagent")
     try:
-        config = await asyncio.to_thread(load)
+        config = await _guard.run(load)
+        await _guard.run(partial(check_files, config, verdict, running))
+        await check_addresses(config, verdict)
     except ConfigError as error:
         for problem in error.problems:
             verdict.fail(problem)
-    else:
-        await asyncio.to_thread(check_files, config, verdict, running)
-        await check_addresses(config, verdict)
+    except StallError as error:
+        text = f"the agent's settings, its key files or their owners have given {error}"
+        advice = "a restart would wait for them too: see `discoctl manual 'runbooks#a-sick-host'`"
+        return [Finding("restart", State.WARNING, text, advice)]
     found = [Finding("key", State.WARNING, *split_remedy(it)) for it in verdict.warnings]
     found += [
         Finding("restart", State.PROBLEM, f"the agent would not start again: {text}", remedy)

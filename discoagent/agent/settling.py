@@ -1,7 +1,8 @@
 """Settling: when an incarnation declares that it has all entries that continue from the last one.
 
 Peers then remove the other entries. So the agent first gives its clients `settle_after` to register
-again if its store is incomplete, or if a peer knows changes that the store lacks.
+again if its store is incomplete, or if a peer knows changes that the store lacks. If the
+store cannot be read, it waits for that for as long as its peers allow.
 """
 
 import asyncio
@@ -37,6 +38,7 @@ class Settling:
         self._timing = driver.replica.timing
         self._persistence = persistence
         self._directory = store.directory
+        self._is_unreadable = store.may_find and store.unreadable is not None
         self._before = before
         self._good = former.good
         self._ended: Mapping[Key, Cause] = {}
@@ -66,6 +68,8 @@ class Settling:
             self._awaits_welcome = True
         elif self._good:
             seconds = min(seconds, left)
+        elif self._is_unreadable:
+            seconds = max(seconds, left)
         self._settle_after(seconds)
 
     def greeted(self, effect: Greeted) -> None:

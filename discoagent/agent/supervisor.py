@@ -1,8 +1,8 @@
 """The supervisor: runs the agent from its start to its end, nearly always in one incarnation.
 
 A second incarnation in one process starts only if the cluster knows more of this node than the
-first can have done (the host's clock was set back, or a snapshot was restored), or if the host's
-address has changed.
+first can have done (the host's clock was set back, or a snapshot was restored), if the host's
+address has changed, or if the stored state could be read only after the start.
 """
 
 import asyncio
@@ -28,18 +28,19 @@ from discoagent.agent.operator.findings import Finding
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.peers.reachability import AddressChanged
+from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
-from discoagent.errors import Conflict, DiscoError
+from discoagent.errors import AgentUnavailable, Conflict, DiscoError
 from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
 from discoagent.store.rows import Identity
 from discoagent.store.store import Store
-from discoagent.system import logs, network
+from discoagent.system import late_reads, logs, network
 from discoagent.system.systemd import Manager, host_stops
 
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
@@ -121,19 +122,27 @@ class Supervisor:
             with contextlib.suppress(RuntimeError):  # the event loop is closed
                 loop.call_soon_threadsafe(method, *arguments)
 
+        def returned() -> None:
+            try:
+                directory.renew()  # in the store's thread, because it needs the disk
+            except DiscoError as error:
+                tell(_log.warning, "%s", error)
+            tell(self._store_returned)
+
         return Store(
             directory.path,
             Identity(self.config.node, self.config.cluster),
             wall_ms=self._clock.wall_ms,
             bounds=self.config.history,
             on_written=lambda number: tell(self._written, number),
-            on_returned=lambda: tell(self._store_returned, directory),
+            on_returned=returned,
         )
 
     async def _live(self, bind: endpoints.Endpoint, address: OwnAddress, store: Store) -> None:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
         found: tuple[str, ...] = ()
+        interim = Interim(lambda: store.unreadable)
         while True:
             began = self._clock.now()
             random = int.from_bytes(os.urandom(8), "big") % RANDOM_BELOW
@@ -146,6 +155,7 @@ class Supervisor:
                 address=address,
                 store=store,
                 former=former,
+                interim=interim if store.may_find else None,
                 reload=self._reload,
                 next_start=self._judge_next_start,
                 keyring=self._keyring,
@@ -159,17 +169,19 @@ class Supervisor:
                 if self._stop is not None:  # requested while the host name was looked up
                     incarnation.stop(self._stop)
                 async with self._notifying(incarnation):
-                    why = await incarnation.ended
+                    with late_reads.guarding():
+                        why = await incarnation.ended
                 if why is None:
                     self._manager.stopping("stopping")
                     return
                 taken = why.incarnation if isinstance(why, IncarnationTooLow) else number
-                former = replace(incarnation.legacy(), incarnation=taken)
+                former = incarnation.legacy()
+                former = replace(former, incarnation=max(taken, former.incarnation))
             finally:
                 incarnation.close()
-            bind, found = incarnation.bound, ()
-            if isinstance(why, AddressChanged):
-                found = why.found
+            bind = incarnation.bound
+            found = why.found if isinstance(why, AddressChanged) else ()
+            if not isinstance(why, IncarnationTooLow):
                 continue
             if self._clock.now() - began > RISES_SECONDS:
                 rivals = 0  # a rival answers within seconds; a restored snapshot looks like one
@@ -209,11 +221,7 @@ class Supervisor:
         if self._incarnation is not None:
             self._incarnation.persistence.written(number)
 
-    def _store_returned(self, directory: StateDirectory) -> None:
-        try:
-            directory.renew()
-        except DiscoError as error:
-            _log.warning("%s", error)
+    def _store_returned(self) -> None:
         if self._incarnation is not None:
             self._incarnation.store_returned()
 
@@ -274,7 +282,10 @@ class Supervisor:
         if not dry_run:
             self._manager.reloading()
             problems = problems or self._apply(incarnation, new, keys, wan_keys)
-        warnings = [] if problems else [*new.warnings, *self._keyring.warnings(new, keys, wan_keys)]
+        warnings: list[str] = []
+        if not problems:
+            of_keys = await asyncio.to_thread(self._keyring.warnings, new, keys, wan_keys)
+            warnings = [*new.warnings, *of_keys]
         if not dry_run:
             _log_reload(problems, warnings, changed, restart)
         if not problems:
@@ -332,7 +343,7 @@ class Supervisor:
         """
         try:
             new = await asyncio.to_thread(self._load)  # large files must not delay heartbeats
-            keys = self._keyring.read_file(new)
+            keys = await asyncio.to_thread(self._keyring.read_file, new)
             return new, keys, await asyncio.to_thread(self._check_gateway, new), []
         except ConfigError as error:
             problems = error.problems
@@ -341,8 +352,10 @@ class Supervisor:
         return self.config, self._keyring.of_file, self._wan_keys, problems
 
     async def _judge_next_start(self) -> list[Finding]:
-        from discoagent.agent import next_start  # only `doctor` needs its memory
-
+        try:
+            from discoagent.agent import next_start  # only `doctor` needs its memory
+        except AgentUnavailable:  # the stalled disk has a finding of its own
+            return []
         return await next_start.examine(self._load, next_start.Running(self.config, self._keyring))
 
     async def _addresses(self, address: OwnAddress, peers: dict[str, str]) -> endpoints.Endpoint:

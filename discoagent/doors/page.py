@@ -13,6 +13,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from discoagent.system.late_reads import guarded
+
 _PLACE = "default-src 'none'"
 _DATA = '<script type="application/json" id="snapshot">'
 
@@ -42,7 +44,7 @@ def saved(data: Mapping[str, Any]) -> str:
 
 
 def _page(connect: str) -> HtmlPage:
-    text = Path(__file__).with_name("page.html").read_text(encoding="utf-8")
+    text = guarded("the page", Path(__file__).with_name("page.html").read_bytes).decode()
     (style,), (script,) = (
         re.findall(f"<{tag}>(.*?)</{tag}>", text, re.DOTALL) for tag in ("style", "script")
     )

@@ -25,7 +25,7 @@ from discoagent.config.settings import ContainersSettings, DoorSettings, HttpSet
 from discoagent.doors.follower import Follower
 from discoagent.doors.reporting import report_troubles
 from discoagent.errors import DiscoError, InvalidRequest, Refused
-from discoagent.system import network
+from discoagent.system import late_reads, network
 from discoagent.system.systemd import Manager
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
@@ -122,7 +122,8 @@ async def until_first(manager: Manager, *jobs: Coroutine[Any, Any, object]) -> N
     """Run jobs until one of them ends; raise its exception, if any."""
     tasks = [asyncio.create_task(it) for it in jobs]
     try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        with late_reads.guarding():
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             task.result()
     finally:

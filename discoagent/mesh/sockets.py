@@ -229,8 +229,6 @@ class TcpConnection(NamedTuple):
         To connect a TCP socket to AF_UNSPEC dissolves its association (connect(2)). shutdown(2)
         would leave megabytes of small messages, which libzmq reads first.
         """
-        import ctypes  # few agents need its memory
-
         with contextlib.ExitStack() as stack:
             # libzmq cannot close a copy and give its number to another connection meanwhile.
             descriptor = self.descriptor
@@ -238,7 +236,7 @@ class TcpConnection(NamedTuple):
                 descriptor = os.dup(descriptor)
                 stack.callback(os.close, descriptor)
             if peer_of(descriptor) == self.peer:
-                ctypes.CDLL(None).connect(descriptor, _NO_ADDRESS, len(_NO_ADDRESS))
+                _reset(descriptor)
 
     def bytes_acknowledged(self) -> int | None:
         """Return how many bytes the peer has acknowledged; None if the connection has ended."""
@@ -308,6 +306,16 @@ def descriptors() -> Iterable[int]:
     except OSError as error:
         all_in_use = error.errno == errno.EMFILE
         return range(resource.getrlimit(resource.RLIMIT_NOFILE)[0] if all_in_use else 0)
+
+
+def _reset(descriptor: int) -> None:
+    try:
+        import ctypes  # few agents need its memory
+    except OSError:  # its disk is stalled
+        with contextlib.suppress(OSError), tcp_socket.socket(fileno=os.dup(descriptor)) as copy:
+            copy.shutdown(tcp_socket.SHUT_RDWR)
+    else:
+        ctypes.CDLL(None).connect(descriptor, _NO_ADDRESS, len(_NO_ADDRESS))
 
 
 def peer_of(descriptor: int, port: int | None = None) -> tuple[str, int] | None:

@@ -21,6 +21,7 @@ and ignore the table of *tallies*, which has the share of instances in each chun
 
 import sqlite3
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import chain
@@ -62,6 +63,8 @@ APPLICATION_ID = 0x64697363  # "disc", in the file's header
 ROWS_SLACK = 1_000  # obsolete rows that are allowed, beyond one for each entry
 LIVES_KEPT = 64
 BUSY_SECONDS = 1.0  # another process may read the file
+STALL_SECONDS = 2.0  # for one transaction or query, beyond which nothing waits for the disk
+LOOK_AGAIN = 0.1  # seconds between a waiting reader's looks for a stall
 CACHE_KIB = 512  # small, because rows are appended and few pages are used twice
 WAL_BYTES_KEPT = 4 * 1024 * 1024
 ROWS_TOGETHER = 128  # in one statement; a power of two
@@ -579,13 +582,29 @@ def _checksum(key: bytes, row: bytes | None) -> int:
 class Reading:
     """The part of the store that any thread may call. It waits for the disk, and raises nothing.
 
-    Without a file, all results are empty.
+    Without a file, and while its disk is stalled, all results are empty.
     """
 
     def __init__(self) -> None:
         self._db: Database | None = None
         self._using = threading.Lock()  # of `_db`
         self._unreadable = Troubles("history")
+        self._began: dict[int, float] = {}  # the work on the disk, by thread
+
+    @property
+    def stalled_for(self) -> float:
+        """The seconds for which a thread has waited for the disk, if that is a stall; else 0."""
+        now = time.monotonic()
+        seconds = now - min(self._began.copy().values(), default=now)
+        return seconds if seconds > STALL_SECONDS else 0.0
+
+    @contextmanager
+    def _waiting_for_disk(self) -> Iterator[None]:
+        self._began[threading.get_ident()] = time.monotonic()
+        try:
+            yield
+        finally:
+            del self._began[threading.get_ident()]
 
     def events_after(
         self, life: int, number: int, upto: int | None = None, *, metas: bool = True
@@ -650,12 +669,16 @@ class Reading:
         )
 
     def _read(self, read: Callable[[Database], T], nothing: T) -> T:
-        with self._using:
-            if self._db is None:
+        while not self._using.acquire(timeout=0 if self.stalled_for else LOOK_AGAIN):
+            if self.stalled_for:
                 return nothing
-            try:
-                return read(self._db)
-            except (BrokenStoreError, sqlite3.Error) as error:
-                text = f"{self._db.path}: cannot read the event log: {error}"
-                self._unreadable.report(None, text, "the history lacks events: check the disk")
-                return nothing
+        try:
+            with self._waiting_for_disk():
+                return nothing if self._db is None else read(self._db)
+        except (BrokenStoreError, sqlite3.Error) as error:
+            assert self._db is not None
+            text = f"{self._db.path}: cannot read the event log: {error}"
+            self._unreadable.report(None, text, "the history lacks events: check the disk")
+            return nothing
+        finally:
+            self._using.release()

@@ -45,6 +45,7 @@ LEDGER_NAME = "agent.ledger"
 NODE_KEY = "node.key"
 LISTENERS_NAME = "listeners"
 BROKEN_KEPT = 3
+READ_BYTES = 1024 * 1024
 OTHERS_KEPT = 8  # other node names whose state is preserved
 
 _log = logging.getLogger("discoagent")
@@ -227,8 +228,11 @@ class Files:
 
     @property
     def behind(self) -> bool:
-        """True if the database lacks changes."""
-        return self._mark.exists()
+        """True if the database lacks changes, or may."""
+        try:
+            return self._mark.exists()
+        except OSError:
+            return True
 
     def mark_behind(self) -> None:
         """Create the marker. It is an empty file, which fits on a full disk."""
@@ -298,7 +302,9 @@ class Files:
         return ledger.Ledger(self._ledger)
 
     def _with_ledger(self, read: Read) -> Read:
-        """Add the changes in the ledger, which the database does not have yet."""
+        """Add the changes in the ledger, which the database does not have yet. Raises OSError."""
+        if read.identity is None:
+            return read
         changed = ledger.read(self._ledger, read.incarnation, read.number)
         both = {**read.entries, **changed}
         there = {key: entry for key, entry in both.items() if entry is not None}
@@ -307,18 +313,33 @@ class Files:
     def set_aside(self, error: Exception) -> None:
         """Rename a broken file. The last few of them are preserved for analysis.
 
-        Raises OSError if that fails.
+        Raises OSError if that fails, or if the file cannot be read: SQLite reports an I/O error as
+        damage, but the file may be whole.
         """
+        for path in (self.path, self._wal):
+            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                while file.read(READ_BYTES):
+                    pass
+        text = f"{self.path} is broken ({error}): set aside as {self._rename('broken')}"
+        self.losses.report("broken", text, "check the disk, and the static instances")
+
+    def set_replacement_aside(self) -> None:
+        """Rename a closed file that has taken the place of the one in use. Raises OSError."""
+        text = f"{self.path} has another state than this agent wrote: set aside as "
+        remedy = "to use it, stop the agent and rename it"
+        self.losses.report("replaced", text + self._rename("replaced"), remedy)
+
+    def _rename(self, why: str) -> str:
+        """Give the database a name with the reason and the time, and return that."""
         seconds, ms = divmod(self._wall_ms(), 1000)
         now = datetime.fromtimestamp(seconds, UTC)
-        aside = self.path.with_name(f"{FILE_NAME}.broken-{now:%Y%m%dT%H%M%S}.{ms:03}Z")
+        aside = self.path.with_name(f"{FILE_NAME}.{why}-{now:%Y%m%dT%H%M%S}.{ms:03}Z")
         for suffix in ("-wal", "-shm"):
             self.path.with_name(FILE_NAME + suffix).unlink(missing_ok=True)
         self.path.rename(aside)
-        text = f"{self.path} is broken ({error}): set aside as {aside.name}"
-        self.losses.report("broken", text, "check the disk, and the static instances")
-        for former in sorted(self.path.parent.glob(f"{FILE_NAME}.broken-*"))[:-BROKEN_KEPT]:
+        for former in sorted(self.path.parent.glob(f"{FILE_NAME}.{why}-*"))[:-BROKEN_KEPT]:
             former.unlink(missing_ok=True)
+        return aside.name
 
     def _aside(self, whose: Identity) -> Path:
         return self.path.parent / f"@{whose.cluster}" / f"@{whose.node}"
@@ -376,14 +397,16 @@ class Files:
             with contextlib.suppress(OSError):
                 _key_beside(each).unlink()
 
-    def read_copy(self) -> Read:
+    def read_copy(self) -> tuple[Read, str | None]:
         """Read a copy of a file that cannot be written, which SQLite would do to merge its log.
 
-        The result is empty if the file cannot be read. Raises LaterReleaseError.
+        Returns what could be read, and which file could not, with the cause. Only a missing file
+        counts as empty. Raises LaterReleaseError.
         """
         import shutil  # here, because they are large and rarely needed
         import tempfile
 
+        read, failed = Read(None, 0, 0, {}, [], []), self.path
         try:
             safe_paths.check(self.path.parent)
             with tempfile.TemporaryDirectory(prefix="discoagent-") as scratch:
@@ -394,8 +417,19 @@ class Files:
                 check_header(self.path)
                 db = Database(copy)
                 try:
-                    return self._with_ledger(db.read())
+                    read, failed = db.read(), self._ledger
                 finally:
                     db.abandon()
-        except (OSError, sqlite3.Error, BrokenStoreError):
-            return Read(None, 0, 0, {}, [], [])
+            return self._with_ledger(read), None
+        except (OSError, sqlite3.Error, BrokenStoreError) as error:
+            if not _may_exist(failed):
+                return read, None
+            return read, f"{failed} cannot be read ({getattr(error, 'strerror', None) or error})"
+
+
+def _may_exist(path: Path) -> bool:
+    try:
+        path.lstat()
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError | NotADirectoryError)
+    return True

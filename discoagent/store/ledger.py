@@ -1,6 +1,6 @@
 """The ledger: a write-ahead log of the changes that SQLite has not committed yet.
 
-    loop    append     one `pwrite`, which takes microseconds; then the kernel has the change
+    loop    append     waits for one `pwrite`, usually microseconds; then the kernel has the change
     writer  commits the same changes to the SQLite file later, many together
     start   read       returns the changes that the file lacks
 
@@ -14,6 +14,7 @@ import contextlib
 import os
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from struct import Struct
 from zlib import crc32
@@ -21,8 +22,11 @@ from zlib import crc32
 from discoagent.store.rows import UNREADABLE, Key, PackedRows, StoredEntry, pack_rows, unpack_rows
 from discoagent.store.versions import LATER_FORMAT, LaterReleaseError, refuse_later_format
 from discoagent.system import safe_paths
+from discoagent.system.safe_paths import ExposedError
+from discoagent.system.stall_guard import StallGuard
 
 HALF_BYTES = 2 * 1024 * 1024
+STALL_SECONDS = 0.25  # for which the event loop waits for one write
 SLOW_SECONDS = 0.05  # for one write; in a longer one the kernel may have waited for the disk
 REST_SECONDS = 30.0  # pause after two slow writes within this time
 
@@ -36,6 +40,7 @@ class Ledger:
     def __init__(self, path: Path) -> None:
         """Open or create the file. Raises OSError."""
         self._fd = safe_paths.open_file(path, os.O_RDWR | os.O_CREAT)
+        self._guard = StallGuard(STALL_SECONDS)
         self._half = 0
         self._place = 0
         self._rests_until = 0.0
@@ -50,8 +55,7 @@ class Ledger:
         `committed`: SQLite has committed all changes up to this number. Returns False if the ledger
         has no room, or if the disk is full or slow.
         """
-        began = time.monotonic()
-        if began < self._rests_until:
+        if time.monotonic() < self._rests_until:
             return False
         packed = pack_rows(rows)
         record = bytearray(_HEADER.size + len(packed))
@@ -67,14 +71,19 @@ class Ledger:
             if self._last[half] > committed or len(record) > HALF_BYTES:
                 return False
         try:
-            if os.pwrite(self._fd, record, half * HALF_BYTES + place) < len(record):
+            if not self._guard.call(partial(self._write, record, half * HALF_BYTES + place)):
                 return False
-        except OSError:
+        except OSError:  # also a stall: if the write ends later, the next record replaces it
             return False
-        self._rest_if_slow(began, time.monotonic())
         self._half, self._place = half, place + len(record)
         self._last[half] = number
         return True
+
+    def _write(self, record: bytearray, offset: int) -> bool:
+        began = time.monotonic()
+        is_whole = os.pwrite(self._fd, record, offset) == len(record)
+        self._rest_if_slow(began, time.monotonic())
+        return is_whole
 
     def _rest_if_slow(self, began: float, ended: float) -> None:
         if ended - began > SLOW_SECONDS:
@@ -83,8 +92,9 @@ class Ledger:
             self._suspect_until = ended + REST_SECONDS
 
     def close(self) -> None:
-        """Close the file."""
-        os.close(self._fd)
+        """Close the file, after a write that may still wait for the disk."""
+        self._guard.later(partial(os.close, self._fd))
+        self._guard.close()
 
 
 def check_format(path: Path) -> None:
@@ -99,11 +109,12 @@ def check_format(path: Path) -> None:
 def read(path: Path, incarnation: int, number: int) -> dict[Key, StoredEntry | None]:
     """Return the changes of an incarnation after this number; a removed entry is None.
 
-    Raises LaterReleaseError if a change is intact, but has an unknown form.
+    Raises LaterReleaseError if a change is intact, but has an unknown form, and OSError if the file
+    is there, but cannot be read.
     """
     records: dict[int, tuple[int, bytes]] = {}
     with (
-        contextlib.suppress(OSError),
+        contextlib.suppress(FileNotFoundError, ExposedError),  # no agent has written to such a path
         os.fdopen(safe_paths.open_file(path, os.O_RDONLY), "rb") as file,
     ):
         raw = file.read(2 * HALF_BYTES)

@@ -13,6 +13,9 @@ are dropped, and the file is tried again after 1 s, then less and less often, at
 When it works again, `on_returned` requests all entries. As long as the file lacks changes, a marker
 file lies beside it, so that the next incarnation knows that entries may be missing.
 
+A state that this process has not read is never written to. If it can be read later, the store
+offers it as `found`, and stays away until an incarnation has begun with it.
+
 Only the files of a later release keep the agent from starting (`versions.py`).
 
 Nothing waits for fsync: SQLite syncs when it merges its log, and at a clean stop. A power loss may
@@ -20,6 +23,7 @@ undo the changes that the kernel has not written yet; the state is then an earli
 """
 
 import contextlib
+import logging
 import sqlite3
 import threading
 import time
@@ -29,7 +33,7 @@ from pathlib import Path
 from typing import Any
 
 from discoagent.core.entry import Entry
-from discoagent.store.database import Reading
+from discoagent.store.database import Database, Reading
 from discoagent.store.files import Files
 from discoagent.store.ledger import Ledger
 from discoagent.store.rows import (
@@ -42,6 +46,7 @@ from discoagent.store.rows import (
     KnownPeer,
     LoggedEvent,
     PackedRows,
+    Read,
     StoredEntry,
     StoredIncarnation,
     pack_key,
@@ -53,8 +58,16 @@ from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 RETRY_SECONDS = 1.0  # until the file is tried again; twice as long after each failure
 RETRY_SECONDS_MAX = 30.0
+RETRY_SECONDS_UNREAD = 4.0  # at most, because instances may be missing meanwhile
 LOOK_SECONDS = 10.0  # between two checks that the file was not removed or replaced
 CLOSE_SECONDS = 5.0  # for which the process waits for the disk when it ends
+READ_REMEDY = (
+    "make the file readable for the agent's user, or move it away to do without it; the agent "
+    "retries by itself"
+)
+_UNREADABLE = "unreadable"  # the key of that trouble
+
+_log = logging.getLogger("discoagent")
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +104,7 @@ class Store(Reading):
 
         `bounds` are the limits of the event log. The writer's thread calls `on_written` with the
         number of a batch that `write_ahead` returned, and `on_returned` when the file can be
-        written again. Raises LaterReleaseError, and nothing else.
+        written again, or was `found`. Raises LaterReleaseError, and nothing else.
         """
         self._files = Files(directory, identity, wall_ms, bounds) if directory is not None else None
         self._identity = identity
@@ -104,6 +117,7 @@ class Store(Reading):
         self._closing = False
         self._life = StoredIncarnation(0, 0)
         self._ledger: Ledger | None = None
+        self._next_ledger: Ledger | None = None  # opened by the writer, for `replace_entries`
         self._misplaced = False  # the ledger is in a directory that was removed
         self._number = 0  # of the last batch or change
         self._last_change = 0  # the number of the last change of an entry
@@ -115,10 +129,15 @@ class Store(Reading):
         self.trouble: str | None = None  # the error because of which the file cannot be written
         self._outage = Troubles(None, lasts=UNTIL_ENDED)  # `doctor` reads `trouble`
         self._no_ledger = Troubles("state", lasts=UNTIL_ENDED)
+        self._stall = Troubles(None, lasts=UNTIL_ENDED)  # `doctor` reads `stalled_for`
         self.recalled = Recalled()
+        self.may_find = False  # there may be a state that `recalled` lacks
+        self.unreadable: str | None = None  # the file that has it, and the cause
+        self.found: Recalled | None = None  # that state, until an incarnation begins with it
+        self._own_lives = {self._life.incarnation}  # those whose entries this process knows
         if self._files is not None:
-            self.recalled = self._recall()
-            self._open_ledger(self._files)
+            self.recalled = self._recall(self._files)
+            self._ledger = self._open_ledger(self._files)
         self._writer = threading.Thread(target=self._run, name="store", daemon=True)
         self._writer.start()
 
@@ -145,10 +164,32 @@ class Store(Reading):
         """Begin an incarnation with exactly these entries; wait at most `seconds` for the disk."""
         self.hand_over()
         self._life = life
+        self._own_lives.add(life.incarnation)
+        if self.found is not None and not self.may_find:  # it was taken
+            self.found, self._retry = None, 0.0
         self._batch.life = life
         self._batch.identity = self._identity
         self.replace_entries(entries)
         self.flush(seconds)
+
+    def take_found(self) -> Recalled | None:
+        """Return `found`. The next incarnation must begin with it, and may overwrite it."""
+        found = self.found
+        if found is not None:
+            self.may_find = False
+        return found
+
+    def report_stall(self) -> None:
+        """Report whether the disk is stalled. Call it now and then."""
+        if seconds := self.stalled_for:
+            self._stall.report(
+                None,
+                f"the disk of {self.directory} has not answered for {seconds:.0f} s: changes are "
+                "acknowledged, and stored when it is back",
+                "repair the disk or the mount, and do not restart the agent before",
+            )
+        else:
+            self._stall.end(None, f"the disk of {self.directory} answers again")
 
     def keep(self, changed: Mapping[Any, StoredEntry | Entry | None], live: int) -> None:
         """Store these versions of entries, and remove those that are None. `live`: the new total.
@@ -162,30 +203,18 @@ class Store(Reading):
 
     def replace_entries(self, rows: Iterable[StoredEntry]) -> None:
         """Store exactly these entries. This is only possible in the file, not in the ledger."""
-        if self._files is not None and (self._misplaced or self._ledger is None):
-            self._misplaced = False
-            self._open_ledger(self._files)
+        with self._changed:
+            ledger, self._next_ledger = self._next_ledger, None
+        if ledger is not None:
+            if self._ledger is not None:
+                self._ledger.close()
+            self._ledger, self._misplaced = ledger, False
         self._fresh.clear()
         self._batch.whole = True
         self._batch.entries = {pack_key(row.key): pack_row(row) for row in rows}
         self._batch.live = len(self._batch.entries)
         self._empty = False
         self._insecure = self._last_change = self._next_number()
-
-    def _open_ledger(self, files: Files) -> None:
-        if self._ledger is not None:
-            self._ledger.close()
-        try:
-            self._ledger = files.open_ledger()
-        except OSError as error:
-            self._ledger = None
-            # While the store is away, the cause is the same; the ledger is tried when it returns.
-            if isinstance(error, ExposedError) or not self.away:
-                why = f"{error.filename}: {error.strerror}" if error.filename else error.strerror
-                text = f"each change waits for the disk, because the ledger cannot be used: {why}"
-                self._no_ledger.report(None, text, "correct that, then restart the agent")
-        else:
-            self._no_ledger.end(None)
 
     def know_peers(self, peers: Iterable[KnownPeer], gone: Iterable[str] = ()) -> None:
         """Store the endpoints of peers, and remove those at which no peer is expected any more."""
@@ -273,20 +302,20 @@ class Store(Reading):
             self._changed.notify_all()
         self._writer.join(CLOSE_SECONDS)
         self._no_ledger.clear()
+        self._stall.clear()
         self._unreadable.clear()
         if self._files is not None:
             self._files.losses.clear()
-        if self._ledger is not None:
-            self._ledger.close()
-            self._ledger = None
+        for ledger in filter(None, (self._ledger, self._next_ledger)):
+            ledger.close()
+        self._ledger = self._next_ledger = None
 
     # ---- in the writer's thread
 
     def _run(self) -> None:
         tried = time.monotonic()
         while True:
-            pause = self._retry if self._db is None else LOOK_SECONDS
-            left = max(0.0, tried + pause - time.monotonic()) if self._files else None
+            left = max(0.0, tried + self._pause - time.monotonic()) if self._files else None
             with self._changed:
                 self._changed.wait_for(lambda: bool(self._queue) or self._closing, left)
                 some = bool(self._queue)
@@ -295,18 +324,24 @@ class Store(Reading):
                 self._write_queue()
             elif closing:
                 break
-            if self._files and time.monotonic() >= tried + pause:
+            if self._files and time.monotonic() >= tried + self._pause:
                 tried = time.monotonic()
-                self._look(self._files)
+                with self._waiting_for_disk():
+                    self._look(self._files)
         with self._using, contextlib.suppress(sqlite3.Error):
             if self._db is not None:
                 self._db.close()
+
+    @property
+    def _pause(self) -> float:
+        return self._retry if self._db is None else LOOK_SECONDS
 
     def _write_queue(self) -> None:
         with self._changed:
             batches, self._queue = self._queue, []
         for batch in batches:  # each is freed after its turn: one may be large
-            self._write(batch)
+            with self._waiting_for_disk():
+                self._write(batch)
             awaited = self._written < self._insecure
             with self._changed:
                 self._written = batch.number
@@ -370,52 +405,124 @@ class Store(Reading):
 
     def _return(self) -> None:
         """Try the file again; if it can be written, request all entries."""
-        if self._files is None:
+        if self._files is None or self.found is not None:
             return
-        again = Batch()
-        again.life, again.identity = self._life, self._identity
         try:
-            db, _ = self._files.open()
-            db.write(again)
+            if self.may_find and self._find(self._files):
+                return
+            db = self._open_for_writing(self._files)
         except LaterReleaseError as error:  # its files were put here while this agent runs
             self._say_away(error)
             self._retry = RETRY_SECONDS_MAX
             return
         except (OSError, sqlite3.Error, BrokenStoreError) as error:
             self._say_away(self.trouble or error)  # the first error is the more telling one
-            self._retry = min(2 * self._retry, RETRY_SECONDS_MAX)
+            most = RETRY_SECONDS_UNREAD if self.unreadable else RETRY_SECONDS_MAX
+            self._retry = min(max(2 * self._retry, RETRY_SECONDS), most)
             return
         with self._using:
             self._db = db
+        if self._misplaced or self._ledger is None:
+            self._offer_ledger(self._open_ledger(self._files))
         was_away, self.trouble, self._retry = self.trouble, None, RETRY_SECONDS
         self._on_returned()  # first, so that a change that follows the line follows all entries
         text = f"{self._path} can be written again"
         self._outage.end(None, text)
+        self._outage.end(_UNREADABLE, text)
         self._files.losses.end("removed", "" if was_away else text)
 
-    # ---- the file
+    def _find(self, files: Files) -> bool:
+        """Look for the state that the start has not read. Raises unless it is found, or absent."""
+        db, read, error = self._open_or_read_copy(files)
+        if db is not None:
+            db.abandon()
+        if self.unreadable is None and read.identity == self._identity:
+            self.found = self._recalled(files, read)
+            _log.info("%s has been read: restoring its state", self._path)
+            self._retry = RETRY_SECONDS
+            self._on_returned()
+            return True
+        if error is not None:
+            raise error
+        self.may_find = False
+        return False
+
+    def _open_for_writing(self, files: Files) -> Database:
+        """Open the file, and add this incarnation to it."""
+        db, read = files.open()
+        if read.identity is not None and read.incarnation not in self._own_lives:
+            db.close()  # such as a backup, or the state on a disk that was mounted since
+            files.set_replacement_aside()
+            db, read = files.open()
+        again = Batch()
+        again.life, again.identity = self._life, self._identity
+        # The ledger does not count for another incarnation, so the file needs its changes now.
+        again.whole, again.live = True, len(read.entries)
+        again.entries = {pack_key(key): pack_row(row) for key, row in read.entries.items()}
+        try:
+            db.write(again)
+        except BaseException:
+            db.abandon()
+            raise
+        return db
+
+    def _offer_ledger(self, ledger: Ledger | None) -> None:
+        with self._changed:
+            unused, self._next_ledger = self._next_ledger, ledger
+        if unused is not None:
+            unused.close()
+
+    # ---- the files, at the start or in the writer's thread
 
     @property
     def _path(self) -> Path:
         assert self._files is not None
         return self._files.path
 
-    def _recall(self) -> Recalled:
-        assert self._files is not None
-        try:
-            self._db, read = self._files.open()
-        except (OSError, sqlite3.Error, BrokenStoreError) as error:
+    def _recall(self, files: Files) -> Recalled:
+        self._db, read, error = self._open_or_read_copy(files)
+        if error is not None:
             self._say_away(error)
-            read = self._files.read_copy()
-            if read.identity is not None and read.identity.cluster != self._identity.cluster:
-                return Recalled()
-        if read.identity != self._identity:
-            return Recalled(peers=read.peers)
+            self.may_find = self.unreadable is not None or read.identity != self._identity
+        if read.identity == self._identity:
+            return self._recalled(files, read)
+        is_foreign = read.identity is not None and read.identity.cluster != self._identity.cluster
+        return Recalled() if is_foreign else Recalled(peers=read.peers)
+
+    def _open_or_read_copy(self, files: Files) -> tuple[Database | None, Read, Exception | None]:
+        """Return the open file and its contents, or else what can be read and the error."""
+        try:
+            db, read = files.open()
+        except (OSError, sqlite3.Error, BrokenStoreError) as error:
+            read, self.unreadable = files.read_copy()
+            return None, read, error
+        self.unreadable = None
+        return db, read, None
+
+    def _recalled(self, files: Files, read: Read) -> Recalled:
+        self._own_lives.add(read.incarnation)
         entries = list(read.entries.values())
-        good = not self._files.behind
+        good = not files.behind and self.unreadable is None
         return Recalled(read.incarnation, entries, read.peers, good, read.incarnations)
+
+    def _open_ledger(self, files: Files) -> Ledger | None:
+        try:
+            ledger = files.open_ledger()
+        except OSError as error:
+            # While the store is away, the cause is the same; the ledger is tried when it returns.
+            if isinstance(error, ExposedError) or not self.away:
+                why = f"{error.filename}: {error.strerror}" if error.filename else error.strerror
+                text = f"each change waits for the disk, because the ledger cannot be used: {why}"
+                self._no_ledger.report(None, text, "correct that, then restart the agent")
+            return None
+        self._no_ledger.end(None)
+        return ledger
 
     def _say_away(self, error: Exception | str) -> None:
         self.trouble = str(error)
-        text = f"{self._path} cannot be written ({error}): a restart would lose changes"
-        self._outage.report(None, text, "retrying until it works")
+        if self.unreadable is not None:
+            text = f"{self.unreadable}: stored instances may be missing, and nothing is stored"
+            self._outage.report(_UNREADABLE, text, READ_REMEDY)
+        else:
+            text = f"{self._path} cannot be written ({error}): a restart would lose changes"
+            self._outage.report(None, text, "retrying until it works")

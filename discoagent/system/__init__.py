@@ -5,6 +5,7 @@ extras       whether an optional library is usable, and the command that install
 file_rights  who may read settings and secrets, and the commands that correct it
 interfaces   the network interfaces on which this host can send an IPv4 broadcast
 interpreter  the command line that starts a module of this installation
+late_reads   imports and other reads of a program that serves, with a limit for the wait
 logs         the log, as text, as JSON or in the journal
 memory       free memory, returned to the kernel
 mounts       whether the modes and owners of files are trusted, as in a container
@@ -13,7 +14,9 @@ output_files the files that a user names: replaced as a whole, with their owner 
 ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
 proc         the fields of a process's `stat` and `status` in /proc
 safe_paths   files and directories that no other user can replace
-streams      standard streams that are closed, or cannot be written
+stall_guard  calls that a stalled disk can block, with a limit for the wait
+stderr       the log on stderr, which is dropped or delayed if it cannot be written
+streams      standard streams that are closed
 systemd      readiness, status and the watchdog of the service manager
 text_files   the files that people write: encodings, line ends and a limit of size
 toml_files   the TOML files of a directory, parsed within limits

@@ -21,7 +21,7 @@ import sys
 from collections.abc import Callable, Mapping
 
 from discoagent.model.instance import rfc3339
-from discoagent.system.streams import Stderr
+from discoagent.system.stderr import Stderr
 
 READY = "ready "
 _LOGGER = logging.getLogger("discoagent")

@@ -30,7 +30,7 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("events", "operator", "peers"),
     ("broadcast", "join", "remote"),
     ("datacenters", "messaging"),
-    ("api_server", "door_processes"),
+    ("api_server", "door_processes", "key_storage"),
     ("keyring",),
     ("key_rotation", "next_start"),
     ("incarnation",),

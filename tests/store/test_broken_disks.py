@@ -307,3 +307,58 @@ def test_a_directory_that_comes_later(tmp_path: Path, monkeypatch: pytest.Monkey
     again.close()
     assert set(again.recalled.entries) == set(ROWS)
     assert again.recalled.incarnation == 9
+
+
+READER = """
+import sys
+from pathlib import Path
+from discoagent.store.store import Store
+from tests.store.writer import US
+store = Store(Path(sys.argv[1]), US, wall_ms=lambda: 0)
+print(store.unreadable)
+store.close()
+"""
+
+
+@pytest.mark.root
+@pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+@pytest.mark.parametrize("good_reads", [0, 6])
+def test_an_io_error_is_no_damage(tmp_path: Path, good_reads: int) -> None:
+    """SQLite reports EIO as a malformed file, which would be set aside."""
+    file = filled(tmp_path)
+    failing = [
+        f"--inject=pread64:error=EIO:when={good_reads + 1}+",
+        "--inject=read,sendfile:error=EIO",
+    ]
+    argv = ["strace", "-qq", "-o", "/dev/null", "-P", file, *failing, sys.executable, "-c", READER]
+
+    ran = subprocess.run([*argv, tmp_path], capture_output=True, text=True, check=True, timeout=30)
+
+    assert ran.stdout == f"{file} cannot be read (Input/output error)\n"
+    again = opened(tmp_path)
+    again.close()
+    assert set(again.recalled.entries) == set(ROWS)
+
+
+def test_a_file_that_replaces_the_one_in_use_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may be a backup, or on a disk that was mounted over the state directory."""
+    monkeypatch.setattr(module, "LOOK_SECONDS", 0.02)
+    state, backup = tmp_path / "state", filled(tmp_path / "backup")
+    returned = threading.Event()
+    store = Store(state, US, wall_ms=lambda: 0, on_returned=returned.set)
+    store.begin(StoredIncarnation(9, 0), [row("x")], PATIENCE)
+    with store._using:  # so that the store does not create the directory in between
+        state.rename(tmp_path / "covered")
+        backup.parent.rename(state)
+    assert returned.wait(PATIENCE)
+    store.replace_entries([row("x")])
+    store.close()
+
+    (kept,) = state.glob("agent.db.replaced-*")
+    backup.parent.mkdir(mode=0o700)
+    kept.rename(backup)
+    again = opened(backup.parent)
+    again.close()
+    assert set(again.recalled.entries) == set(ROWS)

@@ -10,6 +10,7 @@ from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State,
 from discoagent.agent.state_log import OVERLOAD_REMEDY
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
+from discoagent.store.store import READ_REMEDY
 from discoagent.system.troubles import Trouble
 
 DISK_FREE_MIN = 16 * 1024 * 1024
@@ -174,8 +175,24 @@ def _store(store: StateFacts | None) -> Iterator[Finding]:
             "set `state_dir` to a directory that the agent can write",
         )
         return
+    if store.is_stalled:
+        yield Finding(
+            "disk",
+            State.PROBLEM,
+            f"the disk of {store.directory} does not answer: changes are stored when it is back",
+            "repair the disk or the mount, and do not restart the agent before: see `discoctl "
+            "manual 'runbooks#a-sick-host'`",
+        )
+    else:
+        yield from _answering_store(store)
+
+
+def _answering_store(store: StateFacts) -> Iterator[Finding]:
     full = store.free is not None and store.free < DISK_FREE_MIN
-    if store.exposed is not None:
+    if store.unreadable is not None:
+        text = f"{store.unreadable}: stored instances may be missing, and nothing is stored"
+        yield Finding("state", State.PROBLEM, text, READ_REMEDY)
+    elif store.exposed is not None:
         problem, fix = store.exposed
         advice = f"{fix}, before the next start of the agent, which refuses such a directory"
         yield Finding("state", State.PROBLEM, problem, advice)

@@ -33,11 +33,14 @@ from discoagent.mesh.dialling import dial, pause_aware_timeout
 from discoagent.store.store import Store
 from discoagent.system import safe_paths, troubles
 from discoagent.system.safe_paths import ExposedError
+from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.wire.codec import wall_clock
 
 ANSWER_SECONDS = 1.5
 PEERS_MAX = 64  # maximum number of examined peers
 DIALS_AT_ONCE = 32
+
+_state_guard = StallGuard(ANSWER_SECONDS)
 
 
 class _Answer(NamedTuple):
@@ -107,6 +110,7 @@ class Doctor:
         # First, or these connections would look like those of a peer at an unknown address.
         advertised, publisher = await _both_ports(self._replica.endpoint, limit)
         alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
+        looking = asyncio.ensure_future(_look_at(self._store))
         peers, missed, doors, gateways, restart, refused = await asyncio.gather(
             asyncio.gather(*(self._peer(view, limit) for view in views[:PEERS_MAX])),
             never_connected(alive, parse(str(status["bind"]))),
@@ -135,7 +139,7 @@ class Doctor:
                 secure=bool(status["secure"]),
                 key=status["key"],
                 files=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-                store=_look_at(self._store),
+                store=await looking,
                 suspect_after=self._replica.timing.suspect_after,
                 service_problems=tuple(map(str, self._services.problems)),
                 file_warnings=(*self._warnings(), *self._services.warnings),
@@ -201,11 +205,16 @@ async def _both_ports(text: str, limit: asyncio.Semaphore) -> tuple[DialOutcome,
     )
 
 
-def _look_at(store: Store) -> StateFacts | None:
-    directory, trouble = store.directory, store.trouble
+async def _look_at(store: Store) -> StateFacts | None:
+    directory = store.directory
     if directory is None:
         return None
-    return StateFacts(str(directory), _exposed(directory), trouble, _free(directory))
+    try:
+        exposed, free = await _state_guard.run(lambda: (_exposed(directory), _free(directory)))
+    except StallError:
+        return StateFacts(str(directory), is_stalled=True)
+    is_stalled = bool(store.stalled_for)  # a frozen file system answers these questions
+    return StateFacts(str(directory), exposed, store.trouble, free, store.unreadable, is_stalled)
 
 
 def _exposed(directory: Path) -> tuple[str, str] | None:

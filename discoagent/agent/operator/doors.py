@@ -15,6 +15,7 @@ from typing import NamedTuple
 from discoagent.agent.operator.findings import Finding, State
 from discoagent.config.config import DoorPlace
 from discoagent.endpoints import Endpoint, is_wildcard, parse, resolve
+from discoagent.system.stall_guard import StallError, StallGuard
 
 DOOR_ANSWER_SECONDS = 1.0
 LOOKUP_SECONDS = 2.0
@@ -28,6 +29,8 @@ _STALE = re.compile(rb"(?im)^x-disco-stale-ms: *(\d+)")
 _UNAVAILABLE = re.compile(rb"HTTP/1[.]. 503")
 _OURS = re.compile(rb"(?im)^server: *discoagent")
 _NOERROR, _SERVFAIL = 0, 2
+
+_guard = StallGuard(3.0)  # so that `doctor` answers even if a file hangs
 
 
 class ContainerFacts(NamedTuple):
@@ -59,8 +62,12 @@ class DoorFacts(NamedTuple):
 
 async def examine_doors(node: str, find: Callable[[], Iterable[DoorPlace]]) -> list[Finding]:
     """Ask each door of this host for the node of this agent, and return the findings."""
-    places = await asyncio.to_thread(find)
-    found = await asyncio.gather(*(_look_at_door(node, place) for place in places))
+    try:
+        places = await _guard.run(lambda: [(it, _expected(it)) for it in find()])
+    except StallError as error:
+        text = f"the doors were not examined: their settings have given {error}"
+        return [Finding("files", State.WARNING, text, "repair the disk or the mount")]
+    found = await asyncio.gather(*(_look_at_door(node, it, expected=on) for it, on in places))
     return [finding for facts in found for finding in diagnose_door(facts)]
 
 
@@ -119,8 +126,7 @@ def _diagnose_answers(program: str, facts: DoorFacts) -> list[Finding]:
     return [Finding(program, State.WARNING, text, advice)]
 
 
-async def _look_at_door(node: str, place: DoorPlace) -> DoorFacts:
-    expected = _expected(place)
+async def _look_at_door(node: str, place: DoorPlace, *, expected: bool) -> DoorFacts:
     if place.name == "containers":
         return await _look_at_containers(place, expected=expected)
     fits = all(0 < len(label) <= LABEL_BYTES_MAX for label in node.split("."))

@@ -57,12 +57,16 @@ class StateFacts(NamedTuple):
 
     `exposed` has the problem and the fix if other users may write to it; `trouble` is the error
     that prevents writing; `free` is the space on its disk in bytes, None if unknown.
+    `unreadable` has a file that could not be read, with the cause. `is_stalled`: the disk does not
+    answer.
     """
 
     directory: str
     exposed: tuple[str, str] | None = None
     trouble: str | None = None
     free: int | None = None
+    unreadable: str | None = None
+    is_stalled: bool = False
 
 
 class Facts(NamedTuple):

@@ -95,6 +95,7 @@ class Entries:
         self.wall_ms = driver.wall_ms
         self.private = local_state.private
         self.stored_node = local_state.node
+        self.local_state = local_state
         self._uid = uid
         self._gone = gone
         self._rows = rows

@@ -145,7 +145,10 @@ class Instances:
         call, key, ownership, before = self._admitted(call, asker)
         ownership = ownership._replace(port_check=port_check)
         if before is not None and ownership.owns(before):
-            return self._change(call, before, ownership), True
+            row = self._change(call, before, ownership)
+            if call.ref is None and (interim := self._entries.local_state.interim) is not None:
+                interim.note_registration(key)  # there is no event if nothing differs
+            return row, True
         if before is not None and self._entries.owner_is_running(before):
             made = self._replace(call, before, ownership), False
         else:
@@ -591,7 +594,8 @@ class Instances:
 
     def deregister(self, call: DeregisterCall, asker: ClientCredentials) -> Row:
         """Deregister an instance of this node; return it as it was."""
-        entry = self.own(call.id, asker, call.owner)
+        find = self.own if call.own or call.cause else self.own_or_unread
+        entry = find(call.id, asker, call.owner)
         if call.own and not self._entries.owned(entry, asker):
             raise _passed_on(call.id)
         if not call.own and call.cause is None:
@@ -606,6 +610,17 @@ class Instances:
         entry = self._of_this_node(target, owner)
         self._entries.check_may_change(asker, entry, name_of(self._entries.node, entry))
         return entry
+
+    def own_or_unread(
+        self, target: Target, asker: ClientCredentials, owner: bytes | None = None
+    ) -> Entry:
+        """Do the same, but do not deny an instance that the unread stored state may have."""
+        try:
+            return self.own(target, asker, owner)
+        except NoInstance:
+            if owner is None and (interim := self._entries.local_state.interim) is not None:
+                interim.refuse_unknown(str(target), "id")
+            raise
 
     def _of_this_node(self, target: Target, owner: bytes | None) -> Entry:
         node = self._entries.node

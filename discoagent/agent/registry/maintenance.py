@@ -87,7 +87,9 @@ class Maintenance:
         if call.id is not None:
             if call.node_only:
                 raise InvalidRequest("node_only: is not allowed with an id", field="node_only")
-            return self._set([self._instances.own(call.id, asker)], mode, cause)
+            entry = self._instances.own_or_unread(call.id, asker)
+            self._note_request(entry.key, MAINT, mode)
+            return self._set([entry], mode, cause)
         if call.on or call.node_only:
             self._privileges.check_maintainer(asker, "maint of a whole node")
             self._set_node(mode, cause)
@@ -95,17 +97,20 @@ class Maintenance:
             return (self._instances.follow_health(entry, cause) for entry in found)
         self._privileges.check_operator(asker, "maint of a whole node")
         self._set_node(None, cause)
+        self._note_request(None, MAINT, None)
         return self._set(self._entries.services(), None, cause)
 
     def drain(self, call: DrainCall, asker: ClientCredentials) -> Iterator[Row]:
         """Begin or end the draining of instances, one for each row. Their `maint` stays."""
         if call.id is not None:
-            found = [self._instances.own(call.id, asker, call.owner)]
+            found = [self._instances.own_or_unread(call.id, asker, call.owner)]
         elif call.owner is not None:
             raise InvalidRequest("owner: is allowed only with an id", field="owner")
         else:
             self._privileges.check_operator(asker, "drain of a whole node")
             found = self._entries.services()
+        key = None if call.id is None else found[0].key
+        self._note_request(key, DRAINING, Mode(DRAINING) if call.on else None)
         cause = Cause(CauseWord.DRAINED, self._entries.actor(asker), self._entries.wall_ms())
         if not call.on:
             cause = cause._replace(word=CauseWord.MAINT)  # as for each other end of draining
@@ -136,7 +141,14 @@ class Maintenance:
         if self._timer is not None:
             self._timer.cancel()
 
+    def _note_request(self, key: Key | None, state: str, mode: Mode | None) -> None:
+        """Let a request apply to the stored state too, if that has not been read yet."""
+        if (interim := self._entries.local_state.interim) is not None:
+            interim.note_mode(key, state, mode)
+
     def _set_node(self, mode: Mode | None, cause: Cause) -> None:
+        if (interim := self._entries.local_state.interim) is not None:
+            interim.has_node_maint = True
         self._node.set_maint(mode, cause)
         self.end_in_time(NODE_KEY, mode)
 

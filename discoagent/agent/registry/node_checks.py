@@ -123,9 +123,16 @@ class NodeChecks:
     def _add(self, call: AddNodeCheckCall, asker: ClientCredentials) -> None:
         one = self._admitted(call.check, asker.uid, None, in_container=asker.in_container)
         self._put(one, CauseWord.UPDATED, self._entries.actor(asker))
+        if (interim := self._entries.local_state.interim) is not None:
+            interim.node_checks.add(one.held["id"])
 
     def _remove(self, call: RemoveNodeCheckCall, asker: ClientCredentials) -> None:
+        interim = self._entries.local_state.interim
+        if interim is not None and call.check not in self._stored.checks:
+            interim.refuse_unknown(f"the check {shorten(call.check)}", "check")
         self._find(call.check)
+        if interim is not None:
+            interim.node_checks.add(call.check)
         self._drop(call.check, CauseWord.UPDATED, self._entries.actor(asker))
 
     def _report(self, call: NodeTtlCall, asker: ClientCredentials) -> None:

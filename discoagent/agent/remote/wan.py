@@ -7,6 +7,7 @@ from discoagent.agent.key_files import Keys, read_wan_keys
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.mesh.listeners import listen_alone
 from discoagent.mesh.wan import Remote, WanSockets
+from discoagent.system.late_reads import guarded
 
 
 class Wan(WanSockets):
@@ -21,7 +22,7 @@ class Wan(WanSockets):
         on_link: Callable[[str, str], None],
     ) -> None:
         """Read the key files, listen and connect. Needs the running loop. Raises DiscoError."""
-        files = read_wan_keys(settings)
+        files = _read(settings)
         key = files[settings.key_file][0]
         super().__init__(_listen(settings), key, on_ask=on_ask, on_tell=on_tell, on_link=on_link)
         self.use(key, _remotes(settings, files))
@@ -31,7 +32,7 @@ class Wan(WanSockets):
 
         Raises DiscoError, and then changes nothing.
         """
-        files = read_wan_keys(settings)
+        files = _read(settings)
         self.use(files[settings.key_file][0], _remotes(settings, files))
 
 
@@ -39,6 +40,10 @@ def check_listen(settings: GatewaySettings) -> None:
     """Raise DiscoError if a new gateway could not listen."""
     if (listen := _listen(settings)) is not None:
         listen_alone(listen, "gateway.listen").close()
+
+
+def _read(settings: GatewaySettings) -> dict[str, Keys]:
+    return guarded("gateway: a key file", lambda: read_wan_keys(settings))
 
 
 def _listen(settings: GatewaySettings) -> endpoints.Endpoint | None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.node_health import StoredNode
 from discoagent.agent.stored.tombstones import Tombstones
 from discoagent.core.entry import Key
@@ -67,3 +68,4 @@ class LocalState:
         self.private = PrivateOptions()
         self.node = StoredNode()
         self.rebooted = False  # they were restored from an earlier boot of the host
+        self.interim: Interim | None = None  # while there may be a state that was not read

@@ -99,7 +99,9 @@ class Persistence:
             work()
             return
         self._waiting.append((number or self._waiting[-1][0], work))
-        if self._impatience is None:
+        if self._store.stalled_for:  # a client that renews many leases in turn would lose them
+            self.release()
+        elif self._impatience is None:
             self._impatience = self._loop.call_later(PATIENCE, self._give_up)
 
     def written(self, number: int) -> None:
@@ -187,7 +189,8 @@ class Persistence:
         self._impatience = None
         self._slow.report(
             None,
-            f"the state directory is slow (> {PATIENCE:g} s): answering before changes are durable",
+            f"the state directory is slow (> {PATIENCE:g} s): answering before changes are "
+            f"durable in {self._store.directory}",
             "take load off its disk, or set `state_dir` to a faster one",
         )
         self.release()

@@ -10,6 +10,8 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
+from discoagent.errors import AgentUnavailable
+
 UDP_BYTES = 512  # of an answer to a client without EDNS
 EDNS_BYTES = 1_232  # longer ones may arrive in fragments, or not at all (DNS Flag Day 2020)
 OPCODE = 0x7800
@@ -94,12 +96,12 @@ def _usual(query: bytes, more: int) -> _Parts | None:
 
 
 def _any(query: bytes) -> _Parts | None:
-    """Read any query; None if it is malformed."""
-    from dns.message import from_wire  # here, because it takes megabytes and is rarely needed
-
+    """Read any query; None if it is malformed, or if the disk with the reader is stalled."""
     try:
+        from dns.message import from_wire  # here, because it takes megabytes and is rarely needed
+
         message = from_wire(b"\0\0" + query)
-    except DNSException:
+    except (DNSException, AgentUnavailable):  # after FORMERR a resolver asks in a plainer form
         return None
     asked = message.question[0]
     wire = (asked.name.to_wire() or b"") + _KIND.pack(asked.rdtype, asked.rdclass)

@@ -5,13 +5,16 @@ import logging
 import re
 import ssl
 import time
+from contextlib import closing
 
 from discoagent.doors.http.pem import MISPLACED_REMEDY, Chain, misplaced_begin
 from discoagent.doors.http.secret_files import exposed, read_secret
 from discoagent.errors import InvalidRequest
+from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 RENEWAL_SECONDS = 1.0  # between two looks at the files
+STALL_SECONDS = 5.0  # for one look
 CERT_FIELD, KEY_FIELD = "http.tls_cert_file", "http.tls_key_file"
 
 _ENCRYPTED = re.compile(r"BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED")
@@ -35,6 +38,7 @@ class Certificate:
         self._unusable = Troubles("tls", lasts=UNTIL_ENDED, repeats=0)
         self._reported: list[str] = []
         self._flawed = Troubles("tls", lasts=UNTIL_ENDED, repeats=0)
+        self._stall = Troubles("tls", lasts=UNTIL_ENDED)
 
     def warnings(self) -> list[str]:
         """Return a warning if other users of this host may read the key."""
@@ -61,10 +65,17 @@ class Certificate:
 
     async def follow(self) -> None:
         """Apply each change of the files, and watch the dates, until this is cancelled."""
-        while True:
-            self.report_flaws(time.time())
-            await asyncio.sleep(RENEWAL_SECONDS)
-            self.renew()
+        with closing(StallGuard(STALL_SECONDS)) as guard:
+            while True:
+                self.report_flaws(time.time())
+                await asyncio.sleep(RENEWAL_SECONDS)
+                try:
+                    await guard.run(self.renew)
+                except StallError as error:
+                    text = f"the old certificate stays in use: {self._cert_file} has given {error}"
+                    self._stall.report(None, text, "repair the disk or the mount")
+                else:
+                    self._stall.end(None)
 
     def renew(self) -> None:
         """Load the files if they have changed. If they cannot be used, keep the old pair."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.system.streams import Stderr
+from discoagent.system.stderr import Stderr
 
 
 def closed_pipe() -> int:

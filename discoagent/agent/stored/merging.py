@@ -1,0 +1,161 @@
+"""Merges a stored state that was read late with what the agent has had in the interim.
+
+The next incarnation begins with both. Only explicit requests of the interim win over the stored
+state. Reading a service file is no such request, and neither is a client's repetition of its
+registration: the next incarnation gets these again, and judges them by the stored state.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from discoagent.agent.host.credentials import same_identity
+from discoagent.agent.stored.interim import Interim, ref_of
+from discoagent.agent.stored.node_health import StoredNode
+from discoagent.agent.stored.rows import (
+    FormerEntry,
+    RowReader,
+    carried_over,
+    node_of,
+    node_row,
+    tombstone_of,
+    tombstone_row,
+)
+from discoagent.agent.stored.tombstones import Tombstones, deregistered, replaced, untracked
+from discoagent.core.chain import MEMBER_KEY, Chain
+from discoagent.core.entry import Entry, Kind
+from discoagent.model.check import PENDING, Json, after_reboot, of
+from discoagent.model.instance import DRAINING, Body, is_of_a_file
+from discoagent.store.rows import StoredEntry
+from discoagent.store.store import Recalled
+
+
+class _State:
+    """The rows of the stored state, or of the present one."""
+
+    def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
+        others = [row for row in rows if row.kind == Kind.MEMBER]
+        self._reader = RowReader(others, own)
+        self.rows = {row.key: row for row in rows if row.kind != Kind.MEMBER}
+        self.tombstones = dict.fromkeys(filter(None, map(tombstone_of, others)))
+        node = self._reader.node_row
+        self.has_node = node is not None
+        self.maint, self.checks = (None, {}) if node is None else node_of(node)
+
+    def get(self, key: tuple[int, str, str]) -> FormerEntry | None:
+        return self._reader.read(self.rows[key]) if key in self.rows else None
+
+    def checked(self, old: FormerEntry, new: FormerEntry | None) -> FormerEntry:
+        """Return a stored entry with the results that its checks have had since."""
+        if old.entry.kind is not Kind.SERVICE:
+            return old
+        body = since = _body(old.entry)
+        later: Sequence[Json] = ()
+        if new is not None and same_identity(new.entry.owner, old.entry.owner):
+            since = _body(new.entry)
+            later = since.checks
+        checks = tuple(self.result(it, later) for it in body.checks)
+        # A client that knew a later version would take the stored one for outdated.
+        updated_ms = max(body.updated_ms, since.updated_ms)
+        return _with_body(old, body._replace(checks=checks, updated_ms=updated_ms))
+
+    def result(self, stored: Json, later: Sequence[Json]) -> Json:
+        """Return a stored check with its later result, or else as a start would restore it."""
+        same = (it for it in later if it["state"] != PENDING and of(it) == of(stored))
+        return next(same, after_reboot(stored) if self._reader.rebooted else stored)
+
+
+def merged(interim: Interim, stored: Recalled, present: Recalled, own: Chain) -> Recalled:
+    """Return the data for the next incarnation. `own` is the chain of the present one."""
+    peers = {it.endpoint: it for it in (*stored.peers, *present.peers)}
+    lives = {it.incarnation: it for it in (*stored.incarnations, *present.incarnations)}
+    return Recalled(
+        incarnation=stored.incarnation,
+        entries=_rows(interim, stored.entries, present.entries, own),
+        peers=sorted(peers.values(), key=lambda it: -it.seen_ms),
+        good=False,  # so that peers wait for the clients that repeat their registrations
+        incarnations=sorted(lives.values()),
+    )
+
+
+def _rows(
+    interim: Interim, stored: Sequence[StoredEntry], present: Sequence[StoredEntry], own: Chain
+) -> list[StoredEntry]:
+    then, now = _State(stored, own), _State(present, own)
+    node = _node(interim, then, now)
+    tombstones = Tombstones()
+    for name in (*then.tombstones, *now.tombstones):
+        tombstones.add(name)
+    rows = [row for row in present if row.key == MEMBER_KEY]
+    rows += [node_row(node)] if then.has_node or now.has_node else []
+    for key in dict.fromkeys((*then.rows, *now.rows)):
+        old, new = then.get(key), now.get(key)
+        if old is not None and interim.has_ended(old.entry):
+            old = None
+        if new is not None and _wins(interim, new.entry, old, then):
+            rows.append(_row(interim, now.rows[key], new, node, old))
+            for name in _tombstones(new.entry):
+                tombstones.discard(name)
+        elif old is not None:
+            rows.append(_row(interim, then.rows[key], then.checked(old, new), node, old))
+    return [*rows, *map(tombstone_row, tombstones)]
+
+
+def _wins(interim: Interim, entry: Entry, old: FormerEntry | None, then: _State) -> bool:
+    """Return whether a present entry continues, instead of the stored one."""
+    if is_of_a_file(entry.owner):
+        return old is None or is_of_a_file(old.entry.owner)
+    if entry.key not in interim.changed:
+        return False
+    return interim.changed[entry.key] or then.tombstones.keys().isdisjoint(_tombstones(entry))
+
+
+def _row(
+    interim: Interim,
+    row: StoredEntry,
+    chosen: FormerEntry,
+    node: StoredNode,
+    old: FormerEntry | None,
+) -> StoredEntry:
+    """Return a row with the node's health, and with the stored mode as requests changed it."""
+    entry = chosen.entry
+    if entry.kind is not Kind.SERVICE:
+        return row
+    body = _body(entry)
+    if old is not None:
+        mode = interim.mode(entry.key, _body(old.entry).mode)
+        # As in a replacement: draining applies to one owner only.
+        is_passed_on = not same_identity(entry.owner, old.entry.owner)
+        if not (is_passed_on and mode is not None and mode.state == DRAINING):
+            body = body._replace(mode=mode)
+    return carried_over(row, _with_body(chosen, node.stamp(body)))
+
+
+def _node(interim: Interim, then: _State, now: _State) -> StoredNode:
+    """Return the maintenance and the checks of the node."""
+    checks = {
+        name: it._replace(held=then.result(it.held, [each.held for each in now.checks.values()]))
+        for name, it in then.checks.items()
+        if name not in interim.node_checks
+    }
+    for name, it in now.checks.items():
+        is_declared = it.file is not None and (name not in checks or checks[name].file)
+        if name in interim.node_checks or is_declared:
+            checks[name] = it
+    node = StoredNode()
+    node.set(now.maint if interim.has_node_maint else then.maint, checks)
+    return node
+
+
+def _body(entry: Entry) -> Body:
+    assert isinstance(entry.body, bytes)
+    return Body.unpack(entry.body)
+
+
+def _with_body(former: FormerEntry, body: Body) -> FormerEntry:
+    return former._replace(entry=replace(former.entry, body=body.pack()))
+
+
+def _tombstones(entry: Entry) -> tuple[str, ...]:
+    """Return the tombstones that would say that this registration has ended."""
+    key, ref = entry.key, ref_of(entry)
+    return untracked(key), deregistered(key, ref), replaced(key, ref, entry.owner)

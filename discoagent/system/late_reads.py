@@ -1,0 +1,82 @@
+"""Files that a program reads while it serves, above all the modules that it imports late.
+
+A start waits for its disk. Within `guarding`, a read that hangs fails instead, and with it only the
+request that needs it.
+"""
+
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder, SourceFileLoader
+from pathlib import Path
+from types import CodeType, ModuleType
+from typing import Any, TypeVar
+
+from discoagent.errors import AgentUnavailable
+from discoagent.system.stall_guard import THREAD_NAME, StallError, StallGuard
+from discoagent.system.troubles import Troubles
+
+STALL_SECONDS = 2.0  # for one file, which may have to be compiled
+
+T = TypeVar("T")
+
+_guard = StallGuard(STALL_SECONDS)
+_stalls = Troubles("disk")
+
+
+class StalledReadError(AgentUnavailable, OSError):
+    """A read hangs. It refuses a request, and is an OSError like other failures of an import."""
+
+
+def guarded(what: str, read: Callable[[], T]) -> T:
+    """Return the result of `read`. Within `guarding`, raise StalledReadError if it hangs."""
+    if _Finder not in sys.meta_path or threading.current_thread().name == THREAD_NAME:
+        return read()
+    try:
+        return _guard.call(read)
+    except StallError as error:
+        text = f"{what} cannot be read: its disk has given {error}"
+        _stalls.report(None, text, "repair the disk or the mount")
+        raise StalledReadError(text) from None
+
+
+@contextmanager
+def guarding() -> Iterator[None]:
+    """Limit the wait for each import, and for each read of `guarded`, during a block."""
+    _swap(PathFinder, _Finder)
+    try:
+        yield
+    finally:
+        _swap(_Finder, PathFinder)
+
+
+def _swap(former: Any, finder: Any) -> None:
+    sys.meta_path[:] = [finder if it is former else it for it in sys.meta_path]
+
+
+class _Finder(PathFinder):
+    """Finds and reads modules in the guard's thread. Their code runs in the importing one."""
+
+    @classmethod
+    def find_spec(
+        cls, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        return guarded(f"the module {fullname}", partial(_find, fullname, path, target))
+
+
+def _find(name: str, path: Sequence[str] | None, target: ModuleType | None) -> ModuleSpec | None:
+    spec = PathFinder.find_spec(name, path, target)
+    if spec is not None and spec.origin is not None:
+        if type(spec.loader) is SourceFileLoader:
+            spec.loader = _Loader(name, spec.origin)
+        elif type(spec.loader) is ExtensionFileLoader:
+            # dlopen holds Python's lock, so no thread helps. It now finds the file in memory.
+            Path(spec.origin).read_bytes()
+    return spec
+
+
+class _Loader(SourceFileLoader):
+    def get_code(self, fullname: str) -> CodeType | None:
+        return guarded(f"the module {fullname}", partial(super().get_code, fullname))
