@@ -223,6 +223,10 @@ class Driver:
         """Process the outcome of a `Dial`."""
         self._perform(self.replica.dialled(endpoint, outcome, self.now()))
 
+    def arriving(self, node: str) -> None:
+        """Process that another part of a large message from this node has arrived."""
+        self.replica.arriving(node, self.now())
+
     def probe(self, endpoint: str) -> int:
         """Ask the agent at an endpoint how it sees this node; its answer becomes a `Probed`.
 

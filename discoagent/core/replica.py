@@ -291,6 +291,11 @@ class Replica:
             effects += self._handshake.back(endpoint, self._clock.now)
         return effects
 
+    def arriving(self, node: str, now: float) -> None:
+        """Process that another part of a large message from one of `servers` has arrived."""
+        self._witness(now)
+        self._sync.arriving(node, self._clock.now)
+
     # ---- time
 
     def tick(self, now: float, lag: float = 0.0) -> list[Effect]:
@@ -500,6 +505,11 @@ class Replica:
     def missing(self) -> dict[str, tuple[int, int, int]]:
         """Return the peers whose changes are being fetched, with values that progress changes."""
         return self._sync.positions()
+
+    def servers(self) -> dict[str, str]:
+        """Return the endpoints of the peers whose answers the sync awaits, with the node names."""
+        peers = self._members.peers
+        return {peers[name].endpoint: name for name in self._sync.servers() if name in peers}
 
     def contact(self, node: str) -> Contact | None:
         """Return how a peer is heard; None unless it is present, and has announced no stop."""

@@ -33,8 +33,9 @@ from discoagent.core.peer import NEVER, PRESENT, Peer
 from discoagent.core.ring import STEP_WEIGHT, weight_of, weight_of_end
 
 REQUEST_TIMEOUT = 1.5
+ARRIVING_TIMEOUT = 5.0  # once an answer is arriving: TCP pauses for seconds on a congested link
+CHUNK_SECONDS_MAX = 60.0  # for each chunk of an answer, however steadily it arrives
 HEARTBEAT_PATIENCE = 0.5  # a heartbeat may overtake its delta, which uses another socket
-LATE_SECONDS = 30.0  # for which the answer to a request that timed out is still used
 STRUCK_OUT_PAUSE = 1.0  # before all servers are tried again, if none could provide the chain
 STRUCK_OUT_PAUSE_MAX = 4.0  # it doubles: a slow server would answer every repetition
 
@@ -82,6 +83,7 @@ class MissingRange:
     goal: int
     due: float
     holders: dict[str, None] = field(default_factory=dict)
+    asked_servers: set[str] = field(default_factory=set)  # their answers count, however late
     failed_servers: set[str] = field(default_factory=set)
     request: int | None = None  # the pending request, one for each chain
     assembly: SnapshotAssembly | None = None
@@ -95,8 +97,15 @@ class PendingRequest:
 
     server: str
     nodes: list[str]
+    sent: float
     deadline: float
+    chunks: int = 0  # that have arrived
     came: set[str] = field(default_factory=set)  # nodes whose chains have advanced by it
+
+    def extend(self, until: float) -> None:
+        """Wait longer, but not for ever: the server may send just enough to seem busy."""
+        limit = self.sent + CHUNK_SECONDS_MAX * min(self.chunks + 1, CHUNKS_PER_REQUEST)
+        self.deadline = max(self.deadline, min(until, limit))
 
 
 class Sync:
@@ -107,7 +116,6 @@ class Sync:
         self._missing: dict[str, MissingRange] = {}
         self._idle: dict[str, MissingRange] = {}  # those without a pending request
         self._requests: dict[int, PendingRequest] = {}
-        self._late: dict[int, PendingRequest] = {}  # requests that timed out
         self._number = 0
 
     @property
@@ -129,6 +137,10 @@ class Sync:
                 scanned = missing.assembly.after if missing.assembly else 0
                 found[name] = missing.replica.incarnation, clock, scanned
         return found
+
+    def servers(self) -> set[str]:
+        """Return the peers whose answers are awaited."""
+        return {request.server for request in self._requests.values()}
 
     def due(self) -> float:
         """Return the time of the next request or timeout, on the witnessed clock."""
@@ -200,12 +212,12 @@ class Sync:
 
     def _ask(self, server: str, names: list[str], now: float) -> Effect:
         self._number += 1
-        deadline = now + REQUEST_TIMEOUT
-        self._requests[self._number] = PendingRequest(server, names, deadline)
+        self._requests[self._number] = PendingRequest(server, names, now, now + REQUEST_TIMEOUT)
         wants = []
         for name in names:
             missing = self._missing[name]
             missing.request = self._number
+            missing.asked_servers.add(server)
             del self._idle[name]
             peer, scan = self._members.peers[name], missing.assembly
             after, floor = (scan.after, scan.floor) if scan else (0, int(peer.needs_scan))
@@ -218,11 +230,6 @@ class Sync:
         for number, request in list(self._requests.items()):
             if request.deadline <= now:
                 self._close(number, strike=True, now=now)
-                self._late[number] = request
-        for number, request in list(self._late.items()):
-            if request.deadline > now - LATE_SECONDS:
-                break
-            del self._late[number]
         return self.pump(now)
 
     def _close(self, number: int, *, strike: bool, now: float) -> None:
@@ -244,18 +251,48 @@ class Sync:
 
     # ---- answers
 
+    def arriving(self, server: str, now: float) -> None:
+        """Wait longer for a server from which a large message is on its way.
+
+        Another request would only queue another answer behind it, or beside it on the same link.
+        """
+        for request in self._requests.values():
+            if request.server == server:
+                request.extend(now + ARRIVING_TIMEOUT)
+
     def chunk(self, chunk: SyncChunk, sender: ReplicaId, now: float) -> list[Effect]:
         """Process an answer; when the request is complete, request what is still missing."""
-        request = self._requests.get(chunk.number) or self._late.get(chunk.number)
+        request = self._requests.get(chunk.number)
+        if request is None and chunk.number <= self._number:
+            return self._late_chunk(chunk, sender.node, now)
         if request is None or request.server != sender.node:
             self._members.counters["chunk-unasked"] += 1
             return []
-        request.deadline = now + REQUEST_TIMEOUT
-        effects: list[Effect] = []
-        for part in chunk.parts:
-            effects += self._part(part, request, now)
-        if chunk.last and self._late.pop(chunk.number, None) is None:
+        request.chunks += 1
+        request.extend(now + REQUEST_TIMEOUT)
+        effects = [effect for part in chunk.parts for effect in self._part(part, request, now)]
+        if chunk.last:
             self._close(chunk.number, strike=False, now=now)
+        return effects + self.pump(now)
+
+    def _late_chunk(self, chunk: SyncChunk, server: str, now: float) -> list[Effect]:
+        """Use the answer to a request that has timed out: the next one would be as late.
+
+        That request is not kept. It is enough that this server was asked for the missing chain.
+        """
+        named = dict.fromkeys(part.replica.node for part in chunk.parts)
+        ranges = {name: self._missing[name] for name in named if name in self._missing}
+        asked = [name for name, missing in ranges.items() if server in missing.asked_servers]
+        if len(asked) < len(ranges):
+            self._members.counters["chunk-unasked"] += 1
+        late = PendingRequest(server, asked, now, now)
+        effects = [effect for part in chunk.parts for effect in self._part(part, late, now)]
+        for name in late.came:
+            missing = ranges[name]
+            missing.failed_servers.discard(server)
+            missing.pause = STRUCK_OUT_PAUSE
+            if chunk.last:
+                missing.due = missing.paused_until = now
         return effects + self.pump(now)
 
     def _part(self, part: Part, request: PendingRequest, now: float) -> list[Effect]:
@@ -263,7 +300,7 @@ class Sync:
         peer = self._members.peers.get(name)
         missing = self._missing.get(name)
         known = peer is not None and peer.replica == part.replica and name in request.nodes
-        if peer is None or missing is None or not known:
+        if peer is None or missing is None or not known or missing.replica != part.replica:
             return []
         match part:
             case Absent():
@@ -286,11 +323,12 @@ class Sync:
     def _page(
         self, page: Page, peer: Peer, missing: MissingRange, request: PendingRequest, now: float
     ) -> list[Effect]:
-        if missing.assembly is None or page.after == 0:
-            missing.assembly = SnapshotAssembly(page.replica)
-        if not missing.assembly.accept(page):
+        is_stale = missing.assembly is None and page.clock <= peer.node.chain.clock
+        assembly = missing.assembly or SnapshotAssembly(page.replica)
+        if is_stale or not assembly.accept(page):  # a late page neither begins nor resets a scan
             self._members.counters["page-out-of-line"] += 1
             return []
+        missing.assembly = assembly
         if self._bound(peer, len(missing.assembly.entries), missing.assembly.size, now):
             return []
         request.came.add(page.replica.node)

@@ -101,7 +101,7 @@ class TestStrangers:
             (Probe(1, ("b",)), "probe-unknown"),
             (DigestReply(1, ()), "digest-unasked"),
             (ProbeReply(1, ()), "probe-unasked"),
-            (SyncChunk(1, last=True, parts=()), "chunk-unasked"),
+            (SyncChunk(9, last=True, parts=()), "chunk-unasked"),
             (Welcome(9, "home", "c:1", (1, 1), (), 1), "welcome-unasked"),
         ],
         ids=lambda it: it if isinstance(it, str) else "",

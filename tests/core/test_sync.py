@@ -1,10 +1,13 @@
 """Pull sync: the choice of a server, the wanted clocks, and the effects of an answer."""
 
+import pickle
+
 import pytest
 
 from discoagent.core import sync as sync_module
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import ReplicaId
+from discoagent.core.limits import CHUNKS_PER_REQUEST
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
     Absent,
@@ -12,7 +15,13 @@ from discoagent.core.messages import (
     Want,
 )
 from discoagent.core.peer import Peer
-from discoagent.core.sync import REQUEST_TIMEOUT, STRUCK_OUT_PAUSE, Sync
+from discoagent.core.sync import (
+    ARRIVING_TIMEOUT,
+    CHUNK_SECONDS_MAX,
+    REQUEST_TIMEOUT,
+    STRUCK_OUT_PAUSE,
+    Sync,
+)
 from tests.core.vocabulary import (
     REGISTERED,
     B,
@@ -162,6 +171,57 @@ class TestBeingAnswered:
         assert peer.node.chain.clock == 3
         assert not sync.lacking
         assert sync.chunk(chunk(2, snapshot(B, E1, E2)), C, 12.1) == []
+
+    def test_an_answer_after_an_hour(self, peer: Peer, sync: Sync) -> None:
+        """It is used, too, although nothing is kept of each request in between."""
+        sizes = []
+        for second in range(11, 3_600):
+            sync.tick(second)
+            sizes.append(len(pickle.dumps(sync)))
+
+        assert max(sizes) <= max(sizes[:20]) + 8  # the numbers grow
+        assert sync.chunk(chunk(1, snapshot(B, E1, E2)), B, 3_600) != []
+        assert peer.node.chain.clock == 3
+
+    def test_a_late_answer_ends_the_pause(self, peer: Peer, sync: Sync) -> None:
+        """The rest is requested at once."""
+        sync.tick(11.5)
+        assert sync.tick(13.0) == []
+
+        assert sync.chunk(chunk(1, snapshot(B)), B, 13.1) == [ask(B, 3, Want(B, 1))]
+
+    def test_a_late_answer_of_one_that_was_not_asked(
+        self, members: Membership, peer: Peer, sync: Sync
+    ) -> None:
+        """The number of an old request does not let any peer write any chain."""
+        sync.tick(11.5)
+
+        assert sync.chunk(chunk(1, snapshot(B, E1, E2)), D, 12.0) == []
+        assert members.counters == {"chunk-unasked": 1}
+        assert peer.node.chain.clock == 0
+
+    def test_an_answer_that_is_arriving_gets_time(self, peer: Peer, sync: Sync) -> None:
+        """Only its own server's does, and a chunk does not shorten that time."""
+        sync.arriving("b", 11.0)
+        sync.arriving("c", 11.2)
+        sync.chunk(chunk(1, last=False), B, 11.3)
+
+        assert sync.servers() == {"b"}
+        assert sync.due() == 11.0 + ARRIVING_TIMEOUT
+
+    @pytest.mark.parametrize("chunks", [False, True], ids=["bytes", "empty chunks"])
+    def test_a_trickle_does_not_hold_a_request_for_ever(
+        self, peer: Peer, sync: Sync, *, chunks: bool
+    ) -> None:
+        """Then the next holder is asked."""
+        end = 10 + CHUNK_SECONDS_MAX * (CHUNKS_PER_REQUEST if chunks else 1)
+        for second in range(11, int(end)):
+            sync.arriving("b", second)
+            if chunks:
+                sync.chunk(chunk(1, last=False), B, second)
+            assert sync.tick(second) == []
+
+        assert sync.tick(end) == [ask(C, 2, Want(B, 0))]
 
     def test_missing_steps_are_asked_for(self, peer: Peer, sync: Sync) -> None:
         """From where we stand now, and of the same server: it was of use."""

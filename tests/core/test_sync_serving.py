@@ -92,6 +92,20 @@ class TestScans:
 
         assert peer.node.chain.clock == 6
 
+    def test_a_late_first_page_does_not_reset_a_scan(self, peer: Peer, sync: Sync) -> None:
+        """Nor does it begin another one, once its clock is reached."""
+        first, last = self.PAGES
+        sync.behind(peer, 9, "c", 10.0)
+        sync.tick(11.5)
+        sync.chunk(chunk(2, first, Page(B, 2, 6, {5: E2}), last=False), D, 11.6)
+        sync.chunk(chunk(1, first, last=False), C, 11.7)
+        sync.chunk(chunk(2, Page(B, 5, 6, {6: E3}, last.live), last=False), D, 11.8)
+        assert peer.node.chain.clock == 6
+
+        sync.chunk(chunk(1, first), C, 11.9)
+
+        assert sync.chunk(chunk(2), D, 12.0) == [ask(D, 3, Want(B, 6))]
+
     def test_a_page_out_of_line_is_dropped(
         self, members: Membership, peer: Peer, sync: Sync
     ) -> None:

@@ -8,6 +8,7 @@
     back-up c                                                           for restore=old
     split ab c | cut a b | clog a b | unclog a b | heal
     lose a b DeltaMessage [2] | delay a b SyncChunk 1.5 [2]
+    trickle a b 20                                  for so long b sees a large message of a arrive
     show a | states a | holds b a | sent SyncRequest
 
 After each command stand the events that watchers got: `a b: + web/1@c registered`, where + means
@@ -194,6 +195,12 @@ class Player:
     def do_delay(self, source: str, target: str, kind: str, by: str, times: str = "1") -> None:
         """Let the next messages of a kind arrive late."""
         self.net.delay(source, target, _of(kind), float(by), int(times))
+
+    def do_trickle(self, source: str, target: str, seconds: str) -> None:
+        """Report twice a second, as the shell does, that parts of a large message have arrived."""
+        host = self.world.hosts[target]
+        for turn in range(1, 2 * int(seconds)):
+            host.later(turn / 2, lambda: self.world.replica(target).arriving(source, host.clock()))
 
     # ---- looking
 

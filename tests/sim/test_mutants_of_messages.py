@@ -130,6 +130,24 @@ def actors_weigh_nothing(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(module, "weight_of_end", lambda _cause, *_names: ring.STEP_WEIGHT)
 
 
+@mutants.caught_by(partial(scenario, "late-answers"))
+def late_answers_are_dropped(patch: pytest.MonkeyPatch) -> None:
+    """An answer counts only until its request times out."""
+    patch.setattr(sync.Sync, "_late_chunk", lambda *_: [])
+
+
+@mutants.caught_by(partial(scenario, "narrow-link"))
+def arriving_answers_time_out(patch: pytest.MonkeyPatch) -> None:
+    """A request is repeated while its answer is arriving."""
+    patch.setattr(sync.Sync, "arriving", lambda *_: None)
+
+
+@mutants.caught_by(partial(scenario, "trickle"))
+def a_trickle_holds_a_request(patch: pytest.MonkeyPatch) -> None:
+    """A request waits for as long as anything arrives."""
+    patch.setattr(sync, "CHUNK_SECONDS_MAX", float("inf"))
+
+
 @pytest.mark.parametrize("name", mutants.params())
 def test_a_mutant_is_caught(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The story that it breaks fails."""
