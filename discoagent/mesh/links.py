@@ -15,6 +15,7 @@ import contextlib
 import errno
 import ipaddress
 import itertools
+import os
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -36,6 +37,7 @@ from discoagent.mesh.sockets import (
     Monitor,
     TcpConnection,
     new_dealer,
+    peer_of,
     round_trip,
     tcp,
 )
@@ -59,6 +61,8 @@ _dials = itertools.count()
 
 class Link:
     """The connection to one peer, which is restored until it is closed."""
+
+    generation = 0  # rises whenever messages that were sent may have been lost
 
     def __init__(
         self,
@@ -162,6 +166,13 @@ class Link:
     @property
     def _connection(self) -> TcpConnection:
         return TcpConnection(self._descriptor, self.address or ("", 0))
+
+    def inode(self) -> int | None:
+        """Return the inode of the DEALER's connection; None if that has ended or is unknown."""
+        with contextlib.suppress(OSError):
+            if peer_of(self._descriptor) == self.address:
+                return os.fstat(self._descriptor).st_ino
+        return None
 
     @property
     def watched(self) -> bool:
@@ -332,6 +343,7 @@ class Link:
         return name + next(_dials).to_bytes(8, "big")
 
     def _hang_up(self) -> None:
+        self.generation += 1
         if self._current is not None:
             with contextlib.suppress(zmq.ZMQError):  # ENOENT: libzmq has already closed it
                 self._dealer.disconnect(tcp(self._dealer, *self._current))
@@ -372,6 +384,7 @@ class Link:
             self._on_key(self._keys.cluster[self._offered])
             self._unwatch_if_complete()
         elif event & LINK_DOWN:
+            self.generation += 1
             self._descriptor = -1
             if self.up or self._failure:
                 self._offer_next()

@@ -1,19 +1,20 @@
-"""What the kernel has counted on the connections to peers, for the diagnosis of a stalled sync.
+"""What the kernel has counted on the connections to peers, for a sync that is slow or stalls.
 
-libzmq replaces a connection without a report of its descriptor, so all descriptors of the process
-are examined. That takes milliseconds in a large cluster, and is done only while a sync stalls.
+libzmq shows a message only once it is complete, so only the kernel knows that one is arriving.
 """
 
 import contextlib
 import socket
 import struct
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from discoagent.mesh.sockets import borrowed, descriptors
+from discoagent.mesh.inflow import HEADER_BYTES
+from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection, borrowed, descriptors
 
 Address = tuple[str, int]
+ARRIVING_BYTES = 4096  # more than a handshake and some small answers
 # Of `struct tcp_info` in <linux/tcp.h>: retransmits, total_retrans, bytes_acked, bytes_received.
 _COUNTS = struct.Struct("=2xB97xI16xQQ")
 
@@ -41,7 +42,11 @@ class _Counts(NamedTuple):
 
 
 class TrafficGauge:
-    """Measures the traffic of the agent whose ROUTER has this port."""
+    """Measures the traffic of the agent whose ROUTER has this port.
+
+    libzmq replaces a connection without a report of its descriptor, so all descriptors of the
+    process are examined. That takes milliseconds in a large cluster: use it only for a stall.
+    """
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -69,6 +74,31 @@ class TrafficGauge:
                 elif connection.own_port == self._port + 1:
                     traffic.heartbeats_lost += now.repeated - before.repeated
         return found
+
+
+class ArrivalGauge:
+    """Measures how far the next message has come on the connections of some endpoints."""
+
+    def __init__(self) -> None:
+        self._marks: dict[str, int] = {}  # the kernel's count from which on bytes are new
+
+    def measure(self, connections: Mapping[str, TcpConnection]) -> dict[str, int]:
+        """Return the new bytes where they are at least `ARRIVING_BYTES`. Forget other endpoints."""
+        marks, self._marks = self._marks, {}
+        found = {}
+        for endpoint, connection in connections.items():
+            if (received := connection.bytes_received()) is None:
+                continue
+            mark = min(marks.get(endpoint, received), received)  # the connection may be a new one
+            if received - mark >= ARRIVING_BYTES:
+                found[endpoint], mark = received - mark, received
+            self._marks[endpoint] = mark
+        return found
+
+    def read(self, endpoint: str, size: int) -> None:
+        """Leave out a complete message: a stream of other answers must not look like progress."""
+        if endpoint in self._marks:
+            self._marks[endpoint] += size + CURVE_BYTES + HEADER_BYTES
 
 
 def _connections(hosts: Collection[str]) -> Iterator[tuple[_Connection, _Counts]]:

@@ -6,7 +6,8 @@
     SUB     the heartbeats of all peers; it does not wake the loop: `drain_heartbeats` reads it
 
 Nothing here blocks or retries. If a queue is full, the message is dropped and counted, and the
-protocol repairs the loss.
+protocol repairs the loss. A question is also dropped while the same one is still on its way
+(`repeats.py`).
 """
 
 import asyncio
@@ -31,6 +32,7 @@ from discoagent.core.messages import (
     Hello,
     Message,
     ProbeReply,
+    SyncRequest,
     Welcome,
 )
 from discoagent.endpoints import Endpoint, parse
@@ -47,6 +49,7 @@ from discoagent.mesh.links import Link, Publishers
 from discoagent.mesh.listeners import Listeners, lend
 from discoagent.mesh.publisher import Publisher
 from discoagent.mesh.quotas import PeerConnections, Rates, UnreadAnswers
+from discoagent.mesh.repeats import Repeats
 from discoagent.mesh.sockets import (
     ACCEPTED,
     CONNECTED,
@@ -65,7 +68,7 @@ from discoagent.mesh.sockets import (
     routing_id,
     send_routed,
 )
-from discoagent.mesh.traffic import Traffic, TrafficGauge
+from discoagent.mesh.traffic import ArrivalGauge, Traffic, TrafficGauge
 from discoagent.mesh.unfinished import Source, Unfinished
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
@@ -99,6 +102,7 @@ class Transport:
     and `WireError` has those of frames that cannot be decoded. The others are:
 
     - `unreachable`, `no-link`: not sent, as the asker is gone or the endpoint is not connected.
+    - `repeated`: not sent, as the same question still waits for its answer on that connection.
     - `frames`: the message has several frames.
     - `misplaced`: this socket does not carry that kind of message.
     - `identity`: the message names another sender than the one that made the connection.
@@ -143,8 +147,7 @@ class Transport:
         self._replica = replica
         self._topic = topic(cluster)
         self._read_heartbeat = heartbeat_reader(cluster)
-        self._on_link = on_link
-        self._on_nonsense = on_nonsense
+        self._on_link, self._on_nonsense = on_link, on_nonsense
         self._on_refused = on_refused
         self._on_key, self._on_admitted = on_key, on_admitted
         self._keys = keys or Keys((None,), NodeKey.new())
@@ -152,6 +155,7 @@ class Transport:
         self._rates = Rates(messages_per_second)
         self._wall_ms = wall_ms
         self._links: dict[str, Link] = {}
+        self._repeats = Repeats()
         self._lookups = Troubles("lookup", lasts=UNTIL_ENDED)
         self._unbroken: Counter[str] = Counter()
         self._askers: dict[bytes, TcpConnection] = {}  # by routing id
@@ -173,7 +177,7 @@ class Transport:
             partial(self._count, reason="refused"),
             self._asking,
         )
-        self._gauge = TrafficGauge(self.bound.port)
+        self._gauge, self._arrivals = TrafficGauge(self.bound.port), ArrivalGauge()
         self._context = new_context()
         self._authenticator = Authenticator(self._context, self._admit)
         self._router = new_router(self._context)
@@ -310,6 +314,7 @@ class Transport:
 
     def _take_link(self, endpoint: str) -> Link | None:
         self._unbroken.pop(endpoint, None)
+        self._repeats.forget(endpoint)
         return self._links.pop(endpoint, None)
 
     def linked(self, endpoint: str) -> bool:
@@ -336,6 +341,15 @@ class Transport:
         measured = self._gauge.measure(addresses.values())
         return {endpoint: measured[address] for endpoint, address in addresses.items()}
 
+    def arriving(self, endpoints: Iterable[str]) -> dict[str, int]:
+        """Return those of the endpoints from which a large answer is arriving, with its new bytes.
+
+        An endpoint counts from its second call in a row on.
+        """
+        links = {at: link for at in endpoints if (link := self._links.get(at)) and link.up}
+        sources = self._dealer_sources(links)
+        return self._arrivals.measure({it.socket: it.connection for it in sources})
+
     # ---- sending
 
     def broadcast(self, heartbeat: Heartbeat) -> None:
@@ -347,14 +361,19 @@ class Transport:
         frame = self._encode("dealer", message)
         if frame is None:
             return
+        is_question = type(message) in (Hello, SyncRequest)
         for endpoint in endpoints:
             link = self._links.get(endpoint)
             if link is None:
                 self._count("dealer", "no-link")
                 continue
+            if is_question and not self._repeats.admits(endpoint, link, message, monotonic()):
+                self._count("dealer", "repeated")
+                continue
             try:
                 link.send(frame)
             except zmq.Again:
+                self._repeats.forget(endpoint)
                 self._count("dealer", "full")
 
     def answer(self, to: ReplicaId, message: Message) -> None:
@@ -478,6 +497,7 @@ class Transport:
 
     def _take_answer(self, endpoint: str, dealer: "zmq.Socket[bytes]") -> None:
         frame = self._first(dealer, endpoint)
+        self._arrivals.read(endpoint, len(frame))
         self._deliver("dealer", endpoint, frame, dealer, via=(endpoint,))
 
     def _first(self, socket: "zmq.Socket[bytes]", name: str) -> zmq.Frame:
@@ -520,7 +540,11 @@ class Transport:
             self._check(envelope)
         except WireError as error:
             self._refuse(role, peer or _address(frame), error)
+            if peer is not None:  # it may have been the answer
+                self._repeats.forget(peer)
         else:
+            if peer is not None:
+                self._repeats.answered(peer, message)
             self._note_suffixes(envelope)  # before the redials that a greeting may cause
             if routed and sender is not None:
                 self._take_routed(envelope, sender, name)
@@ -619,12 +643,12 @@ class Transport:
         for descriptor in self._subscribed:
             if (peer := peer_of(descriptor)) and peer in self._publishers:
                 yield Source("sub", "sub", TcpConnection(descriptor, peer))
-        yield from self._dealer_sources()
+        yield from self._dealer_sources(self._links)
 
-    def _dealer_sources(self) -> Iterator[Source]:
+    def _dealer_sources(self, links: Mapping[str, Link]) -> Iterator[Source]:
         replaced: dict[tuple[str, int], str] = {}
         known = set()
-        for endpoint, link in self._links.items():
+        for endpoint, link in links.items():
             if (address := link.address) is None:
                 continue
             if peer_of(link.descriptor) == address:
