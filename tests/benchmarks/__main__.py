@@ -21,6 +21,7 @@ OPTIONS = {
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
     "scale": ("baseline",),
+    "wave": ("agents", "factor", "baseline"),
     "door_weight": ("baseline",),
     "browsers": ("authorize",),
 }
@@ -56,14 +57,14 @@ def descriptions() -> str:
     type=click.IntRange(3, AGENTS_MAX),
     default=mesh.AGENTS,
     show_default=True,
-    help="Size of `mesh`.",
+    help="Size of `mesh` and `wave`.",
 )
 @click.option(
     "--factor",
     type=click.FloatRange(1),
     default=mesh.FACTOR,
     show_default=True,
-    help="By which `mesh` lengthens every time in [timing].",
+    help="By which `mesh` and `wave` lengthen every time in [timing].",
 )
 @click.option(
     "--authorize",
@@ -75,7 +76,7 @@ def descriptions() -> str:
 @click.option(
     "--baseline",
     metavar="COMMIT",
-    help="Run `door_weight`, `mesh`, `overload` and `scale` also with this commit.",
+    help="Run `door_weight`, `mesh`, `overload`, `scale` and `wave` also with this commit.",
 )
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")

@@ -41,6 +41,7 @@ from tests.benchmarks import (
     traffic,
     unread_streams,
     wan_port,
+    wave,
 )
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import report
@@ -110,6 +111,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "overload": (
         partial(overload.main, agents=2, idle_seconds=0.2, look=0.1, busy=0.1, hold=0.2),
         ["a fifth restarts: at rest", "down among bystanders", "messages and connections to it"],
+    ),
+    "wave": (
+        partial(wave.main, agents=2, factor=1, look=0.1),
+        ["1 restart: at rest", "requests to a restarted agent", "Hellos to a restarted agent"],
     ),
     "flood": (
         partial(flood.main, rounds=1, samples=3, entries=50),

@@ -5,7 +5,7 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -21,8 +21,15 @@ HOLD_PAUSE = 0.25  # seconds for which it is stopped at least
 class SharedCore(KeyedMesh):
     """All agents run on `core`, and the caller's own threads do not."""
 
-    def __init__(self, directory: Path, core: int, stack: ExitStack, tree: Path | None) -> None:
-        super().__init__(directory, stack, tree=tree)
+    def __init__(
+        self,
+        directory: Path,
+        core: int,
+        stack: ExitStack,
+        tree: Path | None,
+        settings: Mapping[str, str] | None,
+    ) -> None:
+        super().__init__(directory, stack, settings, tree)
         self.core = core
 
     def restart(self, nodes: Sequence[str], number: int = signal.SIGTERM) -> None:
@@ -61,14 +68,16 @@ class SharedCore(KeyedMesh):
 
 
 @contextmanager
-def shared_core(count: int, tree: Path | None = None) -> Iterator[SharedCore]:
+def shared_core(
+    count: int, tree: Path | None = None, settings: Mapping[str, str] | None = None
+) -> Iterator[SharedCore]:
     """Start so many agents, a few at a time, and move them to one core.
 
     The caller gets the other cores, if there are any.
     """
     cores = os.sched_getaffinity(0)
     with scratch_directory() as directory, ExitStack() as stack:
-        mesh = SharedCore(directory, min(cores), stack, tree)
+        mesh = SharedCore(directory, min(cores), stack, tree, settings)
         for first in range(0, count, STARTED_TOGETHER):
             numbers = range(first, min(first + STARTED_TOGETHER, count))
             for agent in [mesh.start(f"n{number}") for number in numbers]:
