@@ -152,6 +152,11 @@ class Store(Reading):
         return self._db is None
 
     @property
+    def error(self) -> str | None:
+        """Why changes are not stored at the moment: `trouble`, or a stall."""
+        return "its disk does not answer" if self.stalled_for else self.trouble
+
+    @property
     def behind(self) -> bool:
         """True if changes are waiting for `hand_over`."""
         return not self._empty

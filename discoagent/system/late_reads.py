@@ -18,7 +18,7 @@ from discoagent.errors import AgentUnavailable
 from discoagent.system.stall_guard import THREAD_NAME, StallError, StallGuard
 from discoagent.system.troubles import Troubles
 
-STALL_SECONDS = 2.0  # for one file, which may have to be compiled
+STALL_SECONDS = 1.0  # for one file, which may have to be compiled
 
 T = TypeVar("T")
 

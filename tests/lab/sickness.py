@@ -136,6 +136,29 @@ def hung_mount(run, directory):
         run("umount", "-icl", directory)
 
 
+@contextmanager
+def loop_device(image):
+    """Make a small ext4 file system in a file; yield its device, for a host to mount."""
+    subprocess.run(["mkfs.ext4", "-q", image, "96M"], check=True, stdout=subprocess.DEVNULL)
+    attach = ["losetup", "--find", "--show", image]
+    device = subprocess.run(attach, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+    try:
+        yield device
+    finally:
+        subprocess.run(["losetup", "--detach", device], check=True)  # when its last mount ends
+
+
+@contextmanager
+def frozen(run, mount):
+    """Let each write to a file system wait during a block, as a snapshot does."""
+    run("mountpoint", "-q", mount)  # never the machine's own
+    run("fsfreeze", "--freeze", mount)
+    try:
+        yield
+    finally:
+        run("fsfreeze", "--unfreeze", mount)
+
+
 class SickPair:
     """Two real agents: `sick` on the `host`, with both doors, and its healthy `peer`."""
 
@@ -144,10 +167,10 @@ class SickPair:
         self._ending = ending
         self.sick = self.peer = None
 
-    def start(self, settings=None, arguments=(), **options):
-        """Start everything. The arguments are those of `start_sick`."""
-        at = f"{own_loopback()}:0"
-        self.peer = self._keep(start_agent(self.directory, "peer", bind=at, settings=TIMING))
+    def start(self, settings=None, arguments=(), *, of_peer=(), **options):
+        """Start everything. `of_peer` are the peer's arguments, the rest those of `start_sick`."""
+        peer = {"bind": f"{own_loopback()}:0", "settings": TIMING, "arguments": of_peer}
+        self.peer = self._keep(start_agent(self.directory, "peer", **peer))
         self.start_sick(settings, arguments, **options)
         self.dns = self._keep(self.host.inside(DnsDoor)(self.sick.socket))
         self.http = self._keep(self.host.inside(HttpDoor)(self.sick.socket))

@@ -1,17 +1,19 @@
 """The shipped units on a sick host."""
 
+import os
 import shutil
 import time
 
 import pytest
 
 from tests.lab.installed import installed
-from tests.lab.sickness import NSSWITCH, build_source, hung_mount
+from tests.lab.sickness import NSSWITCH, build_source, frozen, hung_mount, loop_device
 from tests.lab.waiting import until
 
 pytestmark = pytest.mark.lab
 
 UNITS = ("discoagent", "discoagent-http", "discoagent-dns")
+STATE = "/var/lib/discoagent"
 SERVICES = """
 [[service]]
 name = "mounted"
@@ -34,7 +36,12 @@ def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
     def run(*argv, **options):
         host.run(*argv, **options).check_returncode()
 
-    with installed("10-owners.conf", tree=TREE, within=AS_IN_A_CONTAINER) as host:
+    with (
+        loop_device(tmp_path / "disk") as device,
+        installed("10-owners.conf", tree=TREE, within=AS_IN_A_CONTAINER) as host,
+    ):
+        run("mknod", "/dev/state", "b", "7", str(os.minor(os.stat(device).st_rdev)))
+        run("mount", "--mkdir", "/dev/state", STATE)
         shutil.copy(build_source(tmp_path, "/run"), host.path("/usr/lib"))
         host.write("/etc/nsswitch.conf", NSSWITCH)
         host.check("systemctl", "start", *UNITS)
@@ -43,7 +50,7 @@ def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
         assert host.check("cat", f"/proc/{pids[0]}/oom_score_adj") != "-200\n"
         until(lambda: state("mounted") == state("theirs") == "passing", "the checks")
 
-        with hung_mount(run, "/srv/checks"):
+        with frozen(run, STATE), hung_mount(run, "/srv/checks"):
             host.write("/run/users", "")
             try:
                 time.sleep(int(host.property("WatchdogUSec").removesuffix("s")) + 1)
@@ -53,6 +60,7 @@ def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
                 host.path("/run/users").unlink()
 
         assert "uid 4321 hangs" in findings
+        assert f"the disk of {STATE} does not answer" in findings
         assert "cannot be loaded" in findings
         assert "was not checked" in findings
         assert [host.property("MainPID", it) for it in UNITS] == pids

@@ -1,0 +1,95 @@
+"""A host whose disk is stalled keeps its healthy services listed."""
+
+import shutil
+import signal
+
+import pytest
+
+from discoagent.errors import AgentUnavailable, DiscoError
+from discoagent.model.cluster_key import ClusterKey, write_new
+from tests.agent.harness import wait_until
+from tests.house.project import ROOT
+from tests.lab.sickness import frozen, loop_device, sick_pair
+
+pytestmark = pytest.mark.lab
+
+OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
+# The log is a file, which the test still reads as a stream.
+LOGGED = 'touch "$0"; tail -f --pid=$$ "$0" & exec "$@" 2>>"$0"'
+
+
+@pytest.fixture
+def pair():
+    with sick_pair() as made, loop_device(made.directory / "image") as device:
+        made.disk = made.directory / "disk"
+        made.host.run("mount", "--mkdir", device, made.disk)
+        yield made
+
+
+def stored(pair):
+    """Return the ids of the instances of `db` on the sick host."""
+    with pair.sick.raw() as raw:
+        return {it.id for it in raw.list("db", node="sick")}
+
+
+def keys_of(agent, node):
+    with agent.raw() as raw:
+        return next(it["installed"] for it in raw.ask("keys")["nodes"] if it["node"] == node)
+
+
+@pytest.mark.parametrize("seconds", [6, pytest.param(120, marks=pytest.mark.soak)])
+def test_a_frozen_disk_with_the_state_the_keys_and_the_log(pair, seconds):
+    write_new(pair.directory / "cluster.key", OLD)
+    key = ["--key-file", str(pair.directory / "cluster.key")]
+    arguments = [*key, "--state-dir", str(pair.disk / "state")]
+    pair.start(arguments=arguments, of_peer=key, wrapper=["sh", "-c", LOGGED, pair.disk / "log"])
+    pair.disco.register("db", id="gone", static=True)
+    cause = f"the disk of {pair.disk}/state does not answer"
+    stall = frozen(pair.host.run, pair.disk)
+
+    with (
+        pair.unharmed_by(stall, cause=cause, seconds=seconds, changing=["db"]),
+        pair.peer.raw() as peer,
+        pair.sick.raw() as sick,
+    ):
+        sick.register("db", id="new", lifetime=["static"])
+        sick.ask("deregister", id="db/gone")
+        wait_until(lambda: [it.id for it in peer.list("db")] == ["new"])
+        peer.ask("change-keys", action="install", key=NEW.word)
+        wait_until(lambda: sick.ask("status")["state_error"])
+        with pytest.raises(DiscoError, match="not installed"):
+            sick.ask("change-keys", action="install", key=NEW.word)
+        sick.register("db", id="lease", lifetime=["lease", 20_000])
+        for number in range(100):  # if each waited for the disk, they would outlast that lease
+            sick.register("db", id=str(number), lifetime=["static"])
+        sick.ask("deregister", id="db/lease")
+        assert [it.cause for it in pair.disco.history("db/gone")][-1] == "deregistered"
+        assert keys_of(pair.peer, "sick") == [OLD.fingerprint]
+
+    pair.sick.logged(f"the disk of {pair.disk}/state has not answered")
+    wait_until(lambda: len(keys_of(pair.peer, "sick")) == 2)
+    wait_until(lambda: not [it for it in pair.sick.findings() if it[1] == "problem"])
+    pair.disco.register("db", id="after", static=True)
+    pair.sick.stop(signal.SIGKILL)
+    pair.peer.stop()
+    pair.start_sick(arguments=arguments)
+    assert stored(pair) == {"new", "after", *map(str, range(100))}
+    assert len(keys_of(pair.sick, "sick")) == 2
+
+
+def test_a_file_server_with_the_state_the_settings_and_the_code_hangs(pair):
+    """Only a request that needs a part of the code that is not loaded yet fails."""
+    served = pair.directory / "served"
+    shutil.copytree(ROOT / "discoagent", served / "discoagent")
+    (served / "agent.toml").touch()
+    arguments = ["--state-dir", str(served / "state"), "--config", str(served / "agent.toml")]
+    pair.start(arguments=arguments, tree=served)
+    cause = f"the disk of {served}/state does not answer"
+
+    with pair.sick.raw() as sick:
+        with pair.unharmed_by(pair.host.mount_hangs(served), cause=cause):
+            refusal = sick.refusal("broadcast", topic="news", event="late")
+        wait_until(lambda: sick.answer_to(sick.send("broadcast", topic="news", event="x"))[1] == 0)
+
+    assert isinstance(refusal, AgentUnavailable)
+    assert "cannot be read: its disk" in refusal.message
