@@ -1,4 +1,4 @@
-"""`python -m tests.benchmarks.kit.compare COMMIT`: long lists and a start, beside that commit.
+"""`python -m tests.benchmarks.kit.compare COMMIT`: lists, changes and a start, beside that commit.
 
 The agent, the client and the door of each side run that side's code, and the sides take turns. Each
 figure is a median, of the elapsed time and of the CPU time of all processes that take part.
@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from itertools import cycle
+from typing import TypeVar
 
 import click
 
@@ -23,7 +24,7 @@ from discoagent.store.store import Store
 from tests.agent.harness import wait_until
 from tests.benchmarks.kit import lister, load
 from tests.benchmarks.kit.hosts import PATIENCE, Client
-from tests.benchmarks.kit.processes import ran, resident
+from tests.benchmarks.kit.processes import load_of, ran, resident
 from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import Machine, row, title
 from tests.processes import Running
@@ -31,6 +32,7 @@ from tests.releases.running import TODAY, Code, Site
 
 IN_ZONE_B = 100  # one instance of so many matches the filter
 
+T = TypeVar("T")
 Costs = dict[str, float]  # by unit
 
 
@@ -102,6 +104,34 @@ class Side:
         return _times(began, sum(map(ran, pids)) - before)
 
 
+class Registrar:
+    """One code's agent, with a peer of the same code. The figures are those of the agent alone."""
+
+    def __init__(self, stack: ExitStack, code: Code) -> None:
+        host, _ = stack.enter_context(Site()).cluster(code, code)
+        self._pid = host.agent.process.pid
+        self._asker = stack.enter_context(load.Bare(host.socket))
+        self._registered = 0
+
+    def idle(self, seconds: float) -> Costs:
+        """Measure it while nothing happens."""
+        return {"µs of CPU time a second": load_of([self._pid], seconds) * 10_000}
+
+    def register(self, count: int, *, pause: float | None) -> Costs:
+        """Measure a registration of so many, each after a pause; None: in a pipeline."""
+        frames = load.registrations(count, self._registered)
+        self._registered += count
+        before = ran(self._pid)
+        if pause is None:
+            for answer in self._asker.pipeline(frames):
+                load.done(answer)
+        else:
+            for frame in frames:
+                load.done(self._asker.ask(frame))
+                load.pause(pause)
+        return {"µs of CPU time": (ran(self._pid) - before) / count * 1e6}
+
+
 def _times(began: float, processor: float) -> Costs:
     return {"ms elapsed": (time.perf_counter() - began) * 1000, "ms of CPU time": processor * 1000}
 
@@ -112,31 +142,43 @@ def _record(number: int) -> dict[str, object]:
     return load.record(number, "web") | {"address": address, "meta": meta}
 
 
-def _compare(
-    figure: str, sides: Sequence[Side], turns: int, measure: Callable[[Side], Costs]
-) -> None:
+def _compare(figure: str, sides: Sequence[T], turns: int, measure: Callable[[T], Costs]) -> None:
     both = list(zip(*([measure(side) for side in sides] for _ in range(turns)), strict=True))
     for unit in both[0][0]:
         ours, theirs = (statistics.median(it[unit] for it in side) for side in both)
         row(figure, f"{ours:,.0f} {unit}", f"{theirs:,.0f} {unit}", ratio=ours / theirs)
 
 
+def _compare_changes(sides: Sequence[Registrar], count: int, turns: int) -> None:
+    _compare("an idle agent", sides, turns, partial(Registrar.idle, seconds=count / 250))
+    for figure, number, pause in (
+        ("a registration after 10 ms of quiet", max(count // 10, 1), 0.01),
+        ("a registration right after the last", count, 0.0),
+        ("a registration in a pipeline", 4 * count, None),
+    ):
+        _compare(figure, sides, turns, partial(Registrar.register, count=number, pause=pause))
+
+
 @click.command(context_settings={"show_default": True})
 @click.argument("commit")
 @click.option("--listed", type=click.IntRange(0), default=10_000, help="Instances; 0: no lists.")
 @click.option("--stored", type=click.IntRange(0), default=100_000, help="Instances; 0: no starts.")
+@click.option("--changes", type=click.IntRange(0), default=1_000, help="In a turn; 0: none.")
 @click.option("--turns", type=click.IntRange(1), default=5, help="Measurements of each figure.")
-def main(commit: str, listed: int, stored: int, turns: int) -> None:
-    """Measure long lists and a start, by turns with the code of COMMIT."""
+def main(commit: str, listed: int, stored: int, changes: int, turns: int) -> None:
+    """Measure long lists, registrations and a start, by turns with the code of COMMIT."""
     compileall.compile_dir(TODAY.root / "discoagent", quiet=1)
     machine = Machine()
-    title(f"lists and a start; the floor is {commit}")
+    title(f"lists, changes and a start; the floor is {commit}")
     with baseline(commit) as earlier, ExitStack() as stack:
         if listed:
             sides = [Side(stack, code, listed) for code in (TODAY, earlier)]
             for what in lister.READS:
                 _compare(f"list {listed:,}: {what}", sides, turns, partial(Side.read, what=what))
             _compare("the first list of an HTTP door", sides, turns, Side.first_list)
+            stack.close()
+        if changes:
+            _compare_changes([Registrar(stack, code) for code in (TODAY, earlier)], changes, turns)
             stack.close()
         if stored:
             sides = [Side(stack, code, 2) for code in (TODAY, earlier)]
