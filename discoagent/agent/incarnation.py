@@ -40,6 +40,7 @@ from discoagent.agent.peers.reachability import AddressChanged, Reachability
 from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
 from discoagent.agent.peers.stalls import Stalls
+from discoagent.agent.peers.transfers import Transfers
 from discoagent.agent.registry.local_registry import LocalRegistry, restore
 from discoagent.agent.registry.service_files import Reloads
 from discoagent.agent.settling import Settling
@@ -242,6 +243,7 @@ class Incarnation:
         self._drop_log = DropLog(counters, self._config.limits, self.now)
         former = {peer.endpoint for peer in self._former.peers}
         self._key_refusals = KeyRefusals(driver, lambda: self._keyring.keys, former)
+        self._transfers = Transfers(driver, self._discovery.readiness, transport.arriving)
         driver.publish_to(self._events.publish)
         if self.registry.local_state.interim is not None:
             driver.publish_to(self._note_in_interim)
@@ -565,6 +567,7 @@ class Incarnation:
         self._driver.hear(self._transport.drain_heartbeats())
         self._socket.keep_reachable()
         self._let_peers_in_first()
+        self._transfers.check()
         next_tick = self._driver.tick(lag)
         if not self._replica.calm:  # else heartbeats arrive, and an idle agent saves the time
             self._transport.lag.mark()

@@ -262,6 +262,11 @@ class NetLab:
         self._largest[host] = largest
         self._apply()
 
+    def narrow(self, host: int, bits_a_second: int, queue_ms: int) -> None:
+        """Let the host receive only so fast, behind a queue that drops what would wait longer."""
+        bucket = ["tbf", "rate", f"{bits_a_second}bit", "burst", "4k", "latency", f"{queue_ms}ms"]
+        self.run(SWITCH, ["tc", "qdisc", "replace", "dev", f"p{host}", "root", *bucket])
+
     def throttle(self, host: int, bytes_a_second: int) -> None:
         """Let the host send only so fast; what it sends faster waits. `heal` does not end it."""
         bucket = ["tbf", "rate", f"{bytes_a_second}bps", "burst", "4k", "limit", "1m"]

@@ -1,0 +1,114 @@
+"""A newcomer behind a link of 1 Mbit/s, which a download shares, is sent its state only once."""
+
+import re
+import sys
+
+import pytest
+
+from tests.lab.cluster import Cluster
+from tests.lab.netlab import NetLab
+from tests.lab.waiting import until
+from tests.processes import Running
+from tests.releases.known import RELEASES, checkout
+from tests.releases.running import Code
+
+pytestmark = pytest.mark.lab
+
+(OLD,) = (it for it in RELEASES if it.version == "0.7.0")
+SOAK = (pytest.mark.soak, pytest.mark.timeout(900))
+NEWCOMER = 3
+LARGE = [f"{number:02}" + "x" * 50 for number in range(40)]  # 2 KB of tags
+COUNT_ANSWERS = f"""table inet answers {{
+    chain sent {{
+        type filter hook output priority 0
+        ip daddr {NetLab.ipv4(NEWCOMER)} tcp sport 7800 counter
+    }}
+}}"""
+SERVE = """
+import socket
+with socket.create_server(("", 8000)) as server:
+    print("listening", flush=True)
+    end, _ = server.accept()
+    while True:
+        end.sendall(bytes(65536))
+"""
+DOWNLOAD = f"""
+import socket
+with socket.create_connection(("{NetLab.ipv4(1)}", 8000)) as end:
+    end.recv(100_000, socket.MSG_WAITALL)
+    print("downloading", flush=True)
+    while end.recv(65536):
+        pass
+"""
+
+
+@pytest.fixture(scope="module")
+def old(tmp_path_factory):
+    return Code(checkout(OLD, tmp_path_factory.mktemp("old")), OLD.version)
+
+
+def start(cluster, host, code=None):
+    host.start_with("--insecure", "--bind", host.endpoint, "--join", cluster.seeds[0], code=code)
+
+
+def answers_until_ready(cluster, code, instances):
+    """Let the newcomer join; return the bytes that were sent to it, and its log."""
+
+    def sent():
+        tables = (cluster.lab.run(it, ["nft", "list", "table", "inet", "answers"]) for it in (1, 2))
+        return sum(int(re.search(r"bytes (\d+)", table)[1]) for table in tables)
+
+    newcomer, before = cluster[NEWCOMER], sent()
+    start(cluster, newcomer, code)
+    log = newcomer.agent.lines
+    until(lambda: any("ready node=" in line for line in log), "the newcomer to be ready", 600)
+    assert len(newcomer.listing()) == instances
+    return sent() - before, log
+
+
+def narrow_sync(old, counts, tags, newcomer=None):
+    """Return the bytes of a sync as a multiple of those over a wide link, and the newcomer's log.
+
+    The seed runs an earlier release. Both hosts hold all instances, so each could be asked.
+    """
+    with Cluster(NEWCOMER) as cluster:
+        lab = cluster.lab
+        for host, code, count in zip(cluster.others(NEWCOMER), (old, None), counts, strict=True):
+            lab.run(host.number, ["nft", "-f", "-"], COUNT_ANSWERS)
+            start(cluster, host, code)
+            cluster.wait_until_known()
+            for number in range(count):
+                host.disco.register("web", id=str(number), tags=tags, static=True)
+        until(lambda: all(len(it.listing()) == sum(counts) for it in cluster.running()), "one view")
+        state, _ = answers_until_ready(cluster, newcomer, sum(counts))
+        cluster[NEWCOMER].leave()
+        cluster[NEWCOMER].lose_state()
+
+        lab.narrow(NEWCOMER, 1_000_000, queue_ms=400)
+        with Running(lab.command(1, [sys.executable, "-c", SERVE])) as server:
+            server.line("listening")
+            with Running(lab.command(NEWCOMER, [sys.executable, "-c", DOWNLOAD])) as download:
+                download.line("downloading")
+                sent, log = answers_until_ready(cluster, newcomer, sum(counts))
+                server.kill()
+        print(f"{sent:,} bytes were sent for a state of {state:,}", *log, sep="\n")
+        return sent / state, log
+
+
+@pytest.mark.parametrize(
+    ("counts", "tags"),
+    [((300, 300), LARGE), pytest.param((10_000, 10_000), ["x" * 20], marks=SOAK)],
+    ids=["two full chunks", "20,000 instances"],
+)
+def test_a_sync_beside_a_download(old, counts, tags):
+    ratio, log = narrow_sync(old, counts, tags)
+
+    assert ratio <= 1.5
+    assert [it for it in log if re.search("not ready yet: .* arrive from h1.* kbit/s", it)]
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+def test_a_newcomer_of_an_earlier_release_still_gets_its_state(old):
+    """It repeats its requests, so only its complete list is demanded."""
+    narrow_sync(old, (300, 300), LARGE, newcomer=old)
