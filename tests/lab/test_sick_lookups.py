@@ -3,7 +3,7 @@
 import os
 import socket
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -190,7 +190,7 @@ def a_port():
 
 
 def test_a_peer_with_a_name_restarts_while_the_resolver_hangs():
-    with sick_pair() as pair:
+    with sick_pair() as pair, ExitStack() as ending:
         with start_agent(pair.directory, "peer") as first:
             bind = first.bind
         named = {**TIMING, "advertise": bind.replace("127.0.0.1", "peer.sick.test")}
@@ -204,10 +204,14 @@ def test_a_peer_with_a_name_restarts_while_the_resolver_hangs():
                 asker.register(service, address="127.0.0.1", lifetime=["static"])
             return peer
 
-        with start_peer("before"):
+        with start_peer("before") as peer:
             pair.start_sick()
             wait_until(lambda: states(pair.sick, "before"))
-        with pair.host.names_hang(), start_peer("after"):
+            ending.enter_context(pair.host.names_hang())
+            peer.kill()
+        # Only the peer's address can tell that its host is up.
+        pair.sick.logged("node peer: alive -> restarting")
+        with start_peer("after"):
             wait_until(lambda: states(pair.sick, "after") == ["passing"])
             with pair.peer.raw() as asker:
                 asker.register("later", address="127.0.0.1", lifetime=["static"])
@@ -231,11 +235,14 @@ def test_the_resolver_hangs():
         idle = threads(pair.sick)
 
         cause = r"cannot look up h\d+.sick.test.*resolver"
-        with pair.unharmed_by(pair.host.names_hang(), cause=cause, changing={"named", "other"}):
+        with pair.unharmed_by(
+            pair.host.names_hang(), cause=cause, changing={"named", "new", "other"}
+        ):
             wait_until(lambda: set(states(pair.peer, "named")) == {"critical"})
             reason = "cannot look up h0.sick.test: no answer within 1 s"
             assert disco.get("named/n0").checks[0]["reason"] == reason
-            assert not found(pair, "cannot run")
+            disco.register("new", check=Check.tcp(f"localhost:{port}"), static=True)
+            wait_until(lambda: states(pair.peer, "new") == ["passing"])
             checks = [
                 Check.http("http://h0.sick.test/", timeout=1),
                 Check.grpc("h0.sick.test:1", timeout=1),
