@@ -18,9 +18,10 @@ import threading
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 from discoagent.system.troubles import Troubles
+from discoagent.system.unit_files import AGENT
 
 WAIT_SECONDS = 1.0
 PATIENT_SECONDS = 5.0  # for callers that cannot ask again
@@ -33,6 +34,8 @@ ANSWERS_KEPT = 4_096
 REMEDY = "check the sources of users and groups in /etc/nsswitch.conf"
 # Other codes may stand for "not found", by getpwnam(3).
 _FAILURES = (errno.EAGAIN, errno.EIO, errno.ETIMEDOUT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+
+T = TypeVar("T")
 
 
 class UnansweredError(OSError):
@@ -163,19 +166,31 @@ _directory = _Directory()
 
 
 def _user(key: int | str) -> pwd.struct_passwd | None:
+    return _entry(pwd.getpwuid if isinstance(key, int) else pwd.getpwnam, key)
+
+
+def _group(key: int | str) -> grp.struct_group | None:
+    return _entry(grp.getgrgid if isinstance(key, int) else grp.getgrnam, key)
+
+
+def _entry(function: Callable[[Any], T], key: int | str) -> T | None:
+    """Return the result of a function of `pwd` or `grp`. Raises OSError if a source fails."""
     began = time.monotonic()
     try:
-        return pwd.getpwuid(key) if isinstance(key, int) else pwd.getpwnam(key)
-    except ValueError:  # no name has such a character
+        return function(key)
+    except (ValueError, OverflowError):  # there can be no such name or number
         return None
     except KeyError:  # which Python also raises for an error
-        if time.monotonic() - began < SLOW_SECONDS and (code := _error_for(key)) in _FAILURES:
-            raise OSError(code, os.strerror(code)) from None
-        return None
+        # Our own user and group are local, and an agent that lacks them should not need ctypes.
+        if key == AGENT or time.monotonic() - began >= SLOW_SECONDS:
+            return None
+    if (code := _error_for(f"{function.__name__}_r", key)) in _FAILURES:
+        raise OSError(code, os.strerror(code))
+    return None
 
 
-def _error_for(key: int | str) -> int:
-    """Look a user up again, and return the error code of the C library."""
+def _error_for(function: str, key: int | str) -> int:
+    """Repeat a lookup by a function of the C library, and return its error code."""
     try:
         import ctypes  # few agents need its memory
     except ModuleNotFoundError:  # a Python that was built without libffi
@@ -183,17 +198,10 @@ def _error_for(key: int | str) -> int:
 
     libc, result = ctypes.CDLL(None), ctypes.c_void_p()
     entry, text = ctypes.create_string_buffer(256), ctypes.create_string_buffer(4_096)
-    rest = entry, text, ctypes.c_size_t(len(text)), ctypes.byref(result)
-    if isinstance(key, int):
-        return int(libc.getpwuid_r(ctypes.c_uint32(key), *rest))
-    return int(libc.getpwnam_r(os.fsencode(key), *rest))
-
-
-def _group(key: int | str) -> grp.struct_group | None:
-    try:
-        return grp.getgrgid(key) if isinstance(key, int) else grp.getgrnam(key)
-    except (KeyError, ValueError, OverflowError):
-        return None
+    wanted = ctypes.c_uint32(key) if isinstance(key, int) else os.fsencode(key)
+    return int(
+        libc[function](wanted, entry, text, ctypes.c_size_t(len(text)), ctypes.byref(result))
+    )
 
 
 def _group_list(user: pwd.struct_passwd) -> frozenset[int]:

@@ -76,14 +76,14 @@ def test_a_source_that_gives_up_takes_nothing_away(monkeypatch):
 
 
 def test_an_error_is_not_a_missing_user_until_the_doubt_ends(monkeypatch):
-    monkeypatch.setattr(accounts, "_error_for", lambda _: errno.EAGAIN)
+    monkeypatch.setattr(accounts, "_error_for", lambda *_: errno.EAGAIN)
     with pytest.raises(UnansweredError):
         accounts.user_with(61_234)
 
     monkeypatch.setattr(accounts, "DOUBT_SECONDS", 0.2)
     with pytest.raises(UnansweredError):
         accounts.user_with(61_234)
-    monkeypatch.setattr(accounts, "_error_for", lambda _: errno.ENOENT)
+    monkeypatch.setattr(accounts, "_error_for", lambda *_: errno.ENOENT)
 
     def is_missing():
         try:
