@@ -13,7 +13,7 @@ from tests.sim.test_large_timing import LIMITS_RAISED
 
 def test_the_file_of_each_pass_gives_the_tested_timing(tmp_path):
     blocks = BLOCK.findall((MANUAL / "production.md").read_text(encoding="utf-8"))
-    (second,) = (text for _, text in blocks if text.startswith("[timing]"))
+    (second,) = (text for _, text in blocks if "\nheartbeat_interval = " in text)
     first = "\n".join(line for line in second.splitlines() if "heartbeat_interval" not in line)
     (tmp_path / "agent.d").mkdir()
     (tmp_path / "agent.toml").touch()
