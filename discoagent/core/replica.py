@@ -502,7 +502,7 @@ class Replica:
         """Return the extent of the overload if this agent does not keep up, else None."""
         return self._health.overload(now)
 
-    def missing(self) -> dict[str, tuple[int, int, int]]:
+    def missing(self) -> dict[str, tuple[int, ...]]:
         """Return the peers whose changes are being fetched, with values that progress changes."""
         return self._sync.positions()
 

@@ -87,6 +87,7 @@ class MissingRange:
     failed_servers: set[str] = field(default_factory=set)
     request: int | None = None  # the pending request, one for each chain
     assembly: SnapshotAssembly | None = None
+    arrivals: int = 0  # reports that an answer with this chain is arriving
     pause: float = STRUCK_OUT_PAUSE  # after all holders have failed
     paused_until: float = NEVER
 
@@ -128,14 +129,14 @@ class Sync:
         missing = self._missing.get(node)
         return missing is not None and self._is_missing(node, missing)
 
-    def positions(self) -> dict[str, tuple[int, int, int]]:
-        """Return how far each chain that is being fetched has come: incarnation, clock, scan."""
-        found = {}
+    def positions(self) -> dict[str, tuple[int, ...]]:
+        """Return how far each missing chain has come: incarnation, clock, scan, arrivals."""
+        found: dict[str, tuple[int, ...]] = {}
         for name, missing in self._missing.items():
             if self._is_missing(name, missing) and not self._members.peers[name].quarantined:
                 clock = self._members.peers[name].node.chain.clock
                 scanned = missing.assembly.after if missing.assembly else 0
-                found[name] = missing.replica.incarnation, clock, scanned
+                found[name] = missing.replica.incarnation, clock, scanned, missing.arrivals
         return found
 
     def servers(self) -> set[str]:
@@ -259,6 +260,8 @@ class Sync:
         for request in self._requests.values():
             if request.server == server:
                 request.extend(now + ARRIVING_TIMEOUT)
+                for missing in filter(None, map(self._missing.get, request.nodes)):
+                    missing.arrivals += 1
 
     def chunk(self, chunk: SyncChunk, sender: ReplicaId, now: float) -> list[Effect]:
         """Process an answer; when the request is complete, request what is still missing."""

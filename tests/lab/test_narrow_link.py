@@ -18,12 +18,13 @@ pytestmark = pytest.mark.lab
 SOAK = (pytest.mark.soak, pytest.mark.timeout(900))
 NEWCOMER = 3
 LARGE = [f"{number:02}" + "x" * 50 for number in range(40)]  # 2 KB of tags
-COUNT_ANSWERS = f"""table inet answers {{
-    chain sent {{
-        type filter hook output priority 0
-        ip daddr {NetLab.ipv4(NEWCOMER)} tcp sport 7800 counter
-    }}
-}}"""
+# Counted behind the queue: what it drops is TCP's matter, and depends on the congestion control.
+COUNT_ANSWERS = """table inet answers {
+    chain arrived {
+        type filter hook input priority 0
+        tcp sport 7800 counter
+    }
+}"""
 SERVE = """
 import socket
 with socket.create_server(("", 8000)) as server:
@@ -55,8 +56,8 @@ def answers_until_ready(cluster, code, instances):
     """Let the newcomer join; return the bytes that were sent to it, and its log."""
 
     def sent():
-        tables = (cluster.lab.run(it, ["nft", "list", "table", "inet", "answers"]) for it in (1, 2))
-        return sum(int(re.search(r"bytes (\d+)", table)[1]) for table in tables)
+        table = cluster.lab.run(NEWCOMER, ["nft", "list", "table", "inet", "answers"])
+        return int(re.search(r"bytes (\d+)", table)[1])
 
     newcomer, before = cluster[NEWCOMER], sent()
     start(cluster, newcomer, code)
@@ -73,8 +74,8 @@ def narrow_sync(old, counts, tags, newcomer=None):
     """
     with Cluster(NEWCOMER) as cluster:
         lab = cluster.lab
+        lab.run(NEWCOMER, ["nft", "-f", "-"], COUNT_ANSWERS)
         for host, code, count in zip(cluster.others(NEWCOMER), (old, None), counts, strict=True):
-            lab.run(host.number, ["nft", "-f", "-"], COUNT_ANSWERS)
             start(cluster, host, code)
             cluster.wait_until_known()
             for number in range(count):
@@ -97,7 +98,7 @@ def narrow_sync(old, counts, tags, newcomer=None):
 
 @pytest.mark.parametrize(
     ("counts", "tags"),
-    [((300, 300), LARGE), pytest.param((10_000, 10_000), ["x" * 20], marks=SOAK)],
+    [((260, 260), LARGE), pytest.param((10_000, 10_000), ["x" * 20], marks=SOAK)],
     ids=["two full chunks", "20,000 instances"],
 )
 def test_a_sync_beside_a_download(old, counts, tags):
@@ -105,6 +106,7 @@ def test_a_sync_beside_a_download(old, counts, tags):
 
     assert ratio <= 1.5
     assert [it for it in log if re.search("not ready yet: .* arrive from h1.* kbit/s", it)]
+    assert not [it for it in log if "MTU" in it]
 
 
 @pytest.mark.soak

@@ -67,6 +67,14 @@ def test_a_stall_is_logged_once_a_minute_and_so_is_its_end(mesh, caplog):
     assert (caplog.messages[2:], found()) == (["the changes of b arrive again"], [])
 
 
+def test_an_answer_that_is_arriving_is_no_stall(mesh):
+    """It may come from another holder, so the traffic with the owner need not show it."""
+    for _ in range(2 * round(STALL_SECONDS)):
+        mesh.world.replica("a").arriving("b", mesh.world.hosts["a"].clock())
+        mesh.run(1)
+        assert found() == []
+
+
 def test_a_slower_heartbeat_lengthens_the_times(caplog):
     mesh = Mesh("a")
     replica, asked = mesh.world.replica("a"), []

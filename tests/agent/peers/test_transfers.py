@@ -43,6 +43,8 @@ def test_a_slow_first_sync_is_explained_once(caplog, each_second, is_ready, reas
         assert caplog.messages == []
         run(30)
 
+    is_repeated = world.sent["SyncRequest"] > 2  # one of each node
+    assert is_repeated == (not each_second)
     assert len(caplog.messages) == (reason is not None)
     for line in caplog.messages:
         assert line.startswith("not ready yet: the entries of a are still missing after 1")
