@@ -5,7 +5,6 @@ request that needs it.
 """
 
 import sys
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -15,14 +14,17 @@ from types import CodeType, ModuleType
 from typing import Any, TypeVar
 
 from discoagent.errors import AgentUnavailable
-from discoagent.system.stall_guard import THREAD_NAME, StallError, StallGuard
+from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.troubles import Troubles
 
 STALL_SECONDS = 1.0  # for one file, which may have to be compiled
 
 T = TypeVar("T")
 
-_guard = StallGuard(STALL_SECONDS)
+_reads = StallGuard(STALL_SECONDS)
+# Python holds one lock for all imports while it finds a module. A thread that hung with it would
+# block the event loop's next import. So the threads of other guards also use this one for imports.
+_modules = StallGuard(STALL_SECONDS)
 _stalls = Troubles("disk")
 
 
@@ -32,10 +34,14 @@ class StalledReadError(AgentUnavailable, OSError):
 
 def guarded(what: str, read: Callable[[], T]) -> T:
     """Return the result of `read`. Within `guarding`, raise StalledReadError if it hangs."""
-    if _Finder not in sys.meta_path or threading.current_thread().name == THREAD_NAME:
+    return _limited(_reads, what, read)
+
+
+def _limited(guard: StallGuard, what: str, read: Callable[[], T]) -> T:
+    if _Finder not in sys.meta_path:
         return read()
     try:
-        return _guard.call(read)
+        return guard.call(read)
     except StallError as error:
         text = f"{what} cannot be read: its disk has given {error}"
         _stalls.report(None, text, "repair the disk or the mount")
@@ -63,7 +69,7 @@ class _Finder(PathFinder):
     def find_spec(
         cls, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        return guarded(f"the module {fullname}", partial(_find, fullname, path, target))
+        return _limited(_modules, f"the module {fullname}", partial(_find, fullname, path, target))
 
 
 def _find(name: str, path: Sequence[str] | None, target: ModuleType | None) -> ModuleSpec | None:
@@ -79,4 +85,4 @@ def _find(name: str, path: Sequence[str] | None, target: ModuleType | None) -> M
 
 class _Loader(SourceFileLoader):
     def get_code(self, fullname: str) -> CodeType | None:
-        return guarded(f"the module {fullname}", partial(super().get_code, fullname))
+        return _limited(_modules, f"the module {fullname}", partial(super().get_code, fullname))

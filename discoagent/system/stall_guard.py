@@ -5,7 +5,6 @@ for a limited time. While the call hangs, further ones are refused at once: a st
 and one wait, however long it lasts.
 """
 
-import asyncio
 import threading
 import time
 from collections.abc import Callable
@@ -15,7 +14,6 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 QUEUED_MAX = 1_000  # calls that `later` lets wait behind one that hangs
-THREAD_NAME = "guarded"
 
 T = TypeVar("T")
 
@@ -61,6 +59,7 @@ class StallGuard:
         self._calls: SimpleQueue[_Call | None] = SimpleQueue()
         self._has_thread = False
         self._began: float | None = None  # the call that runs
+        self._runner: int | None = None  # its thread
 
     @property
     def stalled_for(self) -> float:
@@ -71,6 +70,8 @@ class StallGuard:
 
     def call(self, work: Callable[[], T]) -> T:
         """Return the result of `work`, or raise its exception. Raises StallError."""
+        if self._runner == threading.get_ident():  # within another call, which it would wait for
+            return work()
         self._refuse_if_stalled()
         running = threading.Lock()
         running.acquire()
@@ -82,6 +83,8 @@ class StallGuard:
 
     async def run(self, work: Callable[[], T]) -> T:
         """Do the same, while the event loop goes on."""
+        import asyncio  # here, because a door sets up its log before asyncio may load `ssl`
+
         self._refuse_if_stalled()
         loop, done = asyncio.get_running_loop(), asyncio.Event()
 
@@ -118,7 +121,7 @@ class StallGuard:
     def _submit(self, call: _Call) -> _Call:
         if not self._has_thread:
             with suppress(RuntimeError):  # the limit of tasks is reached
-                threading.Thread(target=self._serve, name=THREAD_NAME, daemon=True).start()
+                threading.Thread(target=self._serve, name="guarded", daemon=True).start()
                 self._has_thread = True
         if self._has_thread:
             self._calls.put(call)
@@ -132,7 +135,7 @@ class StallGuard:
             del call  # its data may be large
 
     def _execute(self, call: _Call) -> None:
-        self._began = time.monotonic()
+        self._began, self._runner = time.monotonic(), threading.get_ident()
         call.run()
-        self._began = None
+        self._began = self._runner = None
         call.ended()
