@@ -77,6 +77,7 @@ from discoagent.errors import Conflict, DiscoError
 from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.mesh.transport import Transport
 from discoagent.store.store import Recalled, Store
+from discoagent.system.late_reads import guarded
 from discoagent.system.memory import return_free_memory
 from discoagent.wire.fields import WireError
 
@@ -394,7 +395,8 @@ class Incarnation:
 
     def _settings(self) -> dict[str, Any]:
         settings = asdict(self._config)
-        return settings | {"doors": list(settings.pop("find_doors")())}
+        doors = guarded("the settings of the doors", settings.pop("find_doors"))
+        return settings | {"doors": list(doors)}
 
     def start(self, found: Collection[str] = ()) -> None:
         """Start serving applications, sending heartbeats and contacting peers.
@@ -638,6 +640,10 @@ class Incarnation:
 
     def reconfigure(self, config: Config) -> None:
         """Apply changed labels, seeds, policy and settings of datacenters."""
+        if config.sources:  # first: if their disk is stalled, nothing must have changed
+            from discoagent.agent.join import sources
+
+            sources.load(config.sources)
         self._datacenters.reconfigure(config)
         self._config = config
         self.privileges.policy = config.policy

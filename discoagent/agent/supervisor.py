@@ -41,7 +41,8 @@ from discoagent.store.files import StateDirectory, check_release
 from discoagent.store.rows import Identity
 from discoagent.store.store import Store
 from discoagent.system import late_reads, logs, network
-from discoagent.system.systemd import Manager, host_stops
+from discoagent.system.stall_guard import StallError, StallGuard
+from discoagent.system.systemd import HOST_STATE_SECONDS, Manager, host_stops
 
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
 RISES_SECONDS = 60.0
@@ -242,7 +243,10 @@ class Supervisor:
             self._terminating = asyncio.ensure_future(self._terminate())
 
     async def _terminate(self) -> None:
-        leave = await asyncio.to_thread(host_stops)
+        try:  # `systemctl` may be on a disk that hangs, where its own timeout does not begin
+            leave = await StallGuard(HOST_STATE_SECONDS + 1).run(host_stops)
+        except StallError:
+            leave = False
         if leave:
             _log.info("this host is shutting down: leaving the cluster")
         self.request_stop(leave=leave)

@@ -13,6 +13,7 @@ from discoagent.consul.go_strings import unescaped
 from discoagent.errors import FilterError, shorten
 from discoagent.model.filters import DEPTH_MAX, Token, check_length
 from discoagent.system.extras import missing
+from discoagent.system.late_reads import guarded
 
 PATTERN_SIZE_MAX = 2_000  # RE2's instructions, for all patterns: the work for each byte of a text
 PATTERN_MEMORY = 512 * 1024  # bytes for one pattern; also ends the compilation of a huge one
@@ -228,7 +229,8 @@ class _Parser:
         try:
             import re2
         except ImportError:
-            raise ValueError(f"for `matches`, the door's {missing('re2')}") from None
+            problem = guarded("the library re2", lambda: missing("re2"))
+            raise ValueError(f"for `matches`, the door's {problem}") from None
         options = re2.Options()
         options.log_errors, options.never_capture, options.max_mem = False, True, PATTERN_MEMORY
         try:

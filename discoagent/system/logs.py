@@ -18,9 +18,13 @@ import os
 import socket
 import struct
 import sys
+import traceback
 from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
 
 from discoagent.model.instance import rfc3339
+from discoagent.system.late_reads import StalledReadError, guarded
 from discoagent.system.stderr import Stderr
 
 READY = "ready "
@@ -83,7 +87,20 @@ def _escaped_lines(text: str) -> str:
     return "\n".join(map(_escaped, text.split("\n")))
 
 
-class JournalFormatter(logging.Formatter):
+class _Formatter(logging.Formatter):
+    def formatException(self, ei: Any) -> str:  # noqa: N802 - it overrides a method
+        """Return a traceback. It lacks the lines of the source if their disk is stalled."""
+        try:
+            return guarded("the source of a traceback", partial(super().formatException, ei))
+        except StalledReadError:
+            frames = [
+                f'  File "{it.f_code.co_filename}", line {line}, in {it.f_code.co_name}'
+                for it, line in traceback.walk_tb(ei[2])
+            ]
+            return "\n".join(["Traceback (most recent call last):", *frames, repr(ei[1])])
+
+
+class JournalFormatter(_Formatter):
     """Formats a record for the journal, where one record may have several lines."""
 
     def format(self, record: logging.LogRecord) -> str:
@@ -135,7 +152,7 @@ class JournalHandler(logging.Handler):
         super().close()
 
 
-class TextFormatter(logging.Formatter):
+class TextFormatter(_Formatter):
     """Formats a record as text."""
 
     def __init__(self, *, times: bool = False) -> None:
@@ -155,7 +172,7 @@ class TextFormatter(logging.Formatter):
         return message
 
 
-class JsonFormatter(logging.Formatter):
+class JsonFormatter(_Formatter):
     """Formats a record as JSON."""
 
     def format(self, record: logging.LogRecord) -> str:

@@ -203,9 +203,9 @@ class CommandRun:
             pipe.read()
         self._kill()  # its children; the group cannot be reused before the wait below
         self._guard.forget(self._process.pid)
-        code = self._process.wait()
-        self._forget()
-        self._end(Ending(code, *self._kept()))
+        if (code := self._process.poll()) is not None:  # a debugger gets its status first
+            self._forget()
+            self._end(Ending(code, *self._kept()))
 
     def _reap(self, process: Process) -> None:
         """Kill a process and wait briefly for its end."""

@@ -1,14 +1,18 @@
 """What `http` and `grpc` checks share: their tasks, their connections, and the settings of TLS.
 
-Certificates are verified with those of the system, or of SSL_CERT_FILE. They are loaded in a thread
-when the first check needs them, because that would block the event loop for too long.
+Certificates are verified with those of the system, or of SSL_CERT_FILE and SSL_CERT_DIR. They are
+loaded in a thread when the first check needs them, and again after a certificate was refused.
 """
 
 import asyncio
 import os
+import re
 import ssl
-from collections.abc import Awaitable, Callable, Hashable
-from errno import EACCES, ECONNREFUSED
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import contextmanager
+from errno import EACCES, ECONNREFUSED, EMFILE, ENFILE
+from math import inf
+from pathlib import Path
 from socket import AF_INET, AF_INET6, SOCK_NONBLOCK, SOCK_STREAM, socket
 from typing import Any, TypeVar
 
@@ -19,9 +23,13 @@ from discoagent.agent.host.threads import Workers
 from discoagent.model.check import CRITICAL, Check
 
 GOODBYE_SECONDS = 1.0  # for the end of a TLS connection
+CA_RELOAD_SECONDS = 30.0  # at least, between two reloads: each takes about 0.1 s of CPU time
 
 T = TypeVar("T")
 Cancel = Callable[[], object]
+Key = tuple[Callable[..., Any], tuple[Hashable, ...]]  # a function, and its arguments
+
+_is_hashed = re.compile(r"[0-9a-f]{8}[.][0-9]+").fullmatch  # the names that OpenSSL looks for
 
 
 class Connector:
@@ -31,8 +39,9 @@ class Connector:
         """`workers` load certificates and libraries."""
         self.loop = loop
         self._workers = workers
-        self._loaded: dict[Hashable, asyncio.Future[Any]] = {}
+        self._loaded: dict[Key, asyncio.Future[Any]] = {}
         self._running: set[asyncio.Task[None]] = set()
+        self._reload_after = loop.time() + CA_RELOAD_SECONDS
 
     def start(self, check: Check, run: Callable[[], Awaitable[CheckOutcome]], done: Done) -> Cancel:
         """Run a check; `done` is called once, unless the returned function is called first."""
@@ -93,8 +102,26 @@ class Connector:
                 connection.close()
                 if not isinstance(error, OSError):
                     raise
+                if isinstance(error, ssl.SSLCertVerificationError):
+                    self._reload_cas()
                 problem = error
         raise problem
+
+    def _reload_cas(self) -> None:
+        """Load the CAs again, as one may have been added. Checks use the former ones meanwhile."""
+        if self.loop.time() < self._reload_after:
+            return
+        self._reload_after = inf  # so a disk that hangs takes only one thread
+        keys = [it for it in self._loaded if _verified in it[1]]
+
+        def take(loading: "asyncio.Future[dict[Key, Any]]") -> None:
+            self._reload_after = self.loop.time() + CA_RELOAD_SECONDS
+            if not loading.cancelled() and loading.exception() is None:
+                for key, context in loading.result().items():
+                    self._loaded[key] = self.loop.create_future()
+                    self._loaded[key].set_result(context)
+
+        self._workers.do(lambda: {it: it[0](*it[1]) for it in keys}).add_done_callback(take)
 
     async def _reach(self, connection: socket, where: tuple[str, int]) -> None:
         """Connect a socket, or close it."""
@@ -115,11 +142,32 @@ def _context(make: Callable[[], ssl.SSLContext], protocols: tuple[str, ...]) -> 
 
 
 def _verified() -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    # The same rules on every Python. 3.13 sets both flags; the strict one refuses many private CAs.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # Not the default context: OpenSSL would search its directory of CAs during each handshake, on
+    # the event loop. From Python 3.13 on it also refuses many private CAs.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    paths, bundle = ssl.get_default_verify_paths(), b""
+    if paths.cafile is not None:
+        with _skipping():
+            context.load_verify_locations(paths.cafile)
+            bundle = Path(paths.cafile).read_bytes()
+    for directory in os.environ.get(paths.openssl_capath_env, paths.openssl_capath).split(":"):
+        with _skipping():
+            for name in filter(_is_hashed, os.listdir(directory)):
+                with _skipping():
+                    if Path(directory, name).read_bytes() not in bundle:  # as most of them are
+                        context.load_verify_locations(Path(directory, name))
     return context
+
+
+@contextmanager
+def _skipping() -> Iterator[None]:
+    """Skip a file that cannot be used, as OpenSSL does, unless the next attempt may succeed."""
+    try:
+        yield
+    except OSError as error:
+        if not isinstance(error, ssl.SSLError) and error.errno in (EMFILE, ENFILE):
+            raise
 
 
 def _unverified() -> ssl.SSLContext:

@@ -28,6 +28,7 @@ from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 PROGRAM = Path(__file__).with_name("group_killer.py")
 LOOK_INTERVAL = 1.0  # seconds between two looks for orphans
+KILLED_SECONDS = 0.25  # for the end of the group killer, which may wait for its disk
 PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
 started: set[int] = set()  # the running children of this process that its reapers know
@@ -111,7 +112,8 @@ class ProcessReaper:
     def _end(self) -> None:
         if self._killer is not None:
             self._killer.kill()
-            self._killer.communicate()
+            with contextlib.suppress(subprocess.TimeoutExpired):  # then `Orphans` finds it
+                self._killer.communicate(timeout=KILLED_SECONDS)
             started.discard(self._killer.pid)
             self._killer = None
 

@@ -1,12 +1,19 @@
 """The sources of seeds of one incarnation, started and stopped as `join` changes."""
 
 from collections.abc import Callable, Iterable, Sequence
+from importlib import import_module
 
 from discoagent.agent.join.source import Source, Surroundings
 from discoagent.agent.operator.findings import Finding
 from discoagent.config.join import BeaconEntry, SourceEntry
 from discoagent.core.effects import Greeted
 from discoagent.model.results import SeedSource
+
+
+def load(entries: Iterable[SourceEntry]) -> None:
+    """Import the kinds of these sources. Each kind is imported only if it is used."""
+    for entry in entries:
+        import_module(f"{__package__}.{'beacon' if isinstance(entry, BeaconEntry) else 'listing'}")
 
 
 class Sources:
@@ -43,7 +50,6 @@ class Sources:
         self._running = {}
 
     def _start(self, entry: SourceEntry) -> Source:
-        # Each kind is imported only if it is used.
         if isinstance(entry, BeaconEntry):
             from discoagent.agent.join.beacon import Beacon
 

@@ -1,5 +1,6 @@
 """Admission: further conditions for a registration, besides the owner of the process."""
 
+import sys
 from collections.abc import Iterable
 
 from discoagent.agent.health.exec_check import may_run_as
@@ -16,6 +17,7 @@ from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
 from discoagent.model.instance import Body, is_of_a_file, unpack_owner
 from discoagent.system.extras import missing
+from discoagent.system.late_reads import guarded
 
 PORT_INTERVAL_MS = 250  # interval of checks whether the process listens
 
@@ -131,7 +133,7 @@ class Admission:
                     f"checks: {check} needs a port: set that of the instance, or name HOST:PORT",
                     field="checks",
                 )
-            if check.kind == "grpc" and (problem := missing("grpclib")):
+            if check.kind == "grpc" and (problem := _grpclib_problem()):
                 raise Refused(f"checks: {check}: {problem}", kind="check", field="checks")
             if check.kind == "exec" and in_container:
                 raise Refused(
@@ -169,3 +171,9 @@ class Admission:
                 f"{what}: only that user and root may replace it, not uid {asker.uid}",
                 kind="permission",
             )
+
+
+def _grpclib_problem() -> str | None:
+    if sys.modules.get("grpclib"):  # a check uses it already, so the disk is not needed
+        return None
+    return guarded("the library grpclib", lambda: missing("grpclib"))

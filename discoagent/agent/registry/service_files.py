@@ -25,6 +25,7 @@ from discoagent.core.limits import NODE_CHECKS_MAX
 from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json, Lifetime, file_owner, is_of_a_file, unpack_owner
 from discoagent.system import accounts
+from discoagent.system.late_reads import StalledReadError
 from discoagent.system.toml_files import clipped
 
 RETRY_SECONDS = 1.0  # between two looks for the users that have had no answer
@@ -154,7 +155,11 @@ class ServiceFiles:
     def _read(self, patience: float | None) -> _Reading:
         warnings: list[str] = []
         checks: list[FileCheck] = []
-        wanted, problems = read_all(self._directory, warnings, checks)
+        try:
+            wanted, problems = read_all(self._directory, warnings, checks)
+        except StalledReadError as error:  # as if the directory could not be read: nothing changes
+            wanted, problems = {}, [Problem(str(self._directory), None, None, error.message)]
+            checks.clear()
         unanswered = _find_users(wanted, list(wanted), patience)
         outcome = ReloadOutcome([], [*problems, *unanswered.values()], warnings, [])
         return _Reading(wanted, unanswered, checks, outcome)

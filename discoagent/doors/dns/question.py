@@ -1,8 +1,9 @@
-"""The question of a query (RFC 1035, 6891). Pure."""
+"""The question of a query (RFC 1035, 6891)."""
 
 import struct
-from functools import lru_cache
-from typing import NamedTuple
+from collections.abc import Callable
+from functools import cache, lru_cache
+from typing import Any, NamedTuple
 
 from dns.exception import DNSException
 from dns.opcode import Opcode
@@ -10,7 +11,7 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
-from discoagent.errors import AgentUnavailable
+from discoagent.system.late_reads import guarded
 
 UDP_BYTES = 512  # of an answer to a client without EDNS
 EDNS_BYTES = 1_232  # longer ones may arrive in fragments, or not at all (DNS Flag Day 2020)
@@ -52,7 +53,10 @@ MALFORMED = Question(Rcode.FORMERR)
 
 @lru_cache(maxsize=512)
 def parse(query: bytes) -> Question:
-    """Parse a query without its id. Clients repeat the same few queries, so they are cached."""
+    """Parse a query without its id. Clients repeat the same few queries, so they are cached.
+
+    Raises StalledReadError if an unusual query needs a parser whose disk is stalled.
+    """
     flags, questions, answers, authorities, more = _HEADER.unpack_from(query)
     if flags & OPCODE != Opcode.QUERY:
         return Question(Rcode.NOTIMP)
@@ -96,14 +100,24 @@ def _usual(query: bytes, more: int) -> _Parts | None:
 
 
 def _any(query: bytes) -> _Parts | None:
-    """Read any query; None if it is malformed, or if the disk with the reader is stalled."""
+    """Read any query; None if it is malformed."""
     try:
-        from dns.message import from_wire  # here, because it takes megabytes and is rarely needed
-
-        message = from_wire(b"\0\0" + query)
-    except (DNSException, AgentUnavailable):  # after FORMERR a resolver asks in a plainer form
+        message = _whole_parser()(b"\0\0" + query)
+    except DNSException:
         return None
     asked = message.question[0]
     wire = (asked.name.to_wire() or b"") + _KIND.pack(asked.rdtype, asked.rdclass)
     edns = (message.payload, message.ednsflags) if message.edns >= 0 else None
     return _Parts(list(asked.name.labels[:-1]), wire, edns)
+
+
+@cache
+def _whole_parser() -> Callable[[bytes], Any]:
+    """Load dnspython's parser, which takes megabytes, and looks for other packages on the disk."""
+
+    def load() -> Callable[[bytes], Any]:
+        from dns.message import from_wire
+
+        return from_wire
+
+    return guarded("dnspython's parser", load)

@@ -2,7 +2,9 @@
 
 import asyncio
 import errno
+import shutil
 import ssl
+import subprocess
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
@@ -403,19 +405,36 @@ def test_certificates_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:
     assert outcome_of(says("200 OK"), url=url, tls=certified).state == "passing"
 
 
-def test_a_private_ca_is_trusted_on_every_python(monkeypatch):
-    """From 3.13 on, the default context refuses a CA without key usage."""
-    create = ssl.create_default_context
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_a_ca_that_is_added_to_a_directory_counts_without_a_restart(monkeypatch, tmp_path):
+    monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path}/missing:{tmp_path}")
+    monkeypatch.setattr(connector, "CA_RELOAD_SECONDS", 0)
+    (tmp_path / "00000000.0").write_text("damaged")
 
-    def create_strict():
-        context = create()
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
+    def install_ca():
+        shutil.copy(PRIVATE_CA, tmp_path)
+        subprocess.run(["openssl", "rehash", tmp_path], check=True)
 
-    monkeypatch.setattr(ssl, "create_default_context", create_strict)
-    monkeypatch.setenv("SSL_CERT_FILE", str(PRIVATE_CA))
+    async def story():
+        loop = asyncio.get_running_loop()
+        names = HostNames(loop, Troubles(None))
+        web = HttpChecks(Connector(loop, names.workers))
+        async with serving(says("200 OK"), certified(SHOP)) as port, asyncio.timeout(DEADLINE):
+            url = f"https://127.0.0.1:{port}/"
+            check = Check.http(url, timeout=PATIENT, tls_server_name="shop.example")
 
-    assert shop_outcome(tls_server_name="shop.example")[0].state == "passing"
+            async def state():
+                outcome = loop.create_future()
+                web.ask(check, url, nowhere, names, outcome.set_result)
+                return (await outcome).state
+
+            assert await state() == "critical"
+            install_ca()
+            while await state() != "passing":
+                pass
+        names.workers.close()
+
+    asyncio.run(story())
 
 
 def shop_outcome(**options):
