@@ -169,6 +169,8 @@ DEAR = {
     ),
     "house/test_imports.py": (),
     "house/test_patterns.py": (),
+    "loops/test_hung_code.py": (),
+    "loops/test_trace.py": ("test_the_trace_shows_the_calls_that_may_wait",),
     "manual/test_check_commands.py": (),
     "manual/test_documents.py": ("test_the_documents_are_true[start]",),
     "manual/test_reference.py": (),
