@@ -175,7 +175,8 @@ def test_after_a_reboot_only_the_results_of_this_boot_count(host):
     host.register("unchecked")
     marker = host.directory / "up"
     marker.touch()
-    host.register("stopped", checks=[Check.exec(["test", "-e", str(marker)], "1h").packed()])
+    command = ["sh", "-c", f"test -e {marker} || exit 2"]
+    host.register("stopped", checks=[Check.exec(command, "1h").packed()])
     wait_until(lambda: host.states()["stopped"] == host.states()["file"] == "passing")
     marker.unlink()
     host.new_boot()
