@@ -23,13 +23,13 @@ EXCEPTIONS = {
         "The kernel answers from memory. The excluded files wait for a process that waits for a "
         "disk, or lead to one."
     ),
-    r"/dev/null": "It is no file of a disk.",
     rf".*/\w+\.sock(\.lock)?|{_ABOVE_SOCKETS}": (
         "On a host, the sockets of the agent, the engine and systemd, the agent's lock and their "
         "directories are in /run, which is in memory."
     ),
     r".*\.so(\.[\d.]+)?|/etc/ld\.so\.cache": (
-        "dlopen holds Python's lock, so no thread helps. `late_reads` has just read the module."
+        "dlopen holds Python's lock, so no thread helps. `late_reads` has just read the module, "
+        "so the disk of the system's libraries that it needs has most likely just answered."
     ),
 }
 # These calls never reach a disk. The others of this list do not if their descriptors have no path.
