@@ -14,6 +14,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 QUEUED_MAX = 1_000  # calls that `later` lets wait behind one that hangs
+WAITS = 5  # parts of the limit. A pause of the whole process uses up only one, so it is no stall
 
 T = TypeVar("T")
 
@@ -76,10 +77,11 @@ class StallGuard:
         running = threading.Lock()
         running.acquire()
         call = self._submit(_Call(work, running.release))
-        if not running.acquire(timeout=self._seconds):
-            raise StallError(self._seconds)
-        result: T = call.outcome()
-        return result
+        for _ in range(WAITS):
+            if running.acquire(timeout=self._seconds / WAITS):
+                result: T = call.outcome()
+                return result
+        raise StallError(self._seconds)
 
     async def run(self, work: Callable[[], T]) -> T:
         """Do the same, while the event loop goes on."""
@@ -93,13 +95,14 @@ class StallGuard:
                 loop.call_soon_threadsafe(done.set)
 
         call = self._submit(_Call(work, ended))
-        try:
-            async with asyncio.timeout(self._seconds):
-                await done.wait()
-        except TimeoutError:
-            raise StallError(self._seconds) from None
-        result: T = call.outcome()
-        return result
+        for _ in range(WAITS):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._seconds / WAITS):
+                    await done.wait()
+            if done.is_set():
+                result: T = call.outcome()
+                return result
+        raise StallError(self._seconds)
 
     def later(self, work: Callable[[], object]) -> bool:
         """Run `work` after the calls so far, and ignore its outcome; False if too many wait."""

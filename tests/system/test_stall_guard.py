@@ -1,0 +1,74 @@
+"""Calls with a limited wait. `tests/lab/test_sick_disks.py` has real disks."""
+
+import asyncio
+import os
+import signal
+import sys
+import threading
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from discoagent.system import stall_guard
+from discoagent.system.stall_guard import StallError, StallGuard
+from tests.agent.harness import DEADLINE, wait_until
+from tests.processes import Running
+
+LIMIT = 1.0
+PAUSED = f"""
+import asyncio, os, signal, sys, time
+from discoagent.system.stall_guard import StallGuard
+
+def work():
+    time.sleep(0.01)
+    os.kill(os.getpid(), signal.SIGSTOP)
+    time.sleep(0.01)
+    return "in time"
+
+guard = StallGuard({LIMIT})
+print(guard.call(work) if sys.argv[1] == "call" else asyncio.run(guard.run(work)))
+"""
+
+
+def waited(guard, how, work):
+    return guard.call(work) if how == "call" else asyncio.run(guard.run(work))
+
+
+@pytest.mark.parametrize("how", ["call", "run"])
+def test_the_result_or_the_exception_is_passed_on(how):
+    with closing(StallGuard(DEADLINE)) as guard:
+        assert waited(guard, how, threading.get_ident) != threading.get_ident()
+        with pytest.raises(FileNotFoundError):
+            waited(guard, how, lambda: os.stat("/no/such/file"))
+
+
+@pytest.mark.parametrize("how", ["call", "run"])
+def test_behind_a_stall_calls_are_refused_and_few_may_wait(how, monkeypatch):
+    monkeypatch.setattr(stall_guard, "QUEUED_MAX", 2)
+    disk, ran = threading.Event(), []
+    with closing(StallGuard(0.01)) as guard:
+        with pytest.raises(StallError, match=r"no answer for 0\.01 s"):
+            waited(guard, how, lambda: disk.wait(DEADLINE))
+        wait_until(lambda: guard.stalled_for)
+        with pytest.raises(StallError):
+            waited(guard, how, lambda: ran.append("refused"))
+        taken = [guard.later(lambda it=it: ran.append(it)) for it in range(3)]
+        disk.set()
+        wait_until(lambda: len(ran) >= 2 and not guard.stalled_for)
+
+    assert (taken, ran) == ([True, True, False], [0, 1])
+
+
+@pytest.mark.parametrize("how", ["call", "run"])
+def test_a_pause_of_the_process_is_no_stall(how):
+    """Or a throttled agent on a healthy disk would acknowledge changes that it has not stored."""
+    with Running([sys.executable, "-c", PAUSED, how]) as program:
+        stat = Path(f"/proc/{program.process.pid}/stat")
+        wait_until(lambda: ") T " in stat.read_text())
+        time.sleep(1.1 * LIMIT)
+        program.signal(signal.SIGCONT)
+
+        assert program.code() == 0
+        assert program.lines == ["in time"]
