@@ -27,7 +27,7 @@ from discoagent.mesh.curve import Keys
 from discoagent.model.cluster_key import parse_keys
 
 SEND_AGAIN = 2.0  # seconds
-DIGITS_MIN = 4  # of a fingerprint
+DIGITS_MIN, DIGITS_MAX = 4, 16  # of a fingerprint
 _FINGERPRINT = re.compile("[0-9a-f]{16}")
 
 
@@ -231,6 +231,8 @@ def _has(view: MemberView, key: str) -> bool:
 
 def _find(digits: str, keys: Iterable[str]) -> str | None:
     """Return the fingerprint among `keys` that begins with these digits."""
+    if len(digits) > DIGITS_MAX:  # it may be the key itself, which no message may repeat
+        raise NoInstance("key: is too long for a fingerprint; `keys status` has these", field="key")
     found = [it for it in keys if it.startswith(digits.lower())]
     if len(digits) < DIGITS_MIN or len(found) > 1:
         text = f"key: {digits} is ambiguous: give at least {DIGITS_MIN} digits of one fingerprint"

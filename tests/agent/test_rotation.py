@@ -182,6 +182,7 @@ def test_a_node_that_was_down(cluster: KeyedCluster) -> None:
         used = asker.refusal("change-keys", action="remove", key=NEW.fingerprint)
         assert (used.code, used.field) == (4, "key")
         assert asker.refusal("change-keys", action="use", key="0000").code == 1
+        assert NEW.word not in asker.refusal("change-keys", action="use", key=NEW.word).message
 
 
 def refusals(cluster: KeyedCluster) -> list[str]:
