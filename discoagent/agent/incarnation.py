@@ -76,7 +76,8 @@ from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict, DiscoError
 from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.mesh.transport import Transport
-from discoagent.store.store import Recalled, Store
+from discoagent.store.recall import Recalled
+from discoagent.store.store import Store
 from discoagent.system.late_reads import guarded
 from discoagent.system.memory import return_free_memory
 from discoagent.wire.fields import WireError
@@ -420,7 +421,7 @@ class Incarnation:
             self._driver.greet(found)
         self._look_after_peers()
         self._tick()
-        if self._store.found is not None:  # while the agent waited for its network
+        if self._store.recall.found is not None:  # while the agent waited for its network
             self._begin_another(StateFound())
 
     def _use_join(self) -> None:
@@ -485,16 +486,16 @@ class Incarnation:
             incarnations=self._events.incarnations(),
         )
         interim = self.registry.local_state.interim
-        if interim is None or (found := self._store.take_found()) is None:
+        if interim is None or (found := self._store.recall.take_found()) is None:
             return present
         return merged(interim, found, present, own)
 
     def store_returned(self) -> None:
         """Write all entries to the store, which could not be used for a while."""
-        if self._store.found is not None:
+        if self._store.recall.found is not None:
             self._begin_another(StateFound())
             return
-        if not self._store.may_find:
+        if not self._store.recall.may_find:
             self.registry.local_state.interim = None
         self._events.rewrite()
         self._driver.store_returned()

@@ -17,7 +17,7 @@ from discoagent.core.messages import EMPTY_RING, KeyRing
 from discoagent.mesh.curve import NodeKey
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.store.files import NODE_KEY
-from discoagent.store.store import READ_REMEDY
+from discoagent.store.recall import READ_REMEDY
 from discoagent.store.versions import LaterReleaseError
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError

@@ -16,7 +16,8 @@ from discoagent.agent.stored.rows import clock_of, incomplete_until
 from discoagent.core.effects import Greeted
 from discoagent.core.entry import Cause, CauseWord, Key
 from discoagent.core.timing import TICK
-from discoagent.store.store import Recalled, Store
+from discoagent.store.recall import Recalled
+from discoagent.store.store import Store
 
 _log = logging.getLogger("discoagent")
 
@@ -38,7 +39,7 @@ class Settling:
         self._timing = driver.replica.timing
         self._persistence = persistence
         self._directory = store.directory
-        self._is_unreadable = store.may_find and store.unreadable is not None
+        self._is_unreadable = store.recall.may_find and store.recall.unreadable is not None
         self._before = before
         self._good = former.good
         self._ended: Mapping[Key, Cause] = {}

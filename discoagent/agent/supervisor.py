@@ -143,7 +143,7 @@ class Supervisor:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
         found: tuple[str, ...] = ()
-        interim = Interim(lambda: store.unreadable)
+        interim = Interim(lambda: store.recall.unreadable)
         while True:
             began = self._clock.now()
             random = int.from_bytes(os.urandom(8), "big") % RANDOM_BELOW
@@ -156,7 +156,7 @@ class Supervisor:
                 address=address,
                 store=store,
                 former=former,
-                interim=interim if store.may_find else None,
+                interim=interim if store.recall.may_find else None,
                 reload=self._reload,
                 next_start=self._judge_next_start,
                 keyring=self._keyring,

@@ -424,6 +424,8 @@ class Files:
         except (OSError, sqlite3.Error, BrokenStoreError) as error:
             if not _may_exist(failed):
                 return read, None
+            if str(getattr(error, "filename", "")) == str(self._wal):
+                failed = self._wal
             return read, f"{failed} cannot be read ({getattr(error, 'strerror', None) or error})"
 
 

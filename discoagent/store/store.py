@@ -13,8 +13,7 @@ are dropped, and the file is tried again after 1 s, then less and less often, at
 When it works again, `on_returned` requests all entries. As long as the file lacks changes, a marker
 file lies beside it, so that the next incarnation knows that entries may be missing.
 
-A state that this process has not read is never written to. If it can be read later, the store
-offers it as `found`, and stays away until an incarnation has begun with it.
+The store is also away while there may be a state that it has not read (`recall.py`).
 
 Only the files of a later release keep the agent from starting (`versions.py`).
 
@@ -28,14 +27,14 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from discoagent.core.entry import Entry
-from discoagent.store.database import Database, Reading
+from discoagent.store.database import Reading
 from discoagent.store.files import Files
 from discoagent.store.ledger import Ledger
+from discoagent.store.recall import FILE_ERRORS, READ_REMEDY, Recall, Recalled
 from discoagent.store.rows import (
     BOUNDS,
     Batch,
@@ -46,7 +45,6 @@ from discoagent.store.rows import (
     KnownPeer,
     LoggedEvent,
     PackedRows,
-    Read,
     StoredEntry,
     StoredIncarnation,
     pack_key,
@@ -61,27 +59,9 @@ RETRY_SECONDS_MAX = 30.0
 RETRY_SECONDS_UNREAD = 4.0  # at most, because instances may be missing meanwhile
 LOOK_SECONDS = 10.0  # between two checks that the file was not removed or replaced
 CLOSE_SECONDS = 5.0  # for which the process waits for the disk when it ends
-READ_REMEDY = (
-    "make the file readable for the agent's user, or move it away to do without it; the agent "
-    "retries by itself"
-)
 _UNREADABLE = "unreadable"  # the key of that trouble
 
 _log = logging.getLogger("discoagent")
-
-
-@dataclass(frozen=True, slots=True)
-class Recalled:
-    """The data of the previous incarnation. `good`: `entries` is complete.
-
-    If the directory belongs to another node of the same cluster, only the peers are read.
-    """
-
-    incarnation: int = 0
-    entries: list[StoredEntry] = field(default_factory=list)
-    peers: list[KnownPeer] = field(default_factory=list)
-    good: bool = False
-    incarnations: list[StoredIncarnation] = field(default_factory=list)
 
 
 class Store(Reading):
@@ -104,7 +84,7 @@ class Store(Reading):
 
         `bounds` are the limits of the event log. The writer's thread calls `on_written` with the
         number of a batch that `write_ahead` returned, and `on_returned` when the file can be
-        written again, or was `found`. Raises LaterReleaseError, and nothing else.
+        written again, or `recall` has found it. Raises LaterReleaseError, and nothing else.
         """
         self._files = Files(directory, identity, wall_ms, bounds) if directory is not None else None
         self._identity = identity
@@ -131,12 +111,11 @@ class Store(Reading):
         self._no_ledger = Troubles("state", lasts=UNTIL_ENDED)
         self._stall = Troubles(None, lasts=UNTIL_ENDED)  # `doctor` reads `stalled_for`
         self.recalled = Recalled()
-        self.may_find = False  # there may be a state that `recalled` lacks
-        self.unreadable: str | None = None  # the file that has it, and the cause
-        self.found: Recalled | None = None  # that state, until an incarnation begins with it
-        self._own_lives = {self._life.incarnation}  # those whose entries this process knows
+        self.recall = Recall(identity)
         if self._files is not None:
-            self.recalled = self._recall(self._files)
+            self.recalled, self._db, error = self.recall.at_start(self._files)
+            if error is not None:
+                self._say_away(error)
             self._ledger = self._open_ledger(self._files)
         self._writer = threading.Thread(target=self._run, name="store", daemon=True)
         self._writer.start()
@@ -169,20 +148,12 @@ class Store(Reading):
         """Begin an incarnation with exactly these entries; wait at most `seconds` for the disk."""
         self.hand_over()
         self._life = life
-        self._own_lives.add(life.incarnation)
-        if self.found is not None and not self.may_find:  # it was taken
-            self.found, self._retry = None, 0.0
+        if self.recall.begin(life.incarnation):
+            self._retry = 0.0
         self._batch.life = life
         self._batch.identity = self._identity
         self.replace_entries(entries)
         self.flush(seconds)
-
-    def take_found(self) -> Recalled | None:
-        """Return `found`. The next incarnation must begin with it, and may overwrite it."""
-        found = self.found
-        if found is not None:
-            self.may_find = False
-        return found
 
     def report_stall(self) -> None:
         """Report whether the disk is stalled. Call it now and then."""
@@ -410,19 +381,21 @@ class Store(Reading):
 
     def _return(self) -> None:
         """Try the file again; if it can be written, request all entries."""
-        if self._files is None or self.found is not None:
+        if self._files is None or self.recall.found is not None:
             return
         try:
-            if self.may_find and self._find(self._files):
+            if self.recall.find(self._files):
+                _log.info("%s has been read: restoring its state", self._path)
+                self._on_returned()
                 return
-            db = self._open_for_writing(self._files)
+            db = self.recall.open_again(self._files, self._life)
         except LaterReleaseError as error:  # its files were put here while this agent runs
             self._say_away(error)
             self._retry = RETRY_SECONDS_MAX
             return
-        except (OSError, sqlite3.Error, BrokenStoreError) as error:
+        except FILE_ERRORS as error:
             self._say_away(self.trouble or error)  # the first error is the more telling one
-            most = RETRY_SECONDS_UNREAD if self.unreadable else RETRY_SECONDS_MAX
+            most = RETRY_SECONDS_UNREAD if self.recall.unreadable else RETRY_SECONDS_MAX
             self._retry = min(max(2 * self._retry, RETRY_SECONDS), most)
             return
         with self._using:
@@ -436,41 +409,6 @@ class Store(Reading):
         self._outage.end(_UNREADABLE, text)
         self._files.losses.end("removed", "" if was_away else text)
 
-    def _find(self, files: Files) -> bool:
-        """Look for the state that the start has not read. Raises unless it is found, or absent."""
-        db, read, error = self._open_or_read_copy(files)
-        if db is not None:
-            db.abandon()
-        if self.unreadable is None and read.identity == self._identity:
-            self.found = self._recalled(files, read)
-            _log.info("%s has been read: restoring its state", self._path)
-            self._retry = RETRY_SECONDS
-            self._on_returned()
-            return True
-        if error is not None:
-            raise error
-        self.may_find = False
-        return False
-
-    def _open_for_writing(self, files: Files) -> Database:
-        """Open the file, and add this incarnation to it."""
-        db, read = files.open()
-        if read.identity is not None and read.incarnation not in self._own_lives:
-            db.close()  # such as a backup, or the state on a disk that was mounted since
-            files.set_replacement_aside()
-            db, read = files.open()
-        again = Batch()
-        again.life, again.identity = self._life, self._identity
-        # The ledger does not count for another incarnation, so the file needs its changes now.
-        again.whole, again.live = True, len(read.entries)
-        again.entries = {pack_key(key): pack_row(row) for key, row in read.entries.items()}
-        try:
-            db.write(again)
-        except BaseException:
-            db.abandon()
-            raise
-        return db
-
     def _offer_ledger(self, ledger: Ledger | None) -> None:
         with self._changed:
             unused, self._next_ledger = self._next_ledger, ledger
@@ -483,32 +421,6 @@ class Store(Reading):
     def _path(self) -> Path:
         assert self._files is not None
         return self._files.path
-
-    def _recall(self, files: Files) -> Recalled:
-        self._db, read, error = self._open_or_read_copy(files)
-        if error is not None:
-            self._say_away(error)
-            self.may_find = self.unreadable is not None or read.identity != self._identity
-        if read.identity == self._identity:
-            return self._recalled(files, read)
-        is_foreign = read.identity is not None and read.identity.cluster != self._identity.cluster
-        return Recalled() if is_foreign else Recalled(peers=read.peers)
-
-    def _open_or_read_copy(self, files: Files) -> tuple[Database | None, Read, Exception | None]:
-        """Return the open file and its contents, or else what can be read and the error."""
-        try:
-            db, read = files.open()
-        except (OSError, sqlite3.Error, BrokenStoreError) as error:
-            read, self.unreadable = files.read_copy()
-            return None, read, error
-        self.unreadable = None
-        return db, read, None
-
-    def _recalled(self, files: Files, read: Read) -> Recalled:
-        self._own_lives.add(read.incarnation)
-        entries = list(read.entries.values())
-        good = not files.behind and self.unreadable is None
-        return Recalled(read.incarnation, entries, read.peers, good, read.incarnations)
 
     def _open_ledger(self, files: Files) -> Ledger | None:
         try:
@@ -525,8 +437,8 @@ class Store(Reading):
 
     def _say_away(self, error: Exception | str) -> None:
         self.trouble = str(error)
-        if self.unreadable is not None:
-            text = f"{self.unreadable}: stored instances may be missing, and nothing is stored"
+        if (unreadable := self.recall.unreadable) is not None:
+            text = f"{unreadable}: stored instances may be missing, and nothing is stored"
             self._outage.report(_UNREADABLE, text, READ_REMEDY)
         else:
             text = f"{self._path} cannot be written ({error}): a restart would lose changes"

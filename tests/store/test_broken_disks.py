@@ -315,7 +315,7 @@ from pathlib import Path
 from discoagent.store.store import Store
 from tests.store.writer import US
 store = Store(Path(sys.argv[1]), US, wall_ms=lambda: 0)
-print(store.unreadable)
+print(store.recall.unreadable)
 store.close()
 """
 

@@ -16,8 +16,9 @@ from discoagent.agent.stored.rows import clock_of
 from discoagent.api.protocol import Streams
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica
+from discoagent.store.recall import Recalled
 from discoagent.store.rows import StoredEntry, StoredIncarnation
-from discoagent.store.store import Recalled, Store
+from discoagent.store.store import Store
 
 STORE_SECONDS = 1.0  # for which a start waits until the store has the new incarnation
 

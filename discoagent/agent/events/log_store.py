@@ -14,6 +14,7 @@ from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.log_index import Excerpt, LogIndex
 from discoagent.api.token import Giver, Vector
 from discoagent.core.entry import Entry
+from discoagent.store.recall import Recalled
 from discoagent.store.rows import (
     EVENTS_LEAST,
     Checkpoint,
@@ -22,7 +23,7 @@ from discoagent.store.rows import (
     StoredIncarnation,
     pack_checkpoint,
 )
-from discoagent.store.store import Recalled, Store
+from discoagent.store.store import Store
 
 WRITE_AFTER = 0.1  # seconds until an event is passed to the store
 WRITE_AFTER_NODE = 0.0002  # additional seconds for each node, whose position is written as well

@@ -10,7 +10,7 @@ from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State,
 from discoagent.agent.state_log import OVERLOAD_REMEDY
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
-from discoagent.store.store import READ_REMEDY
+from discoagent.store.recall import READ_REMEDY
 from discoagent.system.troubles import Trouble
 
 DISK_FREE_MIN = 16 * 1024 * 1024

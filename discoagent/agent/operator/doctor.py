@@ -214,7 +214,9 @@ async def _look_at(store: Store) -> StateFacts | None:
     except StallError:
         return StateFacts(str(directory), is_stalled=True)
     is_stalled = bool(store.stalled_for)  # a frozen file system answers these questions
-    return StateFacts(str(directory), exposed, store.trouble, free, store.unreadable, is_stalled)
+    return StateFacts(
+        str(directory), exposed, store.trouble, free, store.recall.unreadable, is_stalled
+    )
 
 
 def _exposed(directory: Path) -> tuple[str, str] | None:

@@ -25,8 +25,8 @@ from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.entry import Entry, Kind
 from discoagent.model.check import PENDING, Json, after_reboot, of
 from discoagent.model.instance import DRAINING, Body, is_of_a_file
+from discoagent.store.recall import Recalled
 from discoagent.store.rows import StoredEntry
-from discoagent.store.store import Recalled
 
 
 class _State:

@@ -24,8 +24,9 @@ from discoagent.api import token
 from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent, EventKind
 from discoagent.core.entry import Cause, MemberRecord
 from discoagent.core.replica import Replica, Shown
+from discoagent.store.recall import Recalled
 from discoagent.store.rows import Identity, StoredIncarnation
-from discoagent.store.store import Recalled, Store
+from discoagent.store.store import Store
 from tests.agent.virtual_clock import VirtualClock
 from tests.core.cluster import Cluster
 from tests.core.vocabulary import DEREGISTERED, entry

@@ -1,0 +1,127 @@
+"""Recalling the state of the previous incarnation: at the start, or as soon as it can be read.
+
+A state that this process has not read is never written to. If it can be read later, it is offered
+as `found`, and the file stays closed until an incarnation has begun with it.
+"""
+
+import sqlite3
+from dataclasses import dataclass, field
+
+from discoagent.store.database import Database
+from discoagent.store.files import Files
+from discoagent.store.rows import (
+    Batch,
+    BrokenStoreError,
+    Identity,
+    KnownPeer,
+    Read,
+    StoredEntry,
+    StoredIncarnation,
+    pack_key,
+    pack_row,
+)
+
+FILE_ERRORS = (OSError, sqlite3.Error, BrokenStoreError)
+READ_REMEDY = (
+    "make the file readable for the agent's user, or move it away to do without it; the agent "
+    "retries by itself"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Recalled:
+    """The data of the previous incarnation. `good`: `entries` is complete.
+
+    If the directory belongs to another node of the same cluster, only the peers are read.
+    """
+
+    incarnation: int = 0
+    entries: list[StoredEntry] = field(default_factory=list)
+    peers: list[KnownPeer] = field(default_factory=list)
+    good: bool = False
+    incarnations: list[StoredIncarnation] = field(default_factory=list)
+
+
+class Recall:
+    """What this process has read of its state. Methods that take `files` wait for the disk."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+        self._known = {0}  # the incarnations whose entries this process has; 0 precedes the first
+        self.may_find = False  # there may be a state that the start has not read
+        self.unreadable: str | None = None  # the file that has it, and the cause
+        self.found: Recalled | None = None  # that state, until an incarnation begins with it
+
+    def at_start(self, files: Files) -> tuple[Recalled, Database | None, Exception | None]:
+        """Return what can be read, with the open file or else with the error."""
+        read, db, error = self._open_or_read_copy(files)
+        is_ours = read.identity == self._identity
+        self.may_find = error is not None and (self.unreadable is not None or not is_ours)
+        if is_ours:
+            return self._recalled(files, read), db, error
+        is_foreign = read.identity is not None and read.identity.cluster != self._identity.cluster
+        return Recalled() if is_foreign else Recalled(peers=read.peers), db, error
+
+    def find(self, files: Files) -> bool:
+        """Return whether the unread state is `found` now. Raises while that is still unknown."""
+        if not self.may_find:
+            return False
+        read, db, error = self._open_or_read_copy(files)
+        if db is not None:
+            db.abandon()
+        if self.unreadable is None and read.identity == self._identity:
+            self.found = self._recalled(files, read)
+            return True
+        if error is not None:
+            raise error
+        self.may_find = False
+        return False
+
+    def take_found(self) -> Recalled | None:
+        """Return `found`. The next incarnation must begin with it, and may overwrite it."""
+        found = self.found
+        if found is not None:
+            self.may_find = False
+        return found
+
+    def begin(self, incarnation: int) -> bool:
+        """Record that an incarnation begins; return whether it has the state that was found."""
+        self._known.add(incarnation)
+        has_taken = self.found is not None and not self.may_find
+        if has_taken:
+            self.found = None
+        return has_taken
+
+    def open_again(self, files: Files, life: StoredIncarnation) -> Database:
+        """Open the file for writing, and add the present incarnation to it."""
+        db, read = files.open()
+        if read.identity is not None and read.incarnation not in self._known:
+            db.close()  # such as a backup, or the state on a disk that was mounted since
+            files.set_replacement_aside()
+            db, read = files.open()
+        again = Batch()
+        again.life, again.identity = life, self._identity
+        # The ledger does not count for another incarnation, so the file needs its changes now.
+        again.whole, again.live = True, len(read.entries)
+        again.entries = {pack_key(key): pack_row(row) for key, row in read.entries.items()}
+        try:
+            db.write(again)
+        except BaseException:
+            db.abandon()
+            raise
+        return db
+
+    def _open_or_read_copy(self, files: Files) -> tuple[Read, Database | None, Exception | None]:
+        try:
+            db, read = files.open()
+        except FILE_ERRORS as error:
+            read, self.unreadable = files.read_copy()
+            return read, None, error
+        self.unreadable = None
+        return read, db, None
+
+    def _recalled(self, files: Files, read: Read) -> Recalled:
+        self._known.add(read.incarnation)
+        entries = list(read.entries.values())
+        good = not files.behind and self.unreadable is None
+        return Recalled(read.incarnation, entries, read.peers, good, read.incarnations)
