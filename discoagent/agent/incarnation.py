@@ -357,7 +357,7 @@ class Incarnation:
             bound=str(self.bound),
             socket=self._socket.path,
             keys=lambda: self._keyring.keys.cluster,
-            state_error=lambda: self._store.error,
+            store=self._store,
             counters={
                 "local": self._socket.counters,
                 "mesh": self._transport.counters,

@@ -173,9 +173,10 @@ class KeyStorage:
     def _report_temporary(self, path: Path, error: OSError) -> None:
         self._faults.report(
             NODE_KEY,
-            f"{path} cannot be read ({error.strerror}): until it ends, the agent has a temporary "
-            "node key, which its peers refuse until they have set it down",
-            "make the file readable for the agent's user before the next start",
+            f"{path} could not be read ({error.strerror}): until it ends, the agent has a "
+            "temporary node key, which its peers refuse until they have set it down",
+            "make the file readable for the agent's user; the next start then changes the key "
+            "again, so drain this node before it",
         )
 
 

@@ -39,7 +39,7 @@ class Settling:
         self._timing = driver.replica.timing
         self._persistence = persistence
         self._directory = store.directory
-        self._is_unreadable = store.recall.may_find and store.recall.unreadable is not None
+        self._is_unreadable = store.recall.is_unread
         self._before = before
         self._good = former.good
         self._ended: Mapping[Key, Cause] = {}

@@ -2,7 +2,8 @@
 
 The file stays as it is while the agent is not ready or isolated, and for some seconds after a
 service has lost all its instances. Those seconds do not pass while the agent is alone, because it
-then knows no instance of another node. So a proxy continues with its last good configuration.
+then knows no instance of another node, nor while it cannot read its stored state. So a proxy
+continues with its last good configuration.
 """
 
 import shlex
@@ -144,8 +145,8 @@ class Rendering:
         self._filled: set[str] | None = None if target.read() else set()
         self._elsewhere: set[str] = set()  # those with an instance on another node
         self._empty_since: dict[str, float] = {}
-        self._alone = False
-        self._awaited: set[str] = set()  # the services that the agent has lacked while it was alone
+        self._alone = self._unread = False
+        self._awaited: set[str] = set()  # the services that the agent has lacked, alone or unread
         self._refused: bytes | None = None  # the text for which --check has last failed
         self._check_retry = RetrySchedule()
         self.exec_retry = RetrySchedule()
@@ -192,7 +193,7 @@ class Rendering:
         """Put a text into the file, unless it is there; return the same as `attempt`."""
         again = time.monotonic() + NAMES_SECONDS if self._template.used_names else None
         if text != self._target.read():
-            if self._awaits_peers():
+            if self._awaits_agent():
                 return self._wait(now)
             if (until := self._full_until(now)) > now:
                 names = ", ".join(sorted(self._empty_since))
@@ -234,28 +235,31 @@ class Rendering:
             status = None
         if status is None:
             return "the agent is away"
-        self._alone = status["alone"]
+        self._alone, self._unread = status["alone"], status["state_unread"]
         if not status["ready"]:
             return "the agent is not ready yet"
         return "the agent is isolated from its peers" if status["isolated"] else None
 
-    def _awaits_peers(self) -> bool:
-        """Return whether the file would lose a service that a lone agent cannot know."""
-        if not (self._alone and self._allow_empty):
+    def _awaits_agent(self) -> bool:
+        """Return whether the file would lose a service that the agent cannot know at the moment."""
+        if not ((self._alone or self._unread) and self._allow_empty):
             return False
         used, lists_all = self._template.used, self._template.used_services
         empty = {name for name, number in used.items() if not number}
         if self._filled is None:
             self._awaited = empty | ({UNNAMED} if lists_all else set())
         else:  # a loop over all services does not name those that are gone
-            gone = self._elsewhere - used.keys() if lists_all else set()
-            self._awaited = (empty & self._elsewhere) | gone
+            unknown = self._filled if self._unread else self._elsewhere
+            gone = unknown - used.keys() if lists_all else set()
+            self._awaited = (empty & unknown) | gone
         if not self._awaited:
             return False
         self._empty_since.clear()  # the instances of the first peer arrive only after its greeting
+        lack = f"may lack instances of {', '.join(sorted(self._awaited))}"
         self.hindrance = (
-            f"the agent is alone, and may lack instances of {', '.join(sorted(self._awaited))}; "
-            "if it is alone on purpose, use --allow-empty 0"
+            f"the agent cannot read its stored state, and {lack}; `discoctl doctor` says why"
+            if self._unread
+            else f"the agent is alone, and {lack}; if it is alone on purpose, use --allow-empty 0"
         )
         return True
 

@@ -445,7 +445,8 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
         if it.get("reported_down_by")
         else []
     )
-    remarks += ["its state cannot be written"] if it.get("state_error") else []
+    verb = "read" if it.get("state_unread") else "written"
+    remarks += [f"its state cannot be {verb}"] if it.get("state_error") else []
     insecure = "accepts peers without a key" if it.get("key") else "no cluster key"
     remarks += [] if it.get("secure") else [f"insecure: {insecure}"]
     state = "ready" if it["ready"] else "not ready"

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from discoagent.client.session import FOREVER_MS, Call
 from discoagent.core.limits import FIRST_WAIT
-from discoagent.errors import InvalidRequest, Refused, shorten
+from discoagent.errors import AgentUnavailable, InvalidRequest, Refused, shorten
 from discoagent.model import duration
 from discoagent.model.instance import (
     USABLE_STATES,
@@ -187,9 +187,18 @@ def status(*, ready_seconds: float = 0.0) -> "Call[results.StatusResult]":
         # Agents up to 0.3.0 have neither, and those up to 0.4.0 lack the next two.
         later |= {"hide_after_ms": body.get("hide_after_ms"), "join": body.get("join", [])}
         later["timing"] = body.get("timing")  # agents up to 0.6.0 lack it
+        later["state_unread"] = body.get("state_unread", False)  # and those up to 0.7.0 this
         return {**body, **later}
 
     return Call("status", {"ready_ms": ready_ms}, read, extra_seconds=ready_seconds)
+
+
+def state_unread(what: str) -> AgentUnavailable:
+    """Return the error for a request that needs the state which the agent cannot read."""
+    return AgentUnavailable(
+        f"{what}, because the agent cannot read its stored state; `discoctl doctor` says why",
+        kind="storage",
+    )
 
 
 def datacenters() -> "Call[list[Datacenter]]":

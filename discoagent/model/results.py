@@ -60,6 +60,7 @@ class StatusResult(TypedDict):
     secure: bool
     key: str | None
     state_error: str | None
+    state_unread: bool
     members: dict[MemberState, int]
     instances: InstanceCounts
     counters: dict[str, int]

@@ -22,9 +22,10 @@ from discoagent.store.rows import (
 )
 
 FILE_ERRORS = (OSError, sqlite3.Error, BrokenStoreError)
+UNREAD_EFFECT = "stored instances and maintenance may be missing, and nothing is stored"
 READ_REMEDY = (
-    "make the file readable for the agent's user, or move it away to do without it; the agent "
-    "retries by itself"
+    "make the file and its directory readable for the agent's user, or move the file away to do "
+    "without it; the agent retries by itself"
 )
 
 
@@ -51,6 +52,11 @@ class Recall:
         self.may_find = False  # there may be a state that the start has not read
         self.unreadable: str | None = None  # the file that has it, and the cause
         self.found: Recalled | None = None  # that state, until an incarnation begins with it
+
+    @property
+    def is_unread(self) -> bool:
+        """True if there is a stored state, with which no incarnation has begun yet."""
+        return self.may_find and (self.unreadable is not None or self.found is not None)
 
     def at_start(self, files: Files) -> tuple[Recalled, Database | None, Exception | None]:
         """Return what can be read, with the open file or else with the error."""

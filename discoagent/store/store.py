@@ -34,7 +34,7 @@ from discoagent.core.entry import Entry
 from discoagent.store.database import Reading
 from discoagent.store.files import Files
 from discoagent.store.ledger import Ledger
-from discoagent.store.recall import FILE_ERRORS, READ_REMEDY, Recall, Recalled
+from discoagent.store.recall import FILE_ERRORS, READ_REMEDY, UNREAD_EFFECT, Recall, Recalled
 from discoagent.store.rows import (
     BOUNDS,
     Batch,
@@ -277,6 +277,9 @@ class Store(Reading):
             self._closing = True
             self._changed.notify_all()
         self._writer.join(CLOSE_SECONDS)
+        if self._files is not None and (self._writer.is_alive() or self.away):
+            why = self.trouble or "its disk does not answer"
+            _log.warning("%s may lack the latest changes, which are then lost: %s", self._path, why)
         self._no_ledger.clear()
         self._stall.clear()
         self._unreadable.clear()
@@ -438,7 +441,7 @@ class Store(Reading):
     def _say_away(self, error: Exception | str) -> None:
         self.trouble = str(error)
         if (unreadable := self.recall.unreadable) is not None:
-            text = f"{unreadable}: stored instances may be missing, and nothing is stored"
+            text = f"{unreadable}: {UNREAD_EFFECT}"
             self._outage.report(_UNREADABLE, text, READ_REMEDY)
         else:
             text = f"{self._path} cannot be written ({error}): a restart would lose changes"

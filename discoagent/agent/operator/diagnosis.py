@@ -10,7 +10,7 @@ from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State,
 from discoagent.agent.state_log import OVERLOAD_REMEDY
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
-from discoagent.store.recall import READ_REMEDY
+from discoagent.store.recall import READ_REMEDY, UNREAD_EFFECT
 from discoagent.system.troubles import Trouble
 
 DISK_FREE_MIN = 16 * 1024 * 1024
@@ -190,7 +190,7 @@ def _store(store: StateFacts | None) -> Iterator[Finding]:
 def _answering_store(store: StateFacts) -> Iterator[Finding]:
     full = store.free is not None and store.free < DISK_FREE_MIN
     if store.unreadable is not None:
-        text = f"{store.unreadable}: stored instances may be missing, and nothing is stored"
+        text = f"{store.unreadable}: {UNREAD_EFFECT}"
         yield Finding("state", State.PROBLEM, text, READ_REMEDY)
     elif store.exposed is not None:
         problem, fix = store.exposed

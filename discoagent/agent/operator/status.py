@@ -13,6 +13,7 @@ from discoagent.api.protocol import API_VERSION
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import rfc3339
+from discoagent.store.store import Store
 from discoagent.wire.codec import WIRE_VERSION
 
 if TYPE_CHECKING:  # an agent has no other use for that module
@@ -34,7 +35,7 @@ class AgentStatus:
         bound: str,
         socket: str,
         keys: Callable[[], Sequence[ClusterKey | None]],
-        state_error: Callable[[], str | None],
+        store: Store,
         counters: Mapping[str, Counters],
         hide_after: Callable[[], float],
         sources: Callable[[], Sequence["SeedSource"]],
@@ -42,9 +43,8 @@ class AgentStatus:
     ) -> None:
         """`reported_down_by` returns the peers that consider this node down.
 
-        `keys`: see `mesh.curve.Keys`. `state_error` returns the error because of which the state
-        directory cannot be written. `hide_after` returns that setting of `[remote]`, and `sources`
-        what the sources in `join` have found.
+        `keys`: see `mesh.curve.Keys`. `hide_after` returns that setting of `[remote]`, and
+        `sources` what the sources in `join` have found.
 
         `bound` and `socket` are the addresses on which it listens; `counters` has the counters of
         each part.
@@ -57,7 +57,7 @@ class AgentStatus:
         self._bound = bound
         self._socket = socket
         self._keys = keys
-        self._state_error = state_error
+        self._store = store
         self._counters = counters
         self._datacenter = datacenter
         self._hide_after = hide_after
@@ -99,7 +99,8 @@ class AgentStatus:
             "uptime_ms": round((self._driver.now() - self._began) * 1000),
             "secure": None not in self._keys(),
             "key": self._key(),
-            "state_error": self._state_error(),
+            "state_error": self._store.error,
+            "state_unread": self._store.recall.is_unread,
             "datacenter": self._datacenter,
             "gateways": sorted(self._replica.gateways()),
             "hide_after_ms": round(self._hide_after() * 1000),
@@ -126,7 +127,8 @@ class AgentStatus:
         doubts = "probably cut off, " if self._driver.isolation() else ""
         behind = "overloaded, " if self._driver.overload() else ""
         alone = "alone, " if self._readiness.alone else ""
-        unsaved = "state cannot be written, " if self._state_error() else ""
+        verb = "read" if self._store.recall.is_unread else "written"
+        unsaved = f"state cannot be {verb}, " if self._store.error else ""
         ready = "" if self._readiness.ready else "not ready, "
         states = ", ".join(f"{count} {state}" for state, count in members.items())
         return (

@@ -58,6 +58,17 @@ class _State:
         updated_ms = max(body.updated_ms, since.updated_ms)
         return _with_body(old, body._replace(checks=checks, updated_ms=updated_ms))
 
+    def filled_in(self, new: FormerEntry, old: FormerEntry) -> FormerEntry:
+        """Return a present instance, with the stored results for its checks that have none yet."""
+        body, stored = _body(new.entry), _body(old.entry).checks
+        checks = tuple(self.filled(it, stored) for it in body.checks)
+        return _with_body(new, body._replace(checks=checks))
+
+    def filled(self, present: Json, stored: Sequence[Json]) -> Json:
+        """Return a present check, or the stored one if only that has a result."""
+        same = next((it for it in stored if of(it) == of(present)), None)
+        return present if same is None else self.result(same, [present])
+
     def result(self, stored: Json, later: Sequence[Json]) -> Json:
         """Return a stored check with its later result, or else as a start would restore it."""
         same = (it for it in later if it["state"] != PENDING and of(it) == of(stored))
@@ -92,6 +103,8 @@ def _rows(
         if old is not None and interim.has_ended(old.entry):
             old = None
         if new is not None and _wins(interim, new.entry, old, then):
+            if old is not None and is_of_a_file(new.entry.owner):
+                new = then.filled_in(new, old)
             rows.append(_row(interim, now.rows[key], new, node, old))
             for name in _tombstones(new.entry):
                 tombstones.discard(name)
@@ -139,8 +152,11 @@ def _node(interim: Interim, then: _State, now: _State) -> StoredNode:
     }
     for name, it in now.checks.items():
         is_declared = it.file is not None and (name not in checks or checks[name].file)
-        if name in interim.node_checks or is_declared:
+        if name in interim.node_checks:
             checks[name] = it
+        elif is_declared:
+            stored = [each.held for each in then.checks.values()]
+            checks[name] = it._replace(held=then.filled(it.held, stored))
     node = StoredNode()
     node.set(now.maint if interim.has_node_maint else then.maint, checks)
     return node

@@ -541,7 +541,7 @@ class AsyncRegistrationMethods:
         Raises:
             NoInstance: there is no such instance.
             Refused: it belongs to another node.
-            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked, or cannot read its state.
 
         Example:
             if not any(plan["last"] for plan in await disco.drain_plan()):
@@ -549,6 +549,8 @@ class AsyncRegistrationMethods:
         """
         node = (await self._pool.ask(calls.hello())).node
         if id is None:
+            if (await self._pool.ask(calls.status()))["state_unread"]:
+                raise calls.state_unread("the instances of this node are not known")
             drained = await self._pool.ask(calls.instances((), node=node, all=True))
         else:
             drained = [calls.instance_of_node(await self._pool.ask(calls.get(id)), node)]

@@ -258,7 +258,8 @@ class Api:
         """Deregister an instance of this node, and return it as it was."""
         Query(request).only()
         requester, service = self._registrar.requester(request), request.match_info["service"]
-        before = await self._registrar.deregister(requester, service, self._own_id(request))
+        async with self._registrar.unless_unread():
+            before = await self._registrar.deregister(requester, service, self._own_id(request))
         return answer(before.to_json())
 
     async def add_check(self, request: web.Request) -> web.Response:

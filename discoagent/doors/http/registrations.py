@@ -11,8 +11,8 @@ user, so a request that has waited for it is judged again.
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
@@ -20,12 +20,20 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from aiohttp import web
 
 from discoagent.client import calls
+from discoagent.client.calls import state_unread
 from discoagent.consul.names import VIA
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import has_full_token, has_read_token, read_token_refusal
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.endpoints import parse_ip
-from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, NoInstance, Refused
+from discoagent.errors import (
+    AgentUnavailable,
+    Conflict,
+    DiscoError,
+    InvalidRequest,
+    NoInstance,
+    Refused,
+)
 from discoagent.model.check import CHECK_HEADER, USER_AGENT, Check
 from discoagent.model.instance import Event, Instance, Json
 from discoagent.system import network
@@ -179,6 +187,22 @@ class Registrar:
             return await self._confirmed(key, change(self._name(key)), ends=ends)
 
         return await self._in_turn(requester, key, work)
+
+    @asynccontextmanager
+    async def unless_unread(self) -> AsyncIterator[None]:
+        """Let a block deny no instance that the agent's unread state may have.
+
+        A client would take 404 for "gone already", but the instance would return.
+        """
+        try:
+            yield
+        except DiscoError as error:
+            if error.kind == "storage" or (
+                isinstance(error, NoInstance)
+                and (await self._follower.disco.status())["state_unread"]
+            ):
+                raise state_unread("it is not known whether that exists") from None
+            raise
 
     async def change_node(
         self, requester: str, what: str, change: Callable[[], Awaitable[object]]

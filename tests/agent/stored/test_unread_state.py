@@ -2,6 +2,7 @@
 
 import os
 import signal
+import subprocess
 import sys
 import uuid
 from contextlib import ExitStack, contextmanager
@@ -14,6 +15,7 @@ from discoagent.model.check import Check
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import DEADLINE, NO_DOORS, Cluster, wait_until
 from tests.agent.restarting import NO_CLIENT_AWAITED, Witness, mark, told
+from tests.doors.door import HttpDoor
 from tests.processes import Running
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
@@ -139,6 +141,7 @@ def test_a_start_and_a_stop_leave_an_unread_state_as_it_is(host):
         host.register("unstored")
         host.ask("leave")
         host.agent.wait()
+        host.agent.logged("may lack the latest changes")
     host.start()
 
     assert host.states() == {"plain": "passing"}
@@ -189,6 +192,48 @@ def test_after_a_reboot_only_the_results_of_this_boot_count(host):
         mark(host.cluster, "b", "end")
         events = {(it.kind, it.instance.id, it.instance.state) for it in peer.until("added", "end")}
     assert events == {("added", "unchecked", "passing"), ("added", "stopped", "pending")}
+
+
+def test_the_last_report_to_a_check_of_a_service_file_counts_again(host):
+    host.declare(declared("file") + 'check = [{ ttl = "1h" }]\n[[check]]\nid = "node"\nttl = "1h"')
+    host.start()
+    host.ask("ttl", id="file", word="pass")
+    host.ask("node-ttl", word="pass")
+
+    with host.unreadable():
+        assert host.states() == {"file": "pending"}
+    host.await_state()
+
+    assert host.states() == {"file": "passing"}
+
+
+def test_no_program_takes_the_unread_state_for_an_empty_one(host):
+    template, out = host.directory / "db.j2", host.directory / "db.conf"
+    template.write_text('{% for it in service("db") %}{{ it.id }}{% endfor %}')
+    host.start()
+    host.register("plain")
+
+    def discoctl(*words):
+        argv = [sys.executable, "-m", "discoagent.cli", "--socket", host.agent.socket, *words]
+        return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=DEADLINE)
+
+    render = ("render", template, out, "--once", "--allow-empty", "10ms", "--timeout", "2s")
+    assert discoctl(*render).returncode == 0
+    with host.unreadable(), HttpDoor(host.agent.socket) as door:
+        for words, code in ((render, 5), (("drain", "--dry-run"), 3)):
+            ran = discoctl(*words)
+            assert (ran.returncode, "cannot read its stored state" in ran.stderr) == (code, True)
+        assert out.read_text() == "plain"
+        assert "its state cannot be read" in discoctl("status", "-o", "table").stdout
+        for method, path in (
+            ("DELETE", "/v1/instances/db/plain"),
+            ("PUT", "/v1/agent/service/deregister/plain"),
+            ("PUT", "/v1/agent/service/maintenance/plain?enable=true"),
+            ("PUT", "/v1/agent/check/deregister/any"),
+        ):
+            answer = door.ask(path, method)
+            assert (answer.status, b"cannot read its stored state" in answer.body) == (503, True)
+        assert door.ask("/v1/instances/db/plain/renew", "PUT").status == 404  # so it registers
 
 
 def test_a_short_fault_is_no_event_for_a_peer(host):
@@ -270,6 +315,17 @@ def test_an_unreadable_ledger(host):
     host.await_state()
 
     assert set(host.states()) == {"plain", "late", "again"}
+
+
+def test_the_log_of_sqlite_is_named_and_kept(host):
+    host.start()
+    host.register("plain")
+
+    with host.unreadable("agent.db-wal", end=signal.SIGKILL):
+        assert "agent.db-wal cannot be read" in str(host.agent.findings())
+    host.await_state()
+
+    assert host.states() == {"plain": "passing"}
 
 
 def test_a_state_directory_that_appears_after_the_start(host):

@@ -131,8 +131,9 @@ class Writes:
         )
 
     async def _deregister(self, request: web.Request, requester: str) -> None:
-        found = self._service(requester, request.match_info["id"])
-        await self._registrar.deregister(requester, found.service, found.id)
+        async with self._registrar.unless_unread():
+            found = self._service(requester, request.match_info["id"])
+            await self._registrar.deregister(requester, found.service, found.id)
 
     def _service(self, requester: str, service_id: str) -> Instance:
         found = meant(requester, self._index.with_service_id(service_id))
@@ -186,7 +187,8 @@ class Writes:
         check_id = names.check_id(given)
         remove = partial(self._disco.remove_check, check_id=check_id)
         try:
-            found = await self._holder(requester, check_id)
+            async with self._registrar.unless_unread():
+                found = await self._holder(requester, check_id)
         except NoInstance:
             return  # as in Consul
         if found is None:
@@ -243,8 +245,9 @@ class Writes:
 
     async def _service_maintenance(self, request: web.Request, requester: str) -> None:
         on, reason = _maintenance(Query(request))
-        found = self._service(requester, request.match_info["id"])
-        await self._set_maintenance(requester, found, on=on, reason=reason)
+        async with self._registrar.unless_unread():
+            found = self._service(requester, request.match_info["id"])
+            await self._set_maintenance(requester, found, on=on, reason=reason)
 
     async def _set_maintenance(
         self, requester: str, instance: Instance, *, on: bool, reason: str | None = None
