@@ -6,7 +6,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.agent.harness import scratch_directory
@@ -114,4 +114,5 @@ def held(pid: int, share: float) -> Iterator[None]:
 def _move(pids: Iterable[int], cores: set[int]) -> None:
     for pid in pids:
         for thread in Path(f"/proc/{pid}/task").iterdir():
-            os.sched_setaffinity(int(thread.name), cores)
+            with suppress(ProcessLookupError):  # the thread has ended
+                os.sched_setaffinity(int(thread.name), cores)
