@@ -322,13 +322,14 @@ store.close()
 
 @pytest.mark.root
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
-@pytest.mark.parametrize("good_reads", [0, 6])
+@pytest.mark.parametrize("good_reads", [0, 12])
 def test_an_io_error_is_no_damage(tmp_path: Path, good_reads: int) -> None:
     """SQLite reports EIO as a malformed file, which would be set aside."""
     file = filled(tmp_path)
     failing = [
         f"--inject=pread64:error=EIO:when={good_reads + 1}+",
-        "--inject=read,sendfile:error=EIO",
+        f"--inject=read:error=EIO:when={2 if good_reads else 1}+",  # the first is of the header
+        "--inject=sendfile:error=EIO",
     ]
     argv = ["strace", "-qq", "-o", "/dev/null", "-P", file, *failing, sys.executable, "-c", READER]
 

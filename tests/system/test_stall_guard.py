@@ -24,7 +24,8 @@ from discoagent.system.stall_guard import StallGuard
 def work():
     time.sleep(0.01)
     os.kill(os.getpid(), signal.SIGSTOP)
-    time.sleep(0.01)
+    for _ in range(2):  # the first may begin before the pause, and end with it
+        time.sleep(0.01)
     return "in time"
 
 guard = StallGuard({LIMIT})
