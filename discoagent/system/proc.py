@@ -23,6 +23,11 @@ class Stat:
         return self._head.partition(b"(")[2]
 
     @property
+    def is_runnable(self) -> bool:
+        """True if it runs, or waits only for a processor."""
+        return self._fields[0] == b"R"
+
+    @property
     def is_asleep(self) -> bool:
         """True if it waits for an event in the kernel."""
         return self._fields[0] == b"S"

@@ -19,6 +19,7 @@ from discoagent.agent.health.process_reaper import ProcessReaper, children, star
 from discoagent.agent.health.spawning import VFORK_HOLDS_THE_LOCK
 from discoagent.agent.host.threads import Workers
 from discoagent.syscalls import pidfd_open
+from discoagent.system.proc import stat_of
 
 READ_BYTES = 64 * 1024
 LAST_WAIT = 0.2  # seconds to wait for a killed command when the agent ends
@@ -153,7 +154,7 @@ class CommandRun:
             error = OSError(EAGAIN, "no thread was free to start it")
             self._end(Ending(None, failed="run", error=error))
         else:
-            self.was_not_loaded = self._spawning_thread is not None
+            self.was_not_loaded = any(map(_waits_for_program, self._unreturned()))
             self._give_up("load" if self.was_not_loaded else "time")
 
     def _take_start(self, start: "asyncio.Future[Process]") -> None:
@@ -189,12 +190,16 @@ class CommandRun:
             for pipe in self._pipes:
                 pipe.close()
             _kill_group(self._process)
-        elif (thread := self._spawning_thread) is not None:
-            # Popen has not returned the pid yet. The kill also frees its thread.
-            loading = set(children(os.getpid(), thread)) - started
-            for pid in loading if self._spawning_thread is not None else ():
-                with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.kill(pid, signal.SIGKILL)
+        for pid in self._unreturned():  # the kill also frees its thread
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+
+    def _unreturned(self) -> set[int]:
+        """Return the pid of the command, if it exists but Popen has not returned it yet."""
+        if (thread := self._spawning_thread) is None:
+            return set()
+        found = set(children(os.getpid(), thread)) - started
+        return found if self._spawning_thread is not None else set()
 
     def _ended(self) -> None:
         """Process the end of the command, and read the rest of its output."""
@@ -281,6 +286,12 @@ class _Pipe:
 
 def _pipes(process: Process) -> list[IO[bytes]]:
     return [it for it in (process.stdout, process.stderr) if it is not None and not it.closed]
+
+
+def _waits_for_program(pid: int) -> bool:
+    """Return whether a new process waits for its disk. A busy host delays a start, too."""
+    stat = stat_of(pid)
+    return stat is not None and stat.forked and not stat.is_runnable
 
 
 def _raise_oom_score(pid: int) -> None:

@@ -6,9 +6,11 @@ can end them, however busy the machine is.
 
 import asyncio
 import os
+import threading
 
 import pytest
 
+from discoagent.agent.health import spawning
 from discoagent.agent.health.checker import Checker
 from discoagent.agent.health.schedule import Hurry
 from discoagent.model.check import PASSING, Check, held
@@ -69,6 +71,28 @@ def tell(tmp_path):
             hanging.checker.close()
 
     return lambda story: asyncio.run(run(story))
+
+
+def test_a_thread_that_returns_late_is_not_taken_for_a_slow_disk(tell, monkeypatch):
+    start, returns = spawning.start, threading.Event()
+
+    def start_and_wait(*arguments, **options):
+        process = start(*arguments, **options)
+        returns.wait(DEADLINE)
+        return process
+
+    async def story(check):
+        await check.run_begins(1)
+        (one,) = check.checker._entries[KEY].checks
+        before = one.health.at
+        check.pass_time(TIMEOUT + 1)
+        await check.until(lambda: one.health.at != before)
+        returns.set()
+        await check.until(lambda: not one.running.lingers)
+        assert not one.running.was_not_loaded
+
+    monkeypatch.setattr(spawning, "start", start_and_wait)
+    tell(story)
 
 
 def test_a_pause_of_the_agent_is_no_failure_of_a_check(tell):
