@@ -495,8 +495,7 @@ class Incarnation:
         if self._store.recall.found is not None:
             self._begin_another(StateFound())
             return
-        if not self._store.recall.may_find:
-            self.registry.local_state.interim = None
+        self.registry.local_state.interim = None  # no state is left to be found
         self._events.rewrite()
         self._driver.store_returned()
 

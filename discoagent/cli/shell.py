@@ -7,7 +7,8 @@ import os
 import signal
 import subprocess
 from contextlib import suppress
-from pathlib import Path
+
+from discoagent.system.proc import children
 
 
 def run_script(script: str, seconds: float) -> int | None:
@@ -47,6 +48,6 @@ def _descendants(pid: int) -> list[int]:
     found = [pid]
     for parent in found:
         with suppress(OSError):  # it has ended meanwhile
-            for children in Path(f"/proc/{parent}/task").glob("*/children"):
-                found.extend(map(int, children.read_bytes().split()))
+            for thread in os.listdir(f"/proc/{parent}/task"):
+                found.extend(children(parent, int(thread)))
     return found

@@ -12,7 +12,7 @@ mounts       whether the modes and owners of files are trusted, as in a containe
 network      this host's addresses and routes, and waiting for one that is missing
 output_files the files that a user names: replaced as a whole, with their owner and mode
 ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
-proc         the fields of a process's `stat` and `status` in /proc
+proc         the fields of a process's `stat` and `status` in /proc, and its children
 safe_paths   files and directories that no other user can replace
 stall_guard  calls that a stalled disk can block, with a limit for the wait
 stderr       the log on stderr, which is dropped or delayed if it cannot be written

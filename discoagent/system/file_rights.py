@@ -199,11 +199,10 @@ def _is_ours(path: Path) -> bool:
 
 def _user_of(unit: Unit) -> str | None:
     """Return the name of `unit.account`; if its lookup hangs, what the unit calls that user."""
-    if unit.is_dynamic and unit.user != AGENT:
+    if (key := unit.account_key) is None:
         return None
     try:
-        name = unit.user
-        found = accounts.user_with(int(name)) if name.isdigit() else accounts.user_named(name)
+        found = accounts.user_with(key) if isinstance(key, int) else accounts.user_named(key)
     except accounts.UnansweredError:
         return unit.user
     return None if found is None else found.pw_name

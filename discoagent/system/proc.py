@@ -4,6 +4,8 @@ To `stat_of` and `start_of`, a process that cannot be read is gone. Callers that
 read the files themselves. proc_pid_stat(5) and proc_pid_status(5) describe the fields.
 """
 
+import os
+
 _FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC
 
 
@@ -127,3 +129,13 @@ def start_of(pid: int) -> int | None:
     """Return when a process started, which tells it from a later one with its pid; None if gone."""
     stat = stat_of(pid)
     return None if stat is None or stat.has_ended else stat.start
+
+
+def children(process: int, thread: int) -> list[int]:
+    """Return the pids of the children of one thread."""
+    own = "self" if process == os.getpid() else process
+    try:
+        with open(f"/proc/{own}/task/{thread}/children", "rb") as file:
+            return [int(pid) for pid in file.read().split()]
+    except OSError:  # a kernel without CONFIG_PROC_CHILDREN, or no file descriptor is left
+        return []

@@ -69,12 +69,19 @@ class Unit:
         return self.value("DynamicUser") in ("yes", "true", "on", "1")
 
     @property
-    def account(self) -> pwd.struct_passwd | None:
-        """The account of its user; None if this host has none, or only while the unit runs."""
+    def account_key(self) -> int | str | None:
+        """The uid or the name of its user; None if that exists only while the unit runs."""
         if self.is_dynamic and self.user != AGENT:
             return None
+        return int(self.user) if self.user.isdigit() else self.user
+
+    @property
+    def account(self) -> pwd.struct_passwd | None:
+        """The account of its user; None if this host has none, or only while the unit runs."""
+        if (key := self.account_key) is None:
+            return None
         try:
-            return pwd.getpwuid(int(self.user)) if self.user.isdigit() else pwd.getpwnam(self.user)
+            return pwd.getpwuid(key) if isinstance(key, int) else pwd.getpwnam(key)
         except KeyError:
             return None
 

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from errno import EAGAIN
 from typing import IO, NamedTuple, TypeAlias
 
-from discoagent.agent.health.process_reaper import ProcessReaper, children, started
+from discoagent.agent.health.process_reaper import ProcessReaper, started
 from discoagent.agent.health.spawning import VFORK_HOLDS_THE_LOCK
 from discoagent.agent.host.threads import Workers
 from discoagent.syscalls import pidfd_open
-from discoagent.system.proc import stat_of
+from discoagent.system.proc import children, stat_of
 
 READ_BYTES = 64 * 1024
 LAST_WAIT = 0.2  # seconds to wait for a killed command when the agent ends

@@ -24,6 +24,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
+from discoagent.system.proc import children
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
 PROGRAM = Path(__file__).with_name("group_killer.py")
@@ -181,16 +182,6 @@ class Orphans:
 def _strangers() -> list[int]:
     """Return the children of the main thread that the agent has not started."""
     return [pid for pid in children(os.getpid(), os.getpid()) if pid not in started]
-
-
-def children(process: int, thread: int) -> list[int]:
-    """Return the pids of the children of one thread."""
-    own = "self" if process == os.getpid() else process
-    try:
-        with open(f"/proc/{own}/task/{thread}/children", "rb") as file:
-            return [int(pid) for pid in file.read().split()]
-    except OSError:  # a kernel without CONFIG_PROC_CHILDREN, or no file descriptor is left
-        return []
 
 
 def _group(pid: int) -> int:
