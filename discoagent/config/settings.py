@@ -3,7 +3,7 @@
 A reader returns the parsed value. Otherwise it raises SettingError with the rest of a sentence that
 begins with the key: "must be ...". `config.py` adds the source, and collects all errors.
 
-`[http]` and `[dns]`, the settings of the doors, stand in the agent's own files:
+`[http]`, `[dns]` and `[xds]`, the settings of the doors, stand in the agent's own files:
 
     [http]
     listen = "127.0.0.1:8500"      # Consul's port, which its clients use by default
@@ -22,9 +22,14 @@ begins with the key: "must be ...". `config.py` adds the source, and collects al
     ttl = "0s"
     allow = []                     # networks, besides loopback, that may ask
     max_stale = "5m"
+    [xds]
+    listen = "127.0.0.1:8502"      # Consul's port for xDS
+    allow = []
+    max_stale = "5m"
+    eject = true                   # clients stop calling an instance whose calls fail
 
-The agent ignores both tables, but for a valid `http.datacenter`; `discoagent --check-config` checks
-them.
+The agent ignores these tables, but for a valid `http.datacenter`; `discoagent --check-config`
+checks them.
 """
 
 import os
@@ -51,7 +56,7 @@ from discoagent.system.text_files import TextFileError
 LABEL_VALUE_BYTES_MAX = 1_024
 TABLES = (
     *("timing", "labels", "policy", "history", "limits", "remote", "gateway"),
-    *("http", "dns", "containers"),
+    *("http", "dns", "xds", "containers"),
 )
 REMOTES = "gateway.remote"  # a list of tables; each becomes the keys `gateway.remote.NAME.KEY`
 PATTERNS_MAX = 1_000
@@ -134,11 +139,21 @@ class DnsSettings:
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each combination of values that cannot be used."""
-        if _exposed(self.listen) and not self.allow:
-            yield (
-                f"dns.listen {self.listen} is open to other hosts; set dns.allow to the networks "
-                'that may ask, such as ["10.0.0.0/8"]'
-            )
+        yield from _allow_problems("dns", self.listen, self.allow)
+
+
+@dataclass(frozen=True, slots=True)
+class XdsSettings:
+    """The settings of `discoagent-xds`; `eject` turns on the clients' outlier detection."""
+
+    listen: str = "127.0.0.1:8502"
+    allow: tuple[str, ...] = ()
+    max_stale: float = MAX_STALE
+    eject: bool = True
+
+    def problems(self) -> Iterator[str]:
+        """Yield a sentence for each combination of values that cannot be used."""
+        yield from _allow_problems("xds", self.listen, self.allow)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,10 +168,11 @@ class ContainersSettings:
         yield from ()
 
 
-DoorSettings = HttpSettings | DnsSettings | ContainersSettings
+DoorSettings = HttpSettings | DnsSettings | XdsSettings | ContainersSettings
 DOORS: dict[str, type[DoorSettings]] = {
     "http": HttpSettings,
     "dns": DnsSettings,
+    "xds": XdsSettings,
     "containers": ContainersSettings,
 }
 
@@ -164,6 +180,15 @@ DOORS: dict[str, type[DoorSettings]] = {
 def _exposed(listen: str) -> bool:
     """Return whether other hosts may reach an address: all but loopback."""
     return not endpoints.is_loopback(endpoints.parse(listen, any_port=True, port_max=65_535).host)
+
+
+def _allow_problems(table: str, listen: str, allow: Sequence[str]) -> Iterator[str]:
+    """Yield a sentence if a door that has no token listens beyond loopback without `allow`."""
+    if _exposed(listen) and not allow:
+        yield (
+            f"{table}.listen {listen} is open to other hosts; set {table}.allow to the networks "
+            'that may ask, such as ["10.0.0.0/8"]'
+        )
 
 
 def _overlap(one: str, other: str) -> bool:
@@ -550,6 +575,10 @@ KEYS: Mapping[str, Key] = {
     "dns.ttl": Key(_duration),
     "dns.max_stale": Key(_duration),
     "dns.allow": Key(_read(policy.networks), _listed),
+    "xds.listen": Key(_listen),
+    "xds.allow": Key(_read(policy.networks), _listed),
+    "xds.max_stale": Key(_duration),
+    "xds.eject": Key(_flag, _worded),
     "containers.listen": Key(_listen),
     "containers.engine": Key(engine_socket),
     **{table: Key(_table) for table in TABLES},

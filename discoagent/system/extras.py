@@ -13,6 +13,7 @@ OPTIONAL = {
     "channels": "channels>=4.3",
     "dns": "dnspython>=2.6",
     "grpclib": "grpclib>=0.4.8,<0.5",
+    "h2": "h2>=4.3",
     "httpx": "httpx>=0.28",
     "jinja2": "jinja2>=3.1",
     "re2": "google-re2>=1.1.20240702",
@@ -20,7 +21,7 @@ OPTIONAL = {
     "socketio": "python-socketio>=5.16.1",
 }
 """The requirements of the extras, by the module that is imported."""
-OF_DOORS = {"containers": "aiohttp", "dns": "dns", "http": "aiohttp"}
+OF_DOORS = {"containers": "aiohttp", "dns": "dns", "http": "aiohttp", "xds": "h2"}
 """The module that each door needs."""
 
 OLDEST = {
@@ -28,6 +29,7 @@ OLDEST = {
     "channels": "4.2.2",  # before it, the checks of names are called differently
     "dns": "2.0",
     "grpclib": "0.4.1",
+    "h2": "4.1",
     "requests": "2.32.3",  # before it, the hooks of the adapter are never called
     "socketio": "5.16.1",  # before it, managers have no `json`, and early ones use pickle
 }
