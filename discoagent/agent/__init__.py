@@ -3,7 +3,7 @@
 command         the program `discoagent`: options, signals, exit codes
 check_config    `--check-config`, for the agent and the installed doors
 next_start      whether the agent would start now, for that and for `doctor`
-door_processes  the doors of `--http` and `--dns`, as children of the agent
+door_processes  the doors of `--http`, `--dns` and `--xds`, as children of the agent
 supervisor      one incarnation after another, for as long as the process runs
 incarnation     the parts of one incarnation, connected to each other
 settling        when an incarnation declares that it has all entries that continue from the last

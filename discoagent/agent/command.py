@@ -84,8 +84,8 @@ class Daemon(click.Command):
 @click.command(
     cls=Daemon,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Each flag except --config, --check-config, --http, --dns and --set is also a key of "
-    "the file, and an environment variable such as DISCOAGENT_NODE. Flags take precedence.",
+    epilog="Each flag except --config, --check-config, --http, --dns, --xds and --set is also a "
+    "key of the file, and an environment variable such as DISCOAGENT_NODE. Flags take precedence.",
 )
 @click.option(
     "--config",
@@ -125,6 +125,11 @@ class Daemon(click.Command):
     "--dns",
     metavar="HOST:PORT",
     help="Also run discoagent-dns, which answers over DNS, as a child of this agent.",
+)
+@click.option(
+    "--xds",
+    metavar="HOST:PORT",
+    help="Also run discoagent-xds, which serves gRPC clients and Envoy, as a child of this agent.",
 )
 @click.option("--set", metavar="KEY=VALUE", multiple=True, help="Set any key of the file.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [default: info]")

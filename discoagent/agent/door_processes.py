@@ -1,7 +1,7 @@
 """The doors as children of the agent.
 
-The doors of `--http` and `--dns` are processes beside the agent that start and end with it,
-for hosts without systemd, which starts the doors as units of their own. A door that ended is
+The doors of `--http`, `--dns` and `--xds` are processes beside the agent that start and end with
+it, for hosts without systemd, which starts the doors as units of their own. A door that ended is
 started again, except after an exit code that the next start would repeat: 2 (configuration, or its
 extra is missing) and 4 (permission).
 """

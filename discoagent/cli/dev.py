@@ -20,10 +20,12 @@ from discoagent.cli.child import (
     not_ignored,
 )
 from discoagent.cli.command import GlobalOptions, subcommand, usage, whole_number
-from discoagent.cli.dev_cluster import AGENTS_MAX, DevCluster, StoppedError
+from discoagent.cli.dev_cluster import AGENTS_MAX, XDS_CONFIG, DevCluster, StoppedError
 from discoagent.cli.output import Printer, info, next_steps
 from discoagent.client import Disco
-from discoagent.system.extras import missing
+from discoagent.system.extras import OF_DOORS, missing
+
+XDS_FILE = "GRPC_XDS_BOOTSTRAP"  # gRPC prefers it to XDS_CONFIG, and would use another door
 
 
 @subcommand(
@@ -45,6 +47,9 @@ from discoagent.system.extras import missing
 )
 @click.option("--dns", is_flag=True, help="Also answer over DNS, and print a `dig` command to try.")
 @click.option(
+    "--xds", is_flag=True, help="Also serve xDS, and print the `export` line for gRPC clients."
+)
+@click.option(
     "--datacenters",
     type=whole_number(1, AGENTS_MAX // 2),
     default=1,
@@ -57,23 +62,25 @@ def dev(
     *,
     http: bool,
     dns: bool,
+    xds: bool,
     datacenters: int,
     command: tuple[str, ...] | None,
 ) -> int:
     """Run a temporary cluster on this machine, to try things out.
 
     Starts N agents (1 to 16, by default 3) and three demo services on free loopback ports; HTTP has
-    port 8500 and DNS has 8600, if these are free. The agent of the system is not touched, and
+    port 8500, DNS 8600 and xDS 8502, if these are free. The agent of the system is not touched, and
     nothing is left afterwards.
 
     The first line of the output makes a shell use the cluster: `export DISCO_SOCKET=...`. Then
     follow `ready` and the events, until the command is stopped with Ctrl-C.
 
-    CMD is run with DISCO_SOCKET set as soon as the cluster is ready, and with CONSUL_HTTP_ADDR if
-    --http is given. The cluster ends with CMD, and the exit code is that of CMD.
+    CMD is run with DISCO_SOCKET set as soon as the cluster is ready. With --http it also has
+    CONSUL_HTTP_ADDR, and with --xds GRPC_XDS_BOOTSTRAP_CONFIG in place of any GRPC_XDS_BOOTSTRAP.
+    The cluster ends with CMD, and the exit code is that of CMD.
 
     Several datacenters have at most 16 agents together. Each has up to two gateways, which export
-    everything; the demo service db is in all but dc1. The events, HTTP and DNS are those of dc1.
+    everything; the demo service db is in all but dc1. The events and the doors are those of dc1.
     `ready` is followed by the `export` line of each other datacenter, and CMD has their sockets in
     DISCO_SOCKET_DC2 and so on.
     """
@@ -84,13 +91,14 @@ def dev(
             "lower one of the numbers",
             "datacenters",
         )
-    for wanted, option, module in ((http, "http", "aiohttp"), (dns, "dns", "dns")):
-        if wanted and (problem := missing(module)):
-            usage(f"--{option}: {problem}", option)
+    doors = [door for door, wanted in (("http", http), ("dns", dns), ("xds", xds)) if wanted]
+    for door in doors:
+        if problem := missing(OF_DOORS[door]):
+            usage(f"--{door}: {problem}", door)
     printer = options.stream_printer()
     with (
         Signals(not_ignored(PASSED_ON if command else STOPPING)) as signals,
-        DevCluster(size, datacenters, signals, http=http, dns=dns, quiet=options.quiet) as cluster,
+        DevCluster(size, datacenters, signals, doors=doors, quiet=options.quiet) as cluster,
     ):
         try:
             if command:
@@ -107,18 +115,28 @@ def dev(
 
 def _introduce(cluster: DevCluster, printer: Printer) -> None:
     """Print that the cluster is ready, and how to use it; for a person also what to type next."""
-    if cluster.http is not None:
-        printer.line(f"http://{cluster.http.address}/ui")
+    if "http" in cluster.doors:
+        printer.line(f"http://{cluster.doors['http'].address}/ui")
+    for line in _xds_exports(cluster):
+        printer.line(line)
     printer.line("ready")
     for agent in cluster.abroad:
         printer.line(f"{agent.export()}  # for {agent.datacenter}")
-    if cluster.dns is not None:
-        port = cluster.dns.port
+    if "dns" in cluster.doors:
+        port = cluster.doors["dns"].port
         printer.line(f"dig @127.0.0.1 -p {port} web.service.disco.internal SRV")
         if cluster.abroad:
             printer.line(f"dig @127.0.0.1 -p {port} db.service.dc2.disco.internal SRV")
     if sys.stdout.isatty():
         next_steps("paste this into a second shell:", _to_try(cluster), quiet=printer.quiet)
+
+
+def _xds_exports(cluster: DevCluster) -> list[str]:
+    """Return the shell commands that make gRPC clients use the cluster, if it serves xDS."""
+    if "xds" not in cluster.doors:
+        return []
+    export = f"export {XDS_CONFIG}={shlex.quote(cluster.variables()[XDS_CONFIG])}"
+    return [export, f"unset {XDS_FILE}"] if XDS_FILE in os.environ else [export]
 
 
 def _to_try(cluster: DevCluster) -> list[tuple[str, str]]:
@@ -133,6 +151,7 @@ def _to_try(cluster: DevCluster) -> list[tuple[str, str]]:
     ]
     return [
         (cluster.agents[0].export(), ""),
+        *((line, "") for line in _xds_exports(cluster)),
         *path,
         ("discoctl list", "the demo services"),
         *(abroad if cluster.abroad else ()),
@@ -147,6 +166,8 @@ def _run(
     command: tuple[str, ...], cluster: DevCluster, signals: Signals, options: GlobalOptions
 ) -> int:
     """Run CMD with the first agent as its agent."""
+    if "xds" in cluster.doors:
+        os.environ.pop(XDS_FILE, None)
     try:
         child = Child(command, signals, variables=cluster.variables())
     except NotStartedError as error:

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 from typing import NamedTuple, Self
@@ -27,7 +27,7 @@ from discoagent.cli.child import (
     WrapperDisco,
     stop_all,
 )
-from discoagent.cli.dev_doors import DNS_PORT, HTTP_PORT, DoorPort, dns_lists, http_lists
+from discoagent.cli.dev_doors import USUAL_PORTS, DoorPort, dns_lists, http_lists, xds_serves
 from discoagent.cli.dev_sites import Sites
 from discoagent.cli.output import info
 from discoagent.client import Spec
@@ -40,6 +40,7 @@ STOP_SECONDS = 3.0
 LOOK_SECONDS = 0.02
 AGENTS_MAX = 16
 LONGEST_NAME = f"dev-{AGENTS_MAX}.sock"
+XDS_CONFIG = "GRPC_XDS_BOOTSTRAP_CONFIG"
 
 
 class DemoService(NamedTuple):
@@ -127,7 +128,7 @@ class DevCluster:
     """A cluster per datacenter; leaving the block ends all processes and removes all files."""
 
     def __init__(
-        self, size: int, datacenters: int, signals: Signals, *, http: bool, dns: bool, quiet: bool
+        self, size: int, datacenters: int, signals: Signals, *, doors: Iterable[str], quiet: bool
     ) -> None:
         self.signals = signals
         self.quiet = quiet
@@ -140,8 +141,7 @@ class DevCluster:
         self.sites: Sites | None = None
         self.services: list[tuple[Child, ChildRegistration]] = []
         self.reported: set[int] = set()
-        self.http = DoorPort(HTTP_PORT) if http else None
-        self.dns = DoorPort(DNS_PORT) if dns else None
+        self.doors = {name: DoorPort(USUAL_PORTS[name]) for name in doors}
 
     @property
     def socket(self) -> str:
@@ -155,9 +155,14 @@ class DevCluster:
 
     def variables(self) -> dict[str, str]:
         """Return the variables by which a command finds the cluster."""
-        consul = {} if self.http is None else {"CONSUL_HTTP_ADDR": self.http.address}
-        abroad = {f"DISCO_SOCKET_{it.datacenter.upper()}": it.socket for it in self.abroad}
-        return {"DISCO_SOCKET": self.socket, **abroad, **consul}
+        found = {f"DISCO_SOCKET_{it.datacenter.upper()}": it.socket for it in self.abroad}
+        if "http" in self.doors:
+            found["CONSUL_HTTP_ADDR"] = self.doors["http"].address
+        if "xds" in self.doors:
+            from discoagent.doors.xds.bootstrap import bootstrap
+
+            found[XDS_CONFIG] = bootstrap(self.doors["xds"].address)
+        return {"DISCO_SOCKET": self.socket, **found}
 
     def __enter__(self) -> Self:
         return self
@@ -176,7 +181,7 @@ class DevCluster:
             self.signals,
             STOP_SECONDS,
         )
-        for ports in (self.sites, self.http, self.dns):
+        for ports in (self.sites, *self.doors.values()):
             if ports is not None:
                 ports.close()
         self.scratch.close()
@@ -196,10 +201,8 @@ class DevCluster:
                 self._start_service(service, mesh[service.agent % len(mesh)])
         for agent in self.agents:
             self._until(deadline, agent, functools.partial(self._knows_all, agent))
-        for door, lists in ((self.http, http_lists), (self.dns, dns_lists)):
-            if door is not None:  # it listens before it has heard from its agent
-                for name, count in Counter(it.name for it in SERVICES).items():
-                    self._until(deadline, first, functools.partial(lists, door, name, count))
+        for door in self.doors:  # it listens before it has heard from its agent
+            self._until(deadline, first, functools.partial(self._serves, door))
 
     def reap(self) -> None:
         """Report ended services to their agents, and ended agents on stderr."""
@@ -223,8 +226,7 @@ class DevCluster:
                 agent.config.write_text(self.sites.config(agent.datacenter, index))
 
     def _start_agents(self, deadline: float) -> None:
-        doors = {"--http": self.http, "--dns": self.dns}
-        flags = [word for flag, it in doors.items() if it for word in (flag, it.address)]
+        flags = [word for name, it in self.doors.items() for word in (f"--{name}", it.address)]
         clusters = {f"dev-{secrets.token_hex(4)}": mesh for mesh in self.meshes}
         for cluster, (first, *_) in clusters.items():
             first.start(cluster, None, self.signals, *(() if first in self.abroad else flags))
@@ -270,6 +272,14 @@ class DevCluster:
             and status["instances"]["total"] >= len(self._services_of(agent))
             and all(self._reads(agent, other) for other in others)
         )
+
+    def _serves(self, door: str) -> bool:
+        port = self.doors[door]
+        if door == "xds":
+            return xds_serves(port)
+        lists = http_lists if door == "http" else dns_lists
+        counts = Counter(it.name for it in SERVICES)
+        return all(lists(port, name, count) for name, count in counts.items())
 
     def _reads(self, agent: DevAgent, other: DevAgent) -> bool:
         """Return whether an agent lists the demo services of the other's datacenter."""

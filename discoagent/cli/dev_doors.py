@@ -5,7 +5,7 @@ import itertools
 import json
 import socket
 
-HTTP_PORT, DNS_PORT = 8500, 8600  # as in the examples of the documentation
+USUAL_PORTS = {"http": 8500, "dns": 8600, "xds": 8502}  # as in the examples of the documentation
 ANSWER_SECONDS = 1.0  # after which a door is asked again
 
 
@@ -54,15 +54,26 @@ class DoorPort:
 
 def http_lists(door: DoorPort, service: str, count: int) -> bool:
     """Return whether the HTTP door lists so many instances of a service."""
+    body = _get(door, f"/v1/health/service/{service}")
+    return body is not None and len(json.loads(body)) >= count
+
+
+def xds_serves(door: DoorPort) -> bool:
+    """Return whether the xDS door follows its agent. It pushes later changes to its clients."""
+    return _get(door, "/health") is not None
+
+
+def _get(door: DoorPort, path: str) -> bytes | None:
+    """Return the body of the response to a GET, or None unless its status is 200."""
     from http.client import HTTPConnection, HTTPException
 
     connection = HTTPConnection(door.address, timeout=ANSWER_SECONDS)
     try:
-        connection.request("GET", f"/v1/health/service/{service}")
+        connection.request("GET", path)
         answer = connection.getresponse()
-        return answer.status == 200 and len(json.load(answer)) >= count
+        return answer.read() if answer.status == 200 else None
     except (OSError, HTTPException):
-        return False
+        return None
     finally:
         connection.close()
 

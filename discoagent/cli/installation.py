@@ -55,7 +55,7 @@ def shipped_drop_ins() -> list[str]:
 
 
 def shipped_doors() -> list[str]:
-    """Return the names of the available doors: `containers`, `dns`, `http`."""
+    """Return the names of the available doors: `containers`, `dns`, `http`, `xds`."""
     return [found[1] for path in shipped() if (found := DOOR.fullmatch(path.name))]
 
 

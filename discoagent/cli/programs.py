@@ -15,7 +15,7 @@ from pathlib import Path
 
 from discoagent.system.unit_files import AGENT, HIDDEN
 
-LIBRARIES = ("discoagent", "click", "msgpack", "zmq", "aiohttp", "dns")
+LIBRARIES = ("discoagent", "click", "msgpack", "zmq", "aiohttp", "dns", "h2")
 MOVE = "install the package into /opt/discoagent, with a Python outside the home directories"
 PACKAGE_PREFIX = "/usr/lib/discoagent"  # the virtual environment of the Debian package
 SPECIAL = re.compile(r"""[\s"'`\\$%;&|<>()*?]""")  # in ExecStart=, or to the shell that it runs

@@ -54,7 +54,7 @@ def _among(names: Callable[[], list[str]]) -> Completer:
     metavar="NAME",
     multiple=True,
     shell_complete=_among(shipped_doors),
-    help="Also install the unit of this door: http, dns or containers; repeat it for several.",
+    help="Also install the unit of this door: http, dns, xds or containers; repeat it for several.",
 )
 @click.option(
     "--keygen",

@@ -57,7 +57,7 @@ class ConfigError(Exception):
 class DoorPlace(NamedTuple):
     """The configured address of a door of this host.
 
-    `domain` is that of its names, "" for HTTP; `child`: does this agent run it?
+    `domain` is that of the DNS door's names, else ""; `child`: does this agent run it?
     """
 
     name: str

@@ -25,7 +25,7 @@ purge() {
   delete_with_directory $UNITS/discoagent.service.d/10-owners.conf
   delete_with_directory $UNITS/discoagent-dns.service.d/10-port-53.conf
   rm -f /etc/tmpfiles.d/discoagent.conf
-  for program in discoctl discoagent discoagent-http discoagent-dns discoagent-containers; do
+  for program in discoctl discoagent discoagent-http discoagent-dns discoagent-xds discoagent-containers; do
     [ "$(readlink /usr/local/bin/$program)" != /usr/bin/$program ] || rm /usr/local/bin/$program
   done
 }

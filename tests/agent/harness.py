@@ -37,7 +37,7 @@ LOOK_AGAIN = 0.02
 DAEMON = "discoagent.agent"
 FRESH = "discoagent.agent.__main__"  # the same program, never started by fork
 # `doctor` would examine whatever has the default ports, such as the doors of another test.
-NO_DOORS = {f"{door}.listen": "127.0.0.1:1" for door in ("http", "dns", "containers")}
+NO_DOORS = {f"{door}.listen": "127.0.0.1:1" for door in ("http", "dns", "xds", "containers")}
 
 T = TypeVar("T")
 
@@ -276,8 +276,10 @@ def start_agent(
     options = ["--bind", bind, "--cluster", cluster]
     for seed in join:
         options += ["--join", seed]
-    if not {"--config", "--http", "--dns"} & {*arguments}:
+    if not {"--config", "--http", "--dns", "--xds"} & {*arguments}:
         settings = {**NO_DOORS, **(settings or {})}
+    if settings and tree and not (tree / "discoagent/doors/xds").exists():  # an earlier release
+        settings = {key: it for key, it in settings.items() if key != "xds.listen"}
     for key, value in (settings or {}).items():
         options += ["--set", f"{key}={value}"]
     agent = AgentProcess(directory, node, [*options, *arguments], program, tree)

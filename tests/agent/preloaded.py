@@ -25,6 +25,7 @@ LOADED = {  # by program
     AGENT: ("supervisor", "command"),
     "discoagent.doors.http": ("server",),
     "discoagent.doors.dns": ("server",),
+    "discoagent.doors.xds": ("server",),
     "discoagent.doors.containers": ("server",),
 }
 REQUEST_MAX = 100_000  # bytes: arguments and environment

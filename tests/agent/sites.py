@@ -155,7 +155,7 @@ class Sites:
         """Start an agent with `settings[name, node]`, or start it again."""
         self._write(name, node)
         arguments = ["--config", str(self.config_file(name, node)), *arguments]
-        doors = {} if {"--http", "--dns"} & {*arguments} else NO_DOORS
+        doors = {} if {"--http", "--dns", "--xds"} & {*arguments} else NO_DOORS
         return self[name].start(node, arguments=arguments, **{"settings": doors, **options})
 
     def configure(self, name, node, table, **keys):

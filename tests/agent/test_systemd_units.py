@@ -54,7 +54,7 @@ def test_a_command_without_memory_ends_alone() -> None:
     assert option("OOMPolicy") == ["continue"]
 
 
-@pytest.mark.parametrize("name", ["", "-http", "-dns", "-containers"])
+@pytest.mark.parametrize("name", ["", "-http", "-dns", "-xds", "-containers"])
 def test_an_application_runs_out_of_memory_first(name):
     lines = UNIT.with_stem(f"discoagent{name}").read_text(encoding="utf-8").splitlines()
 

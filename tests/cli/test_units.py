@@ -111,7 +111,7 @@ def test_a_door_is_installed_if_it_is_named(
     assert "discoagent-dns" in (tmp_path / door).read_text()
     ask("uninstall-units", "--root", tmp_path)
     assert set(tree(tmp_path)) == {str(CONFIG)}
-    assert "use one of containers, dns, http" in ask("install-units", "--door", "tcp").err
+    assert "use one of containers, dns, http, xds" in ask("install-units", "--door", "tcp").err
 
 
 def test_the_units_have_the_programs_paths(
@@ -381,7 +381,7 @@ def test_the_keys_are_for_the_user_of_the_unit(ask, tmp_path, drop_in, rights):
     assert re.findall(r"(?m)^z \S+[.]key (\S+ \S+)", rules) == [rights, rights]
 
 
-@pytest.mark.parametrize("door", ["containers", "dns", "http"])
+@pytest.mark.parametrize("door", ["containers", "dns", "http", "xds"])
 def test_the_missing_extra_of_a_door_is_named(ask, tmp_path, monkeypatch, door):
     """Also at an upgrade, which does not name the door again."""
     put(monkeypatch, "/opt/discoagent/bin")

@@ -23,7 +23,7 @@ from tests.soak import in_soak
 SERVICE = '[[service]]\nname = "web"\n'
 # Without the addresses, whose host names would be looked up.
 SETTINGS = sorted(settings.KEYS.keys() - {"bind", "join", "advertise"})
-RELATED = ("timing.", "http.", "dns.", "remote.", "gateway")
+RELATED = ("timing.", "http.", "dns.", "xds.", "remote.", "gateway")
 REMOTE = "[[gateway.remote]]\n"
 FIELDS = ["id", "port", "address", "tags", "meta", "meta.a", "user", "check", r'"k\u001b\n"']
 OPTIONS = ["http", "tcp", "exec", "ttl", "interval", "timeout", "rise", "match", "header"]
@@ -61,6 +61,7 @@ def refusals(file):
         lambda: config.load(file, {"node": "n"}, {}),
         lambda: config.load_door("http", file, {}, {}),
         lambda: config.load_door("dns", file, {}, {}),
+        lambda: config.load_door("xds", file, {}, {}),
         lambda: read_key_file(Config("n", key_file=str(file))),
         lambda: load_token(str(file), "http.token_file"),
     ]

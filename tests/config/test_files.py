@@ -54,7 +54,7 @@ def test_files_that_are_not_read(tmp_path):
         assert [os.path.basename(it.split(": ")[0]) for it in found] == sorted(named)
 
 
-@pytest.mark.parametrize("table", ["dns", "http"])
+@pytest.mark.parametrize("table", ["dns", "http", "xds"])
 def test_a_key_of_the_agent_in_the_table_of_a_door(tmp_path, table):
     file = written(tmp_path, f'[{table}]\nmax_stale = "1m"\ncluster = "mine"\n')
 

@@ -15,7 +15,7 @@ from tests.house.project import ROOT
 from tests.lab.installed import PYTHON, Installed, binds, python
 
 WHEELS, CLONES = "/opt/wheels", "/opt/clones"
-LIBRARIES = ("click", "msgpack", "pyzmq", "aiohttp", "dnspython", "jinja2", "hatchling")
+LIBRARIES = ("click", "msgpack", "pyzmq", "aiohttp", "dnspython", "h2", "jinja2", "hatchling")
 PIP = f"[global]\nno-index = true\nfind-links = {WHEELS}\ndisable-pip-version-check = true\n"
 ENVIRONMENT = ("env", "-i", "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/run")
 SECONDS_MAX = 240

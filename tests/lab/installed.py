@@ -28,6 +28,7 @@ PROGRAMS = {
     "discoagent": "from discoagent.agent.command import main\nmain()",
     "discoagent-http": "from discoagent.doors.http.__main__ import main\nmain()",
     "discoagent-dns": "from discoagent.doors.dns.__main__ import main\nmain()",
+    "discoagent-xds": "from discoagent.doors.xds.__main__ import main\nmain()",
     "discoagent-containers": "from discoagent.doors.containers.__main__ import main\nmain()",
     "discoctl": "from discoagent.cli import main\nmain()",
 }

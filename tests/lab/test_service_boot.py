@@ -23,7 +23,7 @@ TREE = {
     "/etc/discoagent/render/web.j2": "{% for it in service('web') %}{{ it.id }}{% endfor %}",
     "/etc/discoagent/render/web.env": "OUT=/run/web\n",
 }
-DOORS = ("discoagent-http", "discoagent-dns", "discoagent-containers")
+DOORS = ("discoagent-http", "discoagent-dns", "discoagent-xds", "discoagent-containers")
 REGISTERING = ("discoagent-register@web", "discoagent-register@gone")
 COMPANIONS = (*DOORS, "discoagent-render@web", *REGISTERING)
 ADDRESS = "10.77.0.3"

@@ -57,3 +57,17 @@ def test_the_same_settings_and_services(code_of, release):
     kept = ("node", "labels", "log_level", "history", "policy", "services_dir")
     assert [after[it] for it in kept] == [before[it] for it in kept]
     assert (after["log_level"], after["labels"]) == ("debug", {"zone": "a"})
+
+
+def test_a_new_configuration_survives_a_rollback_until_it_has_xds(code_of):
+    (former,) = (code_of(it) for it in RELEASES if it.version == "0.7.0")
+    with Site() as site:
+        file = site.directory / "new.toml"
+        TODAY.run([*TODAY.command("discoctl"), "init", str(file), "--bind", "127.0.0.1"])
+        check = [*former.command("discoagent"), "--check-config", "--config", str(file)]
+        check += ["--socket", f"{site.directory}/a.sock", "--state-dir", f"{site.directory}/state"]
+        assert former.run(check) == "the configuration is valid\n"
+
+        file.write_text(f"{file.read_text()}[xds]\n")
+        with pytest.raises(AssertionError, match="unknown key 'xds'"):
+            former.run(check)

@@ -27,7 +27,8 @@ _HTTP_REQUEST = b"GET /v1/status/leader HTTP/1.0\r\nHost: localhost\r\n\r\n"
 _HEALTH_REQUEST = b"GET /health HTTP/1.0\r\nHost: localhost\r\n\r\n"
 _STALE = re.compile(rb"(?im)^x-disco-stale-ms: *(\d+)")
 _UNAVAILABLE = re.compile(rb"HTTP/1[.]. 503")
-_OURS = re.compile(rb"(?im)^server: *discoagent")
+_OURS = re.compile(rb"(?im)^server: *discoagent(?!-xds)")
+_OUR_XDS = re.compile(rb"(?im)^server: *discoagent-xds")
 _NOERROR, _SERVFAIL = 0, 2
 
 _guard = StallGuard(3.0)  # so that `doctor` answers even if a file hangs
@@ -129,6 +130,8 @@ def _diagnose_answers(program: str, facts: DoorFacts) -> list[Finding]:
 async def _look_at_door(node: str, place: DoorPlace, *, expected: bool) -> DoorFacts:
     if place.name == "containers":
         return await _look_at_containers(place, expected=expected)
+    if place.name == "xds":
+        return await _look_at_xds(place, expected=expected)
     fits = all(0 < len(label) <= LABEL_BYTES_MAX for label in node.split("."))
     name = f"{node}.node.{place.domain}" if fits else place.domain
     try:
@@ -143,13 +146,32 @@ async def _look_at_door(node: str, place: DoorPlace, *, expected: bool) -> DoorF
         serves = code != _SERVFAIL
         resolved = serves and (not fits or await _resolves(name))
         return DoorFacts(place, expected, serves=serves, resolved=resolved)
+    if answer and not _OURS.search(answer):
+        return DoorFacts(place, expected, foreign=True)
+    return _facts_of_response(place, answer, expected=expected)
+
+
+async def _look_at_xds(place: DoorPlace, *, expected: bool) -> DoorFacts:
+    """The door answers HTTP/1 with its name. Other HTTP/2 servers send a frame, or hang up."""
+    try:
+        async with asyncio.timeout(DOOR_ANSWER_SECONDS):
+            answer = await _exchange(place.listen, _HEALTH_REQUEST)
+    except ConnectionResetError:
+        answer = b""
+    except (OSError, TimeoutError):
+        return DoorFacts(place, expected, listens=False)
+    if not _OUR_XDS.search(answer):
+        return DoorFacts(place, expected, foreign=True)
+    return _facts_of_response(place, answer, expected=expected)
+
+
+def _facts_of_response(place: DoorPlace, answer: bytes, *, expected: bool) -> DoorFacts:
     stale = _STALE.search(answer)
     return DoorFacts(
         place,
         expected,
         serves=bool(answer) and not _UNAVAILABLE.match(answer),
         stale=int(stale[1]) / 1000 if stale else 0.0,
-        foreign=bool(answer) and not _OURS.search(answer),
     )
 
 

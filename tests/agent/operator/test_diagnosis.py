@@ -246,6 +246,9 @@ def test_a_door_of_a_node_whose_name_is_too_long_for_dns() -> None:
 
 
 CONSUL = b'HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n"10.0.0.1:8300"'
+XDS = DoorPlace("xds", "")
+XDS_HEAD = b"HTTP/1.1 %d X\r\nServer: discoagent-xds\r\n"
+HTTP2_SETTINGS = b"\0\0\0\4" + bytes(5)
 
 
 @pytest.mark.parametrize(
@@ -255,12 +258,20 @@ CONSUL = b'HTTP/1.0 200 OK\r\nContent-Type: application/json\r\n\r\n"10.0.0.1:83
         (DoorPlace("http", "", "", child=True), CONSUL, [State.PROBLEM]),
         (DoorPlace("http", "", ""), b"HTTP/1.0 200 OK\r\nServer: discoagent\r\n\r\n", [State.OK]),
         (DNS, b"\0\x0c\0\1\x80\5" + bytes(8), []),  # REFUSED
+        (XDS, XDS_HEAD % 200, [State.OK]),
+        (XDS, XDS_HEAD % 200 + b"X-Disco-Stale-Ms: 9000\r\n", [State.WARNING]),
+        (XDS, XDS_HEAD % 503, [State.PROBLEM]),
+        (XDS, HTTP2_SETTINGS, []),
+        (XDS._replace(child=True), HTTP2_SETTINGS, [State.PROBLEM]),
+        (XDS, b"", []),
+        (XDS, b"HTTP/1.0 200 OK\r\nServer: discoagent\r\n\r\n", []),
+        (DoorPlace("http", ""), XDS_HEAD % 200, []),
     ],
 )
 def test_another_program_on_the_port_of_a_door(
     place: DoorPlace, reply: bytes, states: list[State]
 ) -> None:
-    """During a migration Consul has both ports. That matters only if the door should run."""
+    """During a migration Consul has these ports. That matters only if the door should run."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1_000)
