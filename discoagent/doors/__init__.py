@@ -4,6 +4,8 @@ command      the command line and the configuration of a door
 check_config `--check-config` of a door
 follower     what the agent shows, held in the memory of a door by one watch
 instances    the follower's instances: packed, and unpacked for the services last asked for
+listening    the address that a door binds, and the clients that `allow` admits
+weights      the weights of endpoints for Envoy and gRPC
 location     the names of the own datacenter
 remote       the instances of other datacenters, as the agent answers for them
 reporting    sends the troubles of a door to the agent, for `discoctl doctor`
@@ -14,8 +16,9 @@ page         the dashboard: one HTML file, served over HTTP or saved with its da
 containers/  `discoagent-containers`: the containers of Docker or podman as instances
 dns/         `discoagent-dns`: services as names, for whatever can only look up a host
 http/        `discoagent-http`: an HTTP API, a part of Consul's, Prometheus, a page to look at
+xds/         `discoagent-xds`: services as endpoints, for gRPC channels and Envoy
 
-For the own datacenter the last two cost the agent one watch, however many questions they answer,
+For the own datacenter the last three cost the agent one watch, however many questions they answer,
 and go on answering while the agent restarts. A door is a process of its own so that its clients
 cannot delay the agent; `tests/benchmarks/README.md` shows by how much they would.
 """

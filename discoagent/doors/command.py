@@ -10,7 +10,7 @@ leave_out_libraries()  # before the imports below load them
 
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -32,29 +32,34 @@ def command(
     text: str,
     own_options: Sequence[Callable[[Any], Any]] = (),
     run: Callable[[DoorConfig], int] | None = None,
+    prints: Mapping[str, Callable[[DoorConfig], str]] | None = None,
 ) -> click.Command:
     """Return the program `discoagent-TABLE`, which runs `serve` of `doors/TABLE/server.py`.
 
     `table` is the door's table of the configuration and its extra, and `text` the help.
     `own_options` set keys of the table. `run` is for a door without a follower; it returns the exit
-    code.
+    code. `prints` has those of `own_options` that print a text instead of running the door.
     """
     name = f"discoagent-{table}"
 
     def main(*, config_file: Path | None, check_config: bool, **flags: str | None) -> None:
         streams.have_all()
+        printers = [it for flag, it in (prints or {}).items() if flags.pop(flag)]
         named = {key if key in SHARED else f"{table}.{key}": it for key, it in flags.items()}
         load = partial(config.load_door, table, config_file, named, os.environ)
         if check_config:
             from discoagent.doors.check_config import check_config as check
 
             check(table, config_file, load).exit()
-        if problem := missing(OF_DOORS[table]):
+        if not printers and (problem := missing(OF_DOORS[table])):
             _end(name, [problem])
         try:
             loaded = load()
         except ConfigError as error:
             _end(name, error.problems)
+        if printers:
+            click.echo(printers[0](loaded))
+            return
         logs.set_up(loaded.log_level, loaded.log_format)
         if not (isinstance(loaded.door, HttpSettings) and loaded.door.tls_listen):
             hide("ssl")  # asyncio and aiohttp work without it, and take megabytes less

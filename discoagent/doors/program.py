@@ -21,7 +21,13 @@ from typing import Any
 from discoagent import endpoints
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import DoorConfig
-from discoagent.config.settings import ContainersSettings, DoorSettings, HttpSettings
+from discoagent.config.settings import (
+    DOORS,
+    ContainersSettings,
+    DnsSettings,
+    DoorSettings,
+    HttpSettings,
+)
 from discoagent.doors.follower import Follower
 from discoagent.doors.reporting import report_troubles
 from discoagent.errors import DiscoError, InvalidRequest, Refused
@@ -138,13 +144,21 @@ async def _run(loaded: DoorConfig, serve: Serve, manager: Manager, stopped: asyn
     door = loaded.door
     if await network.wait_for(partial(_listenable, door), manager, stopped.is_set) is None:
         return
-    name = door.explicit_datacenter if isinstance(door, HttpSettings) else door.datacenter
+    table = next(it for it, kind in DOORS.items() if isinstance(door, kind))
+    name = _datacenter(door)
     async with AsyncDisco(loaded.socket) as disco:
         follower = Follower(disco, max_stale=door.max_stale, socket=loaded.socket, datacenter=name)
         async with serve(follower, door) as address:
             attending = _attend(follower, manager, address)
-            reporting = report_troubles(disco, "http" if isinstance(door, HttpSettings) else "dns")
+            reporting = report_troubles(disco, table)
             await until_first(manager, follower.run(), attending, reporting, stopped.wait())
+
+
+def _datacenter(door: DoorSettings) -> str | None:
+    """Return the name that a door's settings give to the own datacenter, if any."""
+    if isinstance(door, HttpSettings):
+        return door.explicit_datacenter
+    return door.datacenter if isinstance(door, DnsSettings) else None
 
 
 async def _listenable(door: DoorSettings) -> list[endpoints.Endpoint]:

@@ -5,7 +5,6 @@ Answers by UDP leave from the address that was asked, also where the door listen
 
 import asyncio
 import errno
-import ipaddress
 import socket
 import struct
 from collections import Counter
@@ -24,6 +23,7 @@ from discoagent.doors.dns.reverse import Reverse
 from discoagent.doors.dns.waiting import Waiting
 from discoagent.doors.dns.zone import Zone
 from discoagent.doors.follower import Follower
+from discoagent.doors.listening import may_ask, socket_address
 from discoagent.doors.program import connections_max
 from discoagent.doors.remote import Remotes
 
@@ -89,18 +89,6 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         server.close()
         door.close()
         await remotes.close()
-
-
-def may_ask(allow: tuple[str, ...]) -> Callable[[str], bool]:
-    """Return a predicate for the addresses of clients: loopback and these networks may ask."""
-    networks = [ipaddress.ip_network(it) for it in allow]
-
-    @lru_cache(maxsize=4_096)
-    def allowed(host: str) -> bool:
-        address = endpoints.parse_ip(host)
-        return address.is_loopback or any(address in it for it in networks)
-
-    return allowed
 
 
 @lru_cache(maxsize=4_096)
@@ -268,17 +256,14 @@ def _sender(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int, byt
 
 async def _bound(listen: str) -> tuple[socket.socket, socket.socket]:
     """Return the sockets for UDP and TCP, at the same port. Raises OSError if it is taken."""
-    host, port = endpoints.parse(listen, any_port=True, port_max=65_535)
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-    # `localhost` often has both kinds of addresses, and resolvers are given that of IPv4.
-    family, _, _, _, address = min(found, key=lambda it: it[0] != socket.AF_INET)
+    family, address = await socket_address(listen)
     while True:
         datagrams = _open(family, socket.SOCK_DGRAM, address)
         try:
             return datagrams, _open(family, socket.SOCK_STREAM, datagrams.getsockname())
         except OSError as error:
             datagrams.close()
-            if port or error.errno != errno.EADDRINUSE:
+            if address[1] or error.errno != errno.EADDRINUSE:
                 raise  # otherwise the kernel chose a port that is taken for TCP: it chooses again
 
 

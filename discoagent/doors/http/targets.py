@@ -7,6 +7,7 @@ from aiohttp import web
 from discoagent import endpoints
 from discoagent.api.rules import refuse
 from discoagent.client.prometheus import target
+from discoagent.doors.dns.service import entry_of
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.access import ENVOY_PATH
 from discoagent.doors.http.answers import (
@@ -16,7 +17,8 @@ from discoagent.doors.http.answers import (
     raw_answer,
 )
 from discoagent.doors.http.body import body_of
-from discoagent.model.instance import NO_META, Instance, Json
+from discoagent.doors.weights import endpoint_weights
+from discoagent.model.instance import NO_META, Instance, Json, row_of
 
 ENDPOINTS = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
 HEALTH = {"warning": "DEGRADED"}  # else HEALTHY: what is not usable is left out
@@ -80,13 +82,16 @@ class TargetDiscovery:
     def _cluster(self, name: str) -> Json:
         """Return the load assignment of a service; Envoy takes only addresses that are literals."""
         usable = [it for it in self._follower.instances(name) if it.usable and it.port is not None]
-        found = [_endpoint(it) for it in usable if endpoints.is_literal(it.address)]
+        placed = [((it.address, it.port), it) for it in usable if endpoints.is_literal(it.address)]
+        weights = endpoint_weights((at, entry_of(row_of(it)).weight) for at, it in placed)
+        found = [_endpoint(it, weights[at]) for at, it in placed if at in weights]
         return {"@type": ENDPOINTS, "cluster_name": name, "endpoints": [{"lb_endpoints": found}]}
 
 
-def _endpoint(instance: Instance) -> Json:
+def _endpoint(instance: Instance, weight: int) -> Json:
     address = {"address": instance.address, "port_value": instance.port}
     return {
         "endpoint": {"address": {"socket_address": address}},
         "health_status": HEALTH.get(instance.state, "HEALTHY"),
+        "load_balancing_weight": weight,
     }

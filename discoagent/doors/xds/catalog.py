@@ -1,0 +1,130 @@
+"""The endpoints behind each name, encoded once for all clients."""
+
+import re
+from collections import OrderedDict, defaultdict
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from typing import NamedTuple
+
+from discoagent import endpoints
+from discoagent.doors.dns.forms import readings, service_of
+from discoagent.doors.dns.service import entry_of
+from discoagent.doors.weights import endpoint_weights
+from discoagent.doors.xds import limits, messages
+from discoagent.doors.xds.messages import Address
+from discoagent.doors.xds.retention import Retention
+from discoagent.model.rows import ID, NAME, NODE, Row
+
+_ENDING = re.compile(r"(?:\.service\.(?:disco\.internal|consul))?\.?(?::[0-9]+)?\Z")
+_LIST_BYTES, _ENDPOINT_BYTES = 700, 300  # estimates of the memory of a cached service
+
+
+class EndpointList(NamedTuple):
+    """The endpoints of a name. `left_out` has the name and address of instances that have none."""
+
+    encoded: bytes
+    size: int
+    left_out: tuple[tuple[str, str], ...] = ()
+
+
+NO_SERVICE = EndpointList(b"", 0)
+
+
+def meanings(name: str) -> Iterator[tuple[str | None, str]]:
+    """Yield each tag, or None, and service that a name may stand for, in the order of DNS."""
+    whole = name.lower()
+    short = _ENDING.sub("", whole, count=1)
+    for tag, service in readings(short.split(".")):
+        yield tag, service_of(service.encode().decode("latin-1"))  # it expects the bytes of a query
+    if short != whole:
+        yield None, whole  # Envoy's cluster of a service whose own name has such an ending
+
+
+class _Service:
+    """The instances of a service by tag, until one changes. All have the tag None."""
+
+    def __init__(self, rows: Iterable[Row]) -> None:
+        self._weights: dict[str | None, list[tuple[Address, int]]] = {}
+        self._left_out: defaultdict[str | None, list[tuple[str, str]]] = defaultdict(list)
+        self._lists: dict[str | None, EndpointList] = {}
+        for row in rows:
+            self._add(row)
+        sizes = (*map(len, self._weights.values()), *map(len, self._left_out.values()))
+        self.memory = sum(_LIST_BYTES + _ENDPOINT_BYTES * it for it in sizes)
+
+    def _add(self, row: Row) -> None:
+        usable, address, port, weight, tags, _ = entry_of(row)
+        host = _ip_address(address)
+        for tag in (None, *map(str.lower, tags)):
+            weights = self._weights.setdefault(tag, [])  # the tag exists, also if none is usable
+            if not usable or port is None:
+                continue
+            if host is None:
+                self._left_out[tag].append((f"{row[NAME]}/{row[ID]}@{row[NODE]}", address))
+            else:
+                weights.append(((host, port), weight))
+
+    def tagged(self, tag: str | None) -> EndpointList | None:
+        """Return the endpoints with a tag; None if no instance has it."""
+        if tag not in self._lists and tag in self._weights:
+            weights = endpoint_weights(self._weights[tag])
+            left_out = tuple(self._left_out.get(tag, ()))
+            self._lists[tag] = EndpointList(messages.localities(weights), len(weights), left_out)
+        return self._lists.get(tag)
+
+
+@lru_cache(maxsize=20_000)
+def _ip_address(address: str) -> str | None:
+    """Return an IP address in one spelling; None for what makes clients refuse a whole list."""
+    if "%" in address or not endpoints.is_literal(address):
+        return None
+    return str(endpoints.parse_ip(address))
+
+
+class Catalog:
+    """The services, and the endpoints of those that were last asked for."""
+
+    def __init__(self, instances: Retention) -> None:
+        self.instances = instances
+        self.generation = 0
+        """Rises whenever a service appears or vanishes."""
+        self.services: dict[str, int] = {}
+        """The services as they are registered, each with the generation in which it appeared."""
+        self._spellings: dict[str, set[str]] = {}  # by name in lower case
+        self._cached: OrderedDict[str, _Service] = OrderedDict()  # the least recent first
+        self._memory = 0
+
+    def update(self) -> set[str]:
+        """Apply the changes of the instances; return their services in lower case."""
+        changed = self.instances.pop_changes()
+        for service in changed:
+            self._evict(service)
+            before, now = self._spellings.pop(service, set()), self.instances.spellings(service)
+            if now:
+                self._spellings[service] = now
+            self.generation += now != before
+            self.services.update(dict.fromkeys(now - before, self.generation))
+            for gone in before - now:
+                del self.services[gone]
+        return changed
+
+    def find(self, name: str) -> EndpointList:
+        """Return the endpoints of a name, or `NO_SERVICE` itself."""
+        for tag, candidate in meanings(name):
+            if (service := self._service(candidate)) and (found := service.tagged(tag)) is not None:
+                return found
+        return NO_SERVICE
+
+    def _service(self, name: str) -> _Service | None:
+        if name in self._cached:
+            self._cached.move_to_end(name)
+        elif rows := self.instances.rows(name):
+            self._cached[name] = _Service(rows)
+            self._memory += self._cached[name].memory
+            while self._memory > limits.CACHED_BYTES_MAX and len(self._cached) > 1:
+                self._evict(next(iter(self._cached)))
+        return self._cached.get(name)
+
+    def _evict(self, name: str) -> None:
+        if (service := self._cached.pop(name, None)) is not None:
+            self._memory -= service.memory

@@ -1,0 +1,205 @@
+"""One ADS stream: what its client has subscribed to, what it was sent, and what is due.
+
+A session queues no responses. It marks the names that may have changed, and encodes their present
+state once the client has acknowledged the last response of that type.
+"""
+
+from collections.abc import Iterable
+
+from discoagent.core.names import is_name
+from discoagent.doors.xds import limits, messages
+from discoagent.doors.xds.catalog import NO_SERVICE, Catalog, EndpointList, meanings
+from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS, Request
+
+# gRPC keeps an endpoint ejected even if it is the last one, so small services get no ejection.
+EJECT_ENDPOINTS_MIN = 3
+RESPONSE_BYTES = 1 << 20  # further lists wait for the next response; gRPC accepts 4 MiB
+EMPTY_VERSION = "0"  # of a response without resources
+WILDCARD = "*"
+
+
+def names_bytes(names: Iterable[str]) -> int:
+    """Estimate the memory of subscribed names. Each label may begin the name of a service."""
+    return sum((it.count(".") + 1) * (limits.LABEL_BYTES + len(it.encode())) for it in names)
+
+
+class _Subscription:
+    """The state of one type of resource on a stream."""
+
+    def __init__(self) -> None:
+        self.sent: dict[str, int | None] = {}  # by name: a digest of its last resource, if any
+        self.due: dict[str, None] = {}  # the names that may have changed, the oldest first
+        self.is_requested = False
+        self.is_resumed = False  # the client has resources from an earlier stream
+        self.wants_all = False
+        self.all_sent: object = None  # a digest of the last answer to the wildcard
+        self.awaited_nonce: str | None = None
+        self._has_named = False
+        self._by_service: dict[str, set[str]] = {}
+
+    def subscribe(self, request: Request) -> None:
+        """Replace the names with those of a request."""
+        if not self.is_requested:
+            self.is_requested, self.is_resumed = True, request.version not in ("", EMPTY_VERSION)
+        self._has_named |= bool(request.names)
+        self.wants_all = WILDCARD in request.names or not self._has_named
+        if not self.wants_all:
+            self.all_sent = None
+        for name in self.sent.keys() - request.names:
+            self._remove(name)
+        for name in sorted(request.names.difference(self.sent, [WILDCARD])):
+            self.sent[name] = self.due[name] = None
+            for _, service in meanings(name):
+                self._by_service.setdefault(service, set()).add(name)
+
+    def _remove(self, name: str) -> None:
+        del self.sent[name]
+        self.due.pop(name, None)
+        for service in {it for _, it in meanings(name)}:
+            self._by_service[service].remove(name)
+            if not self._by_service[service]:
+                del self._by_service[service]
+
+    def mark(self, services: set[str]) -> None:
+        """Mark the names that may stand for these services as due."""
+        for service in self._by_service.keys() & services:
+            self.due.update(dict.fromkeys(self._by_service[service]))
+
+    def replace(self, name: str, digest: int) -> bool:
+        """Record the present resource of a due name; return whether the client lacks it."""
+        del self.due[name]
+        before, self.sent[name] = self.sent[name], digest
+        return digest != before
+
+
+class Session:
+    """The subscriptions of one stream."""
+
+    def __init__(self, catalog: Catalog, *, eject: bool) -> None:
+        self._catalog, self._eject = catalog, eject
+        self._listeners, self._clusters = _Subscription(), _Subscription()
+        self._endpoints = _Subscription()
+        # In the order of sending: a client needs a cluster before its endpoints.
+        self._types = {
+            LISTENERS: self._listeners,
+            CLUSTERS: self._clusters,
+            ENDPOINTS: self._endpoints,
+        }
+        self._responses = 0
+        self._generation = 0  # of the catalog, when all clusters were last sent
+        self._inherited: set[str] = set()  # the names whose endpoints are from an earlier stream
+        self.names_bytes = 0
+        self.troubled: set[str] = set()
+        """The names that lack a service, or some of its instances."""
+        self.unreported: list[str] = []
+        """The new ones among those; the caller empties the list."""
+
+    def receive(self, request: Request, free_bytes: int) -> None:
+        """Apply a request. Raises StreamError if its new names need more than `free_bytes`."""
+        subscription = self._types.get(request.type_url)
+        if subscription is None:
+            return
+        added = request.names.difference(subscription.sent, [WILDCARD])
+        removed = subscription.sent.keys() - request.names
+        growth = names_bytes(added) - names_bytes(removed)
+        if growth > free_bytes:
+            most = limits.ALL_NAMES_BYTES_MAX >> 20
+            raise limits.exhausted(f"{most} MiB for the names of all streams")
+        self.names_bytes += growth
+        is_first = not subscription.is_requested
+        subscription.subscribe(request)
+        if request.nonce == subscription.awaited_nonce:
+            subscription.awaited_nonce = None
+        if subscription is self._endpoints:
+            self.troubled -= removed
+            self._inherited -= removed
+            if is_first and subscription.is_resumed and not self._catalog.instances.is_complete:
+                self._inherited = set(added)
+
+    def mark(self, services: set[str]) -> bool:
+        """Record that these services have changed; return whether a response may be due."""
+        self._clusters.mark(services)
+        self._endpoints.mark(services)
+        return bool(self._clusters.due or self._endpoints.due or self._clusters.wants_all)
+
+    def end_inheritance(self) -> None:
+        """Let the client's earlier endpoints go, because the door now knows all services."""
+        self._endpoints.due.update(dict.fromkeys(self._inherited))
+        self._inherited.clear()
+
+    def next_response(self) -> bytes | None:
+        """Return a response that is due, which then counts as sent, or None."""
+        encoders = (self._due_listeners, self._due_clusters, self._due_endpoints)
+        for (type_url, subscription), encode in zip(self._types.items(), encoders, strict=True):
+            if subscription.awaited_nonce is None and (resources := encode()) is not None:
+                self._responses += 1
+                nonce = subscription.awaited_nonce = str(self._responses)
+                version = nonce if resources else EMPTY_VERSION
+                return messages.response(type_url, resources, version, nonce)
+        return None
+
+    def _due_listeners(self) -> list[bytes] | None:
+        """Return all named listeners, because a client deletes those that a response lacks."""
+        listeners = self._listeners
+        # Envoy waits at its start until its request for all listeners is answered.
+        if not listeners.due and (listeners.all_sent or not listeners.wants_all):
+            return None
+        listeners.due.clear()
+        listeners.all_sent = listeners.wants_all
+        return [messages.listener(it) for it in listeners.sent]
+
+    def _due_clusters(self) -> list[bytes] | None:
+        """Return all subscribed clusters if one has changed."""
+        clusters, catalog = self._clusters, self._catalog
+        is_resuming = clusters.wants_all and clusters.is_resumed and clusters.all_sent is None
+        if is_resuming and not (self._endpoints.is_requested or catalog.instances.is_complete):
+            return None  # Envoy's request for endpoints will tell which clusters it has
+        changed = [it for it in list(clusters.due) if clusters.replace(it, self._ejects(it))]
+        whole: list[str] = []
+        if clusters.wants_all:
+            kept = [it for it in self._inherited if is_name(it) and catalog.find(it) is NO_SERVICE]
+            digest = catalog.generation, len(kept)
+            if not changed and digest == clusters.all_sent:
+                return None
+            clusters.all_sent, whole = digest, [*catalog.services, *kept]
+            self._repeat_endpoints_of_new_clusters()
+        elif not changed:
+            return None
+        ejects = clusters.sent | dict.fromkeys(whole, self._eject)
+        return [messages.cluster(name, eject=bool(eject)) for name, eject in ejects.items()]
+
+    def _ejects(self, name: str) -> bool:
+        return self._eject and self._catalog.find(name).size >= EJECT_ENDPOINTS_MIN
+
+    def _repeat_endpoints_of_new_clusters(self) -> None:
+        """Envoy waits for the endpoints of a new cluster, even if it has got them before."""
+        for name in self._endpoints.sent:
+            if self._catalog.services.get(name, 0) > self._generation:
+                self._endpoints.sent[name] = self._endpoints.due[name] = None
+        self._generation = self._catalog.generation
+
+    def _due_endpoints(self) -> list[bytes] | None:
+        """Return the lists that have changed. A client keeps those that a response lacks."""
+        resources, size = [], 0
+        for name in list(self._endpoints.due):
+            found = self._catalog.find(name)
+            if not found.size and name in self._inherited:
+                del self._endpoints.due[name]
+                continue
+            self._note_trouble(name, found)
+            self._inherited.discard(name)
+            if self._endpoints.replace(name, hash(found.encoded)):
+                resources.append(messages.load_assignment(name, found.encoded))
+                size += len(ENDPOINTS) + len(resources[-1])
+                if size >= RESPONSE_BYTES:
+                    break
+        return resources or None
+
+    def _note_trouble(self, name: str, found: EndpointList) -> None:
+        if found is not NO_SERVICE and not found.left_out:
+            self.troubled.discard(name)
+        elif name not in self.troubled:
+            self.troubled.add(name)
+            # Envoy still subscribes to a service for a moment after its cluster has been removed.
+            if found.left_out or not self._clusters.wants_all:
+                self.unreported.append(name)

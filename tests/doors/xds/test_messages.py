@@ -1,0 +1,36 @@
+"""The reader of requests, with whole and damaged messages, and the sum of the weights."""
+
+import random
+from collections import Counter
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from discoagent.doors.weights import endpoint_weights
+from discoagent.doors.xds.limits import Status, StreamError
+from discoagent.doors.xds.messages import Request, read_request
+from tests.doors.xds.ads import damaged_request, request
+
+
+@given(st.text(), st.frozensets(st.text(max_size=512)), st.text(), st.none() | st.text())
+def test_a_request_is_read_as_it_was_written(type_url, names, nonce, error):
+    unknown = b"\x78\x96\x01" + b"\x79" + bytes(8) + b"\x7d" + bytes(4)
+    data = unknown + request(type_url, *names, version="7", nonce=nonce, error=error)
+    assert read_request(data) == Request(type_url, names, "7", nonce, error)
+
+
+def test_a_damaged_request_is_read_or_invalid():
+    chance, outcomes = random.Random(1), Counter()
+    for _ in range(5_000):
+        try:
+            read_request(damaged_request(chance))
+            outcomes[Status.OK] += 1
+        except StreamError as error:
+            outcomes[error.status] += 1
+    assert outcomes.keys() == {Status.OK, Status.INVALID_ARGUMENT}
+
+
+def test_the_sum_of_the_weights_fits():
+    weights = endpoint_weights(enumerate([1, 30_000, *[60_000] * 80_000]))
+    assert sum(weights.values()) < 2**31
+    assert (weights[0], weights[2] / weights[1]) == (1, 2)
