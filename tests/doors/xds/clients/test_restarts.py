@@ -1,0 +1,62 @@
+"""Real clients lose no call while an agent or the door restarts, and follow changes afterwards."""
+
+import signal
+
+import pytest
+
+from tests.agent.harness import wait_until
+from tests.doors.xds.clients.fleet import PORTS, at
+
+pytestmark = pytest.mark.doors
+A, B, C, D = PORTS
+
+
+def test_restarts_of_the_agents_and_of_the_door(own_fleet):
+    fleet = own_fleet
+    callers = fleet.calling("web", [A, B])
+
+    def is_followed():
+        with fleet.register("web", C):
+            callers.settle(at(A, B, C))
+        callers.settle(at(A, B))
+
+    for node, number in (
+        ("near", signal.SIGTERM),
+        ("near", signal.SIGKILL),
+        ("far", signal.SIGTERM),
+    ):
+        fleet.cluster[node].stop(number)
+        callers.settle(at(A, B))
+        fleet.cluster.start(node)
+        is_followed()
+        assert callers.failures == {}, f"{number.name} to {node}"
+
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        fleet.door.signal(number)
+        fleet.door.code()
+        callers.settle(at(A, B))
+        fleet.start_door()
+        is_followed()
+        assert callers.failures == {}, f"{number.name} to the door"
+
+
+def test_an_agent_that_restarts_alone(own_fleet):
+    """The other agent is silent, but its instances answer."""
+    fleet = own_fleet
+    callers = fleet.calling("web", [A, B])
+
+    fleet.cluster["near"].stop()
+    fleet.cluster["far"].signal(signal.SIGSTOP)
+    try:
+        near = fleet.cluster.start("near")
+        with near.raw() as asker:
+            wait_until(lambda: near.status()["alone"] and not asker.list("web"))
+            callers.settle(at(A, B), streak=200)
+            asker.register("web", port=C, address="127.0.0.1")
+        callers.settle(at(A, B, C))  # so the door has followed the lone agent
+    finally:
+        fleet.cluster["far"].signal(signal.SIGCONT)
+    fleet.disco.maint(on=True, id=f"web-{A}")
+    callers.settle(at(B, C))
+
+    assert callers.failures == {}
