@@ -16,7 +16,7 @@ import dns.message
 import dns.query
 import pytest
 
-from discoagent.cli.dev_doors import DoorPort, dns_lists, http_lists
+from discoagent.cli.dev_doors import USUAL_PORTS, DoorPort, dns_lists, http_lists, xds_serves
 from discoagent.client import Disco
 from discoagent.testing.scratch import Scratch
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, ctl, ended, environment, line, remark, started
@@ -135,11 +135,17 @@ def test_events_as_they_happen(scratch: Path) -> None:
 
 
 def test_the_doors(scratch: Path) -> None:
-    """It prints the address of the page before `ready`, and then a `dig` for the demo services."""
-    with started("dev", "1", "--http", "--dns") as dev:
+    """It prints the page's address and the bootstrap before `ready`, and then a `dig`."""
+    with started("dev", "1", "--http", "--dns", "--xds") as dev:
         line(dev)
         with urllib.request.urlopen(line(dev)) as page:
             assert "<title>discoagent" in page.read().decode()
+        export, assignment = shlex.split(line(dev))
+        variable, _, bootstrap = assignment.partition("=")
+        assert (export, variable) == ("export", "GRPC_XDS_BOOTSTRAP_CONFIG")
+        xds = json.loads(bootstrap)["xds_servers"][0]["server_uri"]
+        with urllib.request.urlopen(f"http://{xds}/health") as health:
+            assert health.headers["Server"] == "discoagent-xds"
         assert line(dev) == "ready"
         dig, server, flag, port, name, kind = line(dev).split()
         assert (dig, flag) == ("dig", "-p")
@@ -151,6 +157,16 @@ def test_the_doors(scratch: Path) -> None:
     assert list(scratch.iterdir()) == []
 
 
+def test_a_command_calls_by_xds_although_the_host_has_another_door():
+    """That door has the usual port, and a bootstrap file, which gRPC would prefer."""
+    call = [sys.executable, "-m", "tests.cli.xds_call", *ARGV]
+    others = {"GRPC_XDS_BOOTSTRAP": os.devnull, "grpc_proxy": ""}
+    with closing(DoorPort(USUAL_PORTS["xds"])):
+        code, out, err = ctl("dev", "1", "--xds", "--", *call, env=others)
+
+    assert (code, out) == (0, "HELLO\n"), err
+
+
 def test_two_that_start_together_choose_different_ports():
     with closing(DoorPort(0)) as probe:
         usual = probe.port
@@ -158,7 +174,10 @@ def test_two_that_start_together_choose_different_ports():
         assert first.port != second.port
 
 
-@pytest.mark.parametrize(("door", "lists"), [("dns", dns_lists), ("http", http_lists)])
+@pytest.mark.parametrize(
+    ("door", "lists"),
+    [("dns", dns_lists), ("http", http_lists), ("xds", lambda port, *_: xds_serves(port))],
+)
 def test_a_door_that_listens_but_has_not_heard_from_its_agent_is_not_ready(door, lists, tmp_path):
     with closing(DoorPort(0)) as port:
         argv = [sys.executable, "-m", f"discoagent.doors.{door}", "--listen", port.address]

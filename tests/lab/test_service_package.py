@@ -32,6 +32,7 @@ from tests.lab.packages import (
     packaged_host,
 )
 from tests.lab.waiting import until
+from tests.lab.xds import XDS, add_xds
 from tests.manual.documents import MANUAL, WRITTEN
 from tests.package.building import BUILD, environment_with_index
 from tests.releases.known import RELEASES, checkout
@@ -146,6 +147,7 @@ def test_from_installation_to_purge(packages):
         assert "then on each further host" in set_up
         assert "install-units" not in set_up
         other_python_code_is_ignored(host)
+        add_xds(host)
         with peer_of(host, lab) as peer:
             assert host.do("discoctl list -o name | cut -d / -f 1") == "db\nkept\nweb\n"
             add_needrestart(host, packages)
@@ -198,6 +200,7 @@ def a_registering_unit_that_keeps_running(host):
 def an_upgrade_restarts_what_runs(host):
     """It keeps the rights that an administrator has given to a directory."""
     before, application = pids(host), host.property("MainPID", "web")
+    xds = host.property("MainPID", XDS)
     host.do(f"chgrp discoagent {ETC}/services.d; chmod 750 {ETC}/services.d")
     host.do(UPGRADE, f"{CLONES}/newer")
 
@@ -205,6 +208,7 @@ def an_upgrade_restarts_what_runs(host):
     assert host.property("MainPID", "web") == application
     assert running_version(host) == NEWER
     assert {"0", *before}.isdisjoint(pids(host))
+    assert host.property("MainPID", XDS) not in ("0", xds)
     assert host.property("ActiveState", "discoagent-dns") == "inactive"
 
 
@@ -254,6 +258,7 @@ def removing_leaves_and_keeps_the_files(host, peer):
     peer.witness.until("removed", "kept")
     assert ("removed", "kept", "node-left") in told(peer.witness.events)
     assert pids(host) == ["0", "0"]
+    assert host.property("MainPID", XDS) == "0"
     assert host.property("ActiveState", REGISTERING) == "inactive"
     assert host.do(listing) == before
     assert not host.path("/usr/lib/discoagent").exists()

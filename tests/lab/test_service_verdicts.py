@@ -14,6 +14,7 @@ from tests.lab import booted, netlab
 from tests.lab.documented import CLONES, bare_host, block
 from tests.lab.local_users import KEYS, readable_secrets
 from tests.lab.waiting import until
+from tests.lab.xds import XDS, add_xds
 from tests.manual.documents import README
 from tests.soak import in_soak
 
@@ -272,6 +273,19 @@ def test_the_extra_of_a_door_matters_once_it_is_installed(restored):
 
     assert f"{DNS} would not start: dnspython is missing" in said
     host.do(f"{advice(said)[0]}; systemctl enable --now {DNS}")
+
+
+def test_the_xds_door_serves_once_it_has_its_extra(restored):
+    host = restored
+    said = host.do("discoctl install-units --door xds")
+    assert f"{XDS} would not start: h2 is missing" in said
+    assert "h2 is missing" in host.sh("discoagent --check-config").stderr
+
+    host.do(advice(said)[0])
+    add_xds(host)
+
+    host.do(f"systemctl disable --now {XDS}")
+    assert host.property("Result", XDS) == "success"
 
 
 def test_without_systemd_the_check_takes_on_the_user(restored):

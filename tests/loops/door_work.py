@@ -9,8 +9,9 @@ import http.client
 import json
 import re
 import socket
+import sys
 from contextlib import closing
-from itertools import chain
+from itertools import chain, count
 from urllib.parse import quote
 
 import dns.edns
@@ -18,14 +19,18 @@ import dns.message
 import dns.query
 import dns.rrset
 
+from discoagent.doors.xds import limits
+from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.agent.harness import wait_until
 from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_presence import connected
 from tests.doors.tls_door import TOKEN, TlsDoor, write_secret
+from tests.doors.xds.ads import Ads, framed, request
+from tests.loops.host import ADDRESS
 from tests.phoenix.sockets import OK, in_loop
-from tests.processes import DEADLINE
+from tests.processes import DEADLINE, Running
 
 NAMES = {"service": "kept", "name": "kept", "node": "a", "word": "pass", "state": "any"}
 SOCKET = "/v1/socket/websocket"
@@ -62,6 +67,13 @@ QUESTIONS = [
     ("a.node", "A"),
     ("nothing.service", "SOA"),
 ]
+BAD_XDS_REQUESTS = {
+    "no protobuf": framed(b"\xff"),
+    "a name that is not UTF-8": framed(request(ENDPOINTS) + b"\x1a\1\xff"),
+    "a long name": framed(request(ENDPOINTS, "ü" * (limits.NAME_CHARACTERS_MAX + 1))),
+    "a compressed request": b"\1" + bytes(4),
+    "a large request": b"\0" + (limits.REQUEST_BYTES_MAX + 1).to_bytes(4),
+}
 
 
 def routes(door):
@@ -166,6 +178,77 @@ def dns_door(host):
     return door, work
 
 
+def xds_door(host):
+    argv = [sys.executable, "-m", host.program("discoagent.doors.xds"), "--socket", host.socket]
+    door = host.enter_context(Running([*argv, "--listen", "127.0.0.1:0"]))
+    door.address = door.line(r"^ready listen=(\S+)$")[1]
+    ports, lasting = count(1), []
+
+    def work():
+        yield "a change for a stream that outlives the agent"
+        if not lasting:  # not earlier, so that the door's first stream is part of the work
+            lasting.append(host.enter_context(Ads(door.address)))
+            lasting[0].ask(ENDPOINTS, "called")
+        port = next(ports)
+        host.raw.register("called", id="one", port=port, address="::1", lifetime=["static"])
+        lasting[0].until("called", {f"[::1]:{port}": 1})
+        yield from _xds_streams(host, door)
+        yield from _xds_refusals(door)
+
+    return door, work
+
+
+def _xds_streams(host, door):
+    with Ads(door.address) as client:
+        yield "names without a service, and an instance that is left out"
+        host.raw.register("named", port=1, address="localhost", lifetime=["static"])
+        client.subscribe("another.Type", "called")
+        for kind in (LISTENERS, CLUSTERS, ENDPOINTS):
+            client.ask(kind, "named", "V1.called.service.consul:80", "caled", "☃")
+        yield "a NACK"
+        client.subscribe(ENDPOINTS, "called")
+        while "called" not in (response := client.receive(ack=False)).resources:
+            client.ack(response)
+        client.ack(response, error="not to my taste ☃")
+        door.line("not to my taste")
+        door.line("caled")
+        door.line("localhost")
+        yield "all clusters, as Envoy asks for them"
+        client.open()
+        assert not client.ask(LISTENERS).resources
+        assert "called" in client.ask(CLUSTERS).resources
+
+
+def xds_removal(host, door):
+    """The door asks the agent for its status before it removes an endpoint of another node."""
+    yield "an endpoint of another node that is removed"
+    with host.start_peer() as peer, peer.raw() as raw, Ads(door.address) as client:
+        client.subscribe(ENDPOINTS, "far")
+        raw.register("far", id="far", port=1, address="127.0.0.2", lifetime=["static"])
+        client.until("far", {"127.0.0.2:1": 1})
+        raw.ask("deregister", id="far")
+        client.until("far", {})
+        raw.ask("leave")
+        assert peer.code() == 0
+
+
+def _xds_refusals(door):
+    for name, data in BAD_XDS_REQUESTS.items():
+        yield name
+        with Ads(door.address) as client:
+            client.write(data)
+            assert client.ending()[0] == limits.Status.INVALID_ARGUMENT
+    yield "another method"
+    with Ads(door.address, method="/other") as client:
+        assert client.ending()[0] == limits.Status.UNIMPLEMENTED
+    yield "a client that is not allowed"
+    with Ads(door.address, source=ADDRESS) as client:
+        assert client.ending()[0] == limits.Status.PERMISSION_DENIED
+    for data in (*UNUSUAL_BYTES, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes(9)):
+        yield f"the bytes {data}"
+        _exchange(int(door.address.rpartition(":")[2]), data)
+
+
 def containers_door(host):
     engine = host.engine = host.enter_context(MockEngine(host.directory / "engine.sock"))
     door = ContainersDoor(host.socket, engine.path, module=host.program(QUICK))
@@ -197,4 +280,4 @@ def containers_door(host):
     return door, work
 
 
-DOORS = {"http": http_door, "dns": dns_door, "containers": containers_door}
+DOORS = {"http": http_door, "dns": dns_door, "xds": xds_door, "containers": containers_door}

@@ -110,8 +110,10 @@ def test_the_doors_go_on(monkeypatch):
         host.start_agent(FRESH)
         doors = {name: start(host) for name, start in door_work.DOORS.items()}
         web, names, boxes = (doors[it][0] for it in ("http", "dns", "containers"))
+        _, xds_work = doors["xds"]
         host.flag.touch()
 
+        host.do(xds_work())
         host.engine.run("early", {"SERVICE_NAME": "early"})
         for method, path in door_work.routes(web):
             door_work.status_of(web, method, path)
@@ -127,6 +129,7 @@ def test_the_doors_go_on(monkeypatch):
         host.raw.register("late", port=1, lifetime=["static"])
         wait_until(lambda: names.addresses("late.service"))
         wait_until(lambda: web.ask_tls("/v1/instances/late/late-1").status == 200)
+        host.do(xds_work())
         assert boxes.metrics()
 
         host.flag.unlink()

@@ -16,7 +16,7 @@ from discoagent.config import settings
 from tests.agent.harness import wait_until
 from tests.agent.notified import Listener
 from tests.loops import agent_work
-from tests.loops.door_work import DOORS
+from tests.loops.door_work import DOORS, xds_removal
 from tests.loops.host import Host
 from tests.loops.trace import Diary, Trace, may_wait, report
 from tests.processes import Running, agent, command_line, free_port, judge_logs
@@ -97,6 +97,7 @@ def test_no_event_loop_waits_without_end():
             works.append(work)
 
         host.do(agent_work.checks(host, doors["http"]))
+        host.do(xds_removal(host, doors["xds"]))
         for work in (agent_work.users, agent_work.files, agent_work.cluster):
             host.do(work(host))
         for restarts in (True, False):
@@ -131,6 +132,7 @@ def restart_as_a_service(host, doors):
     flags += ["--state-dir", str(host.agent.state), "--socket", host.socket, "--bind", host.bind]
     flags += ["--dns", f"127.0.0.1:{port}", "--set", f"http.listen=127.0.0.1:{doors['http'].port}"]
     flags += ["--set", f"containers.listen={doors['containers'].listen}"]
+    flags += ["--set", f"xds.listen={doors['xds'].address}"]
     environ = {"NOTIFY_SOCKET": manager.path, "WATCHDOG_USEC": "1000000"}
     argv = ["sh", "-c", 'exec "$@" >"$0" 2>&1', str(log), *agent(*flags)]
     host.agent = host.enter_context(Running(argv, environ))

@@ -146,9 +146,8 @@ async def _look_at_door(node: str, place: DoorPlace, *, expected: bool) -> DoorF
         serves = code != _SERVFAIL
         resolved = serves and (not fits or await _resolves(name))
         return DoorFacts(place, expected, serves=serves, resolved=resolved)
-    if answer and not _OURS.search(answer):
-        return DoorFacts(place, expected, foreign=True)
-    return _facts_of_response(place, answer, expected=expected)
+    foreign = bool(answer) and not _OURS.search(answer)
+    return _http_facts(place, answer, expected=expected, foreign=foreign)
 
 
 async def _look_at_xds(place: DoorPlace, *, expected: bool) -> DoorFacts:
@@ -160,18 +159,17 @@ async def _look_at_xds(place: DoorPlace, *, expected: bool) -> DoorFacts:
         answer = b""
     except (OSError, TimeoutError):
         return DoorFacts(place, expected, listens=False)
-    if not _OUR_XDS.search(answer):
-        return DoorFacts(place, expected, foreign=True)
-    return _facts_of_response(place, answer, expected=expected)
+    return _http_facts(place, answer, expected=expected, foreign=not _OUR_XDS.search(answer))
 
 
-def _facts_of_response(place: DoorPlace, answer: bytes, *, expected: bool) -> DoorFacts:
+def _http_facts(place: DoorPlace, answer: bytes, *, expected: bool, foreign: bool) -> DoorFacts:
     stale = _STALE.search(answer)
     return DoorFacts(
         place,
         expected,
         serves=bool(answer) and not _UNAVAILABLE.match(answer),
         stale=int(stale[1]) / 1000 if stale else 0.0,
+        foreign=foreign,
     )
 
 
