@@ -162,6 +162,10 @@ DEAR = {
     "doors/test_unread_streams.py": ("test_a_blocking_listener",),
     "doors/test_users_over_restarts.py": ("test_their_requests_wait_and_the_owners_still_count",),
     "doors/test_whole_lists.py": ("test_only_what_has_changed_is_encoded_and_only_once",),
+    "doors/xds/test_bounds.py": (),
+    "doors/xds/test_messages.py": (),
+    "doors/xds/test_outages.py": (),
+    "doors/xds/test_streams.py": ("test_a_stream_follows_a_service",),
     "examples/test_examples.py": (
         "test_a_shell_service_is_listed_as_long_as_it_runs",
         "test_an_application_registers_and_follows",

@@ -1,0 +1,114 @@
+"""The xDS door while its agent is away or alone."""
+
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS
+from tests.agent.harness import Cluster
+from tests.doors.xds.ads import Ads
+from tests.doors.xds.door import XdsDoor
+from tests.processes import DEADLINE
+
+PATCHES = {"retention.CATCH_UP_SECONDS": 2}
+QUICK = {
+    "timing.heartbeat_interval": "200ms",
+    "timing.suspect_after": "1s",
+    "timing.down_after": "2500ms",
+    "timing.restart_grace": "0s",
+    "timing.settle_after": "200ms",
+}
+
+
+def register(agent, service, port, **options):
+    with agent.raw() as raw:
+        raw.register(service, port=port, address="10.0.0.1", lifetime=["static"], **options)
+
+
+def at_ports(*ports):
+    return {f"10.0.0.1:{it}": 1 for it in ports}
+
+
+def test_nothing_is_sent_before_the_first_data_or_after_max_stale(tmp_path):
+    (tmp_path / "door.toml").write_text('xds.max_stale = "1ms"\n')
+    with Cluster("a") as cluster, ExitStack() as stack:
+        register(cluster["a"], "web", 1)
+        cluster["a"].stop()
+        door = stack.enter_context(
+            XdsDoor(cluster["a"].socket, "--config", f"{tmp_path}/door.toml")
+        )
+        ads = stack.enter_context(Ads(door.line(r"listening on (\S+), waiting")[1]))
+        ads.subscribe(CLUSTERS)
+        cluster.start("a")
+        assert list(ads.receive().resources) == ["web"]
+
+        door.ready()
+        cluster["a"].stop()
+        door.line("longer than max_stale")
+        ads.subscribe(ENDPOINTS, "web")
+        ads.socket.settimeout(0.5)
+        with pytest.raises(TimeoutError):
+            ads.receive()
+        ads.socket.settimeout(DEADLINE)
+        cluster.start("a")
+        assert ads.receive().endpoints("web") == at_ports(1)
+
+
+def test_the_instances_of_a_dead_node_go():
+    with Cluster("a", "b", settings=QUICK) as cluster:
+        register(cluster["b"], "web", 1)
+        with XdsDoor(cluster["a"].socket) as door, door.client() as ads:
+            ads.subscribe(ENDPOINTS, "web")
+            ads.until("web", at_ports(1))
+            cluster["b"].stop(signal.SIGKILL)
+            assert ads.receive().endpoints("web") == {}
+            assert not [it for it in door.lines if "clients keep" in it]
+
+
+def test_a_lone_agent_changes_only_its_own_instances():
+    with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:
+        register(cluster["a"], "web", 1)
+        register(cluster["b"], "far", 9)
+        register(cluster["b"], "web", 2)
+        door = stack.enter_context(XdsDoor(cluster["a"].socket, patches=PATCHES))
+        ads = stack.enter_context(door.client())
+        ads.subscribe(ENDPOINTS, "web")
+        ads.until("web", at_ports(1, 2))
+        assert sorted(ads.ask(CLUSTERS).resources) == ["far", "web"]
+        ads.receive()
+
+        cluster["a"].stop()
+        with cluster["b"].raw() as raw:
+            raw.ask("deregister", id="far")
+        cluster["b"].stop()
+        cluster.start("a")
+        door.line("clients keep instances of other nodes: 2")
+        ads.assert_nothing_is_due()
+        with cluster["a"].raw() as raw:
+            raw.ask("deregister", id="web")
+        assert ads.receive().endpoints("web") == at_ports(2)
+
+        cluster.start("b")
+        clusters = ads.receive()
+        assert (clusters.type_url, list(clusters.resources)) == (CLUSTERS, ["web"])
+        ads.assert_nothing_is_due()
+
+
+def test_a_new_door_beside_a_lone_agent_erases_nothing_that_a_client_has():
+    with Cluster() as cluster, ExitStack() as stack:
+        agent = cluster.start("a", join=["127.0.0.1:1"])
+        register(agent, "own", 1)
+        door = stack.enter_context(XdsDoor(agent.socket, patches=PATCHES))
+        fresh, envoy = (stack.enter_context(door.client()) for _ in range(2))
+        assert fresh.ask(ENDPOINTS, "far").endpoints("far") == {}
+        envoy.subscribe(CLUSTERS, version="5")
+        envoy.assert_nothing_is_due()
+        envoy.subscribe(ENDPOINTS, "far", "own", version="6")
+        assert sorted(envoy.receive().resources) == ["far", "own"]
+        assert list(envoy.receive().resources) == ["own"]
+        envoy.assert_nothing_is_due()
+
+        cluster.start("b")
+        assert list(envoy.receive().resources) == ["own"]
+        assert envoy.receive().endpoints("far") == {}
