@@ -10,14 +10,14 @@ KINDS = {
     "intro": ("start", "concepts", "glossary"),
     "guide": (
         *("services", "checks", "python", "presence", "broadcast", "frameworks"),
-        *("integrations", "containers", "consul"),
+        *("integrations", "grpc", "containers", "consul"),
         *("operating", "joining", "security", "production", "monitoring", "runbooks"),
         "datacenters",
     ),
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),
         *("render-reference", "containers-reference", "datacenters-reference"),
-        *("http", "dns", "local-api", "reference", "limits", "compatibility", "protocol"),
+        *("http", "dns", "xds", "local-api", "reference", "limits", "compatibility", "protocol"),
     ),
 }
 PAGES = {name: kind for kind, names in KINDS.items() for name in names}

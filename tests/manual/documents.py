@@ -38,6 +38,7 @@ WRITTEN = tuple(MANUAL / f"{name}.md" for name in PAGES if name not in (CONFIGUR
 DOCUMENTS = (README, *WRITTEN)
 
 BLOCK = re.compile(r"^```(\w+)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+DOORS = ("--http", "--dns", "--xds")
 COLUMNS = 100  # of the terminal
 END = "\x01"  # the shell prints it after each command
 # Parts of an output that differ from run to run, in the order in which they are replaced.
@@ -190,10 +191,11 @@ def shell(*flags: str) -> Iterator[Shell]:
         command.write_text(f'#!/bin/sh\nexec {sys.executable} -m discoagent.cli "$@"\n')
         command.chmod(0o755)
         (directory / "work").mkdir()
+        (directory / "work" / "examples").symlink_to(ROOT / "examples")
         with Running([sys.executable, "-m", "discoagent.cli", "dev", *flags]) as cluster:
             environ = clean_environment()
             environ["DISCO_SOCKET"] = cluster.line("^export DISCO_SOCKET=(.*)$")[1]
-            environ["PATH"] = f"{command.parent}:{os.environ['PATH']}"
+            environ["PATH"] = f"{command.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
             environ |= {"PYTHONPATH": str(ROOT), "NO_COLOR": "1", "TERM": "xterm", "PAGER": "cat"}
             cluster.line("^ready$")
             places = {}
@@ -202,6 +204,9 @@ def shell(*flags: str) -> Iterator[Shell]:
                 places["localhost:8510"] = places["localhost:8500"]  # its port beside Consul
             if "--dns" in flags:
                 places["-p 8600"] = cluster.line("^dig .*(-p [0-9]+)")[1]
+            if "--xds" in flags:
+                variable, value = cluster.line("^export (GRPC_[A-Z_]+)='(.*)'$").groups()
+                environ[variable] = value
             with Shell(directory / "work", environ, places) as running:
                 yield running
             judge_logs(Path(environ["DISCO_SOCKET"]).parent)
@@ -211,7 +216,7 @@ def shell(*flags: str) -> Iterator[Shell]:
 
 def main(names: list[str]) -> None:
     """Write the present outputs into these documents, or into all."""
-    with shell("--http", "--dns") as reader:
+    with shell(*DOORS) as reader:
         for path in DOCUMENTS:
             if names and path.name not in names:
                 continue

@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.house.project import ROOT
-from tests.manual.documents import DOCUMENTS, MANUAL, alike, chosen_numbers, shell, steps
+from tests.manual.documents import DOCUMENTS, DOORS, MANUAL, alike, chosen_numbers, shell, steps
 
 
 class Reader:
@@ -22,7 +22,7 @@ class Reader:
 
     def follow(self, text):
         """Run the commands and programs of a page in order, and compare their outputs."""
-        self._shell = self._shell or self._running.enter_context(shell("--http", "--dns"))
+        self._shell = self._shell or self._running.enter_context(shell(*DOORS))
         chosen = chosen_numbers(text)
         for step in steps(text):
             output = self._shell.run(step)
@@ -96,3 +96,9 @@ def test_the_manual_has_the_file_of_a_proxy(example: str) -> None:
     tested = (ROOT / "examples" / example).read_text(encoding="utf-8")
 
     assert tested in (MANUAL / "integrations.md").read_text(encoding="utf-8")
+
+
+def test_the_manual_has_the_file_of_envoy():
+    tested = (ROOT / "examples" / "envoy" / "envoy.yaml").read_text(encoding="utf-8")
+
+    assert tested in (MANUAL / "grpc.md").read_text(encoding="utf-8")

@@ -108,7 +108,7 @@ LIMITS = {
     "a message on the WAN": "WAN_FRAME_BYTES_MAX",
     "nodes of a cluster in which every event has a token": "NODES_TOLD",
     "the path of the socket": "PATH_BYTES_MAX",
-    "a request": "REQUEST_BYTES_MAX",
+    "a request": "api/REQUEST_BYTES_MAX",
     "names in a list argument": "api/NAMES_MAX",
     "characters of a filter": "model/LENGTH_MAX",
     "nesting of a filter": "model/DEPTH_MAX",
@@ -194,6 +194,22 @@ LIMITS = {
     "DNS: time for which a query waits for a host name lookup": "doors/dns/WAIT_SECONDS",
     "DNS: time for which the result of a lookup is cached": "doors/dns/FRESH_SECONDS",
     "DNS: time for which that result is used while the resolver fails": "doors/dns/STALE_SECONDS",
+    "xDS: a request": "doors/xds/REQUEST_BYTES_MAX",
+    "xDS: names in a request": "doors/xds/NAMES_MAX",
+    "xDS: characters of a name": "doors/xds/NAME_CHARACTERS_MAX",
+    "xDS: streams": "doors/xds/STREAMS_MAX",
+    "xDS: streams of one connection": "doors/xds/CONNECTION_STREAMS_MAX",
+    "xDS: a connection without a stream": "doors/xds/IDLE_SECONDS",
+    "xDS: the names of all streams": "doors/xds/ALL_NAMES_BYTES_MAX",
+    "xDS: what each label of a name counts there, plus the name's length": (
+        "doors/xds/LABEL_BYTES"
+    ),
+    "xDS: all unfinished requests": "doors/xds/UNFINISHED_BYTES_MAX",
+    "xDS: all unread responses; further ones wait": "doors/xds/UNSENT_BYTES_MAX",
+    "xDS: time for a client to read while others wait; then it is disconnected": (
+        "doors/xds/UNREAD_SECONDS"
+    ),
+    "xDS: cached endpoints": "doors/xds/CACHED_BYTES_MAX",
 }
 # Numbers within sentences.
 SENTENCES = [
