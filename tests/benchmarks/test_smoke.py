@@ -42,6 +42,7 @@ from tests.benchmarks import (
     unread_streams,
     wan_port,
     wave,
+    xds,
 )
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import report
@@ -164,6 +165,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "wan_port": (
         partial(wan_port.main, seconds=0.1, rotations=1),
         ["a wrong key", "garbage", "oversized", "random views", "peak memory", "rotation"],
+    ),
+    "xds": (
+        partial(xds.main, rounds=1, samples=1, sizes=(3,), streams=2),
+        ["idle, memory", "register -> response", "CPU time, streams: 2", "memory, streams: 2"],
     ),
     "reading": (
         partial(reading.main, rounds=1, samples=reading.Samples(1, 2, 1), entries=50),

@@ -5,6 +5,7 @@ import sys
 import pytest
 
 from tests.agent.harness import wait_until
+from tests.doors.test_clients import backend
 from tests.doors.xds.clients.fleet import CLIENT, CLIENTS, HERE, PORTS, SERVER, at, await_port, get
 
 pytestmark = pytest.mark.doors
@@ -61,6 +62,19 @@ def test_a_name_with_a_tag_a_domain_and_a_port(fleet):
     fleet.register("tagged", B, tags=["v2"])
 
     fleet.dial("v2.Tagged.service.consul:443", ["grpcio", "grpc-js"]).settle(at(B))
+
+
+def test_http_proxy_needs_an_exception_for_the_door_and_for_the_name(fleet, monkeypatch):
+    """The proxy is a web server, which answers CONNECT with 501."""
+    fleet.register("direct", A)
+    name, clients = "direct.service.disco.internal", ["grpcio", "grpc-js"]
+    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{fleet.undo.enter_context(backend(''))}")
+
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    for it in fleet.dial(name, clients, parallel=1):
+        it.line("proxy.* 501")
+    monkeypatch.setenv("no_proxy", "127.0.0.1,disco.internal")
+    fleet.dial(name, clients).settle(at(A))
 
 
 def test_a_name_without_a_service(fleet):
