@@ -45,7 +45,7 @@ class Source(NamedTuple):
 
 @dataclass(slots=True)
 class _Account:
-    inode: int  # tells the connection from a later one with its descriptor
+    inode: str  # tells the connection from a later one with its descriptor
     read: int = HANDSHAKE_BYTES
 
 
@@ -149,10 +149,11 @@ class Unfinished:
 
     def _account(self, descriptor: int) -> _Account:
         try:
-            inode = os.fstat(descriptor).st_ino
+            # Not `fstat`: by now the descriptor may be that of a file on a disk that hangs.
+            inode = os.readlink(f"/proc/self/fd/{descriptor}")
         except OSError:  # it has ended
             self._accounts.pop(descriptor, None)
-            return _Account(0)
+            return _Account("")
         account = self._accounts.get(descriptor)
         if account is None or account.inode != inode:
             account = self._accounts[descriptor] = _Account(inode)
