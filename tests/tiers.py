@@ -82,6 +82,7 @@ DEAR = {
     "agent/test_restart_state.py": (),
     "agent/test_rotation.py": ("test_changes_survive_a_restart", "test_a_node_that_was_down"),
     "agent/test_troubles.py": (),
+    "agent/test_xds_child.py": (),
     "benchmarks/test_smoke.py": (),
     "broadcast/test_worlds.py": (),
     "cli/test_child.py": (),

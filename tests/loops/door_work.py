@@ -190,18 +190,18 @@ def xds_door(host):
             lasting.append(host.enter_context(Ads(door.address)))
             lasting[0].ask(ENDPOINTS, "called")
         port = next(ports)
+        host.raw.register("named", port=1, address="localhost", lifetime=["static"])
         host.raw.register("called", id="one", port=port, address="::1", lifetime=["static"])
         lasting[0].until("called", {f"[::1]:{port}": 1})
-        yield from _xds_streams(host, door)
+        yield from _xds_streams(door)
         yield from _xds_refusals(door)
 
     return door, work
 
 
-def _xds_streams(host, door):
+def _xds_streams(door):
     with Ads(door.address) as client:
         yield "names without a service, and an instance that is left out"
-        host.raw.register("named", port=1, address="localhost", lifetime=["static"])
         client.subscribe("another.Type", "called")
         for kind in (LISTENERS, CLUSTERS, ENDPOINTS):
             client.ask(kind, "named", "V1.called.service.consul:80", "caled", "☃")
@@ -220,7 +220,6 @@ def _xds_streams(host, door):
 
 
 def xds_removal(host, door):
-    """The door asks the agent for its status before it removes an endpoint of another node."""
     yield "an endpoint of another node that is removed"
     with host.start_peer() as peer, peer.raw() as raw, Ads(door.address) as client:
         client.subscribe(ENDPOINTS, "far")

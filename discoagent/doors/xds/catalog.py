@@ -15,7 +15,7 @@ from discoagent.doors.xds.messages import Address
 from discoagent.doors.xds.retention import Retention
 from discoagent.model.rows import ID, NAME, NODE, Row
 
-_ENDING = re.compile(r"(?:\.service\.(?:disco\.internal|consul))?\.?(?::[0-9]+)?\Z")
+_ENDING = re.compile(r"(?:\.service\.(?:disco\.internal|consul)\.?)?(?::[0-9]+)?\Z")
 _LIST_BYTES, _ENDPOINT_BYTES = 700, 300  # estimates of the memory of a cached service
 
 
@@ -32,12 +32,9 @@ NO_SERVICE = EndpointList(b"", 0)
 
 def meanings(name: str) -> Iterator[tuple[str | None, str]]:
     """Yield each tag, or None, and service that a name may stand for, in the order of DNS."""
-    whole = name.lower()
-    short = _ENDING.sub("", whole, count=1)
+    short = _ENDING.sub("", name.lower(), count=1)
     for tag, service in readings(short.split(".")):
         yield tag, service_of(service.encode().decode("latin-1"))  # it expects the bytes of a query
-    if short != whole:
-        yield None, whole  # Envoy's cluster of a service whose own name has such an ending
 
 
 class _Service:

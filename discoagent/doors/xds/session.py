@@ -89,8 +89,8 @@ class Session:
         self._generation = 0  # of the catalog, when all clusters were last sent
         self._inherited: set[str] = set()  # the names whose endpoints are from an earlier stream
         self.names_bytes = 0
-        self.troubled: set[str] = set()
-        """The names that lack a service, or some of its instances."""
+        self.troubled: dict[str, int] = {}
+        """The names that lack a service or some of its instances, with a digest of these."""
         self.unreported: list[str] = []
         """The new ones among those; the caller empties the list."""
 
@@ -111,7 +111,8 @@ class Session:
         if request.nonce == subscription.awaited_nonce:
             subscription.awaited_nonce = None
         if subscription is self._endpoints:
-            self.troubled -= removed
+            for name in removed:
+                self.troubled.pop(name, None)
             self._inherited -= removed
             if is_first and subscription.is_resumed and not self._catalog.instances.is_complete:
                 self._inherited = set(added)
@@ -197,9 +198,9 @@ class Session:
 
     def _note_trouble(self, name: str, found: EndpointList) -> None:
         if found is not NO_SERVICE and not found.left_out:
-            self.troubled.discard(name)
-        elif name not in self.troubled:
-            self.troubled.add(name)
+            self.troubled.pop(name, None)
+        elif self.troubled.get(name) != (digest := hash(found.left_out)):
+            self.troubled[name] = digest
             # Envoy still subscribes to a service for a moment after its cluster has been removed.
             if found.left_out or not self._clusters.wants_all:
                 self.unreported.append(name)

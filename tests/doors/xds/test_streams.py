@@ -58,7 +58,8 @@ def test_names_are_matched_as_in_dns(ads, disco, door):
         "eu.west.shop": [1],
         "größe.shop": [1],
         "api.shop": [2],
-        "odd.service.consul": [4],
+        "odd.service.consul": [],  # or a user who may not register `odd` could get its calls
+        "odd.service.consul.service.consul": [4],
         "v3.shop": [],
         "shop.service.dc2.consul": [],
         "": [],
@@ -98,11 +99,13 @@ def test_what_would_spoil_a_list_is_merged_or_left_out_and_reported(ads, agent, 
     assert warned(agent, "odd/i6@a")
 
 
-def test_a_name_without_a_service_is_a_trouble_until_it_has_one(ads, agent, disco):
+def test_a_name_without_a_service_is_a_trouble_until_it_has_one(ads, agent, disco, door):
     ads.ask(ENDPOINTS, "mistyped")
     wait_until(lambda: warned(agent, "'mistyped'"))
-    disco.register("mistyped", port=1)
-    wait_until(lambda: not warned(agent, "'mistyped'"))
+    disco.register("mistyped", port=1, address="typo.example")
+    catch_up(door, disco)
+    ads.close()  # a short-lived client must get its next trouble reported, too
+    wait_until(lambda: warned(agent, "typo.example") and not warned(agent, "'mistyped'"))
 
 
 def test_a_named_cluster_ejects_from_three_endpoints_on(ads, disco, door):
