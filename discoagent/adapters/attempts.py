@@ -135,7 +135,8 @@ class Attempts:
 
     def _end(self, outcome: Outcome, cause: Exception | int = 0) -> None:
         call, self._call = self._call, None
-        self._is_reported = call is not None and _balancer.end(call, outcome, time.monotonic())
+        now, status = time.monotonic(), cause if isinstance(cause, int) else 0
+        self._is_reported = call is not None and _balancer.end(call, outcome, now, status)
         if self._is_reported:
             self._report(_ejections, "ejecting an instance while enough others work", cause)
 

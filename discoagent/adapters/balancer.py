@@ -16,10 +16,11 @@ from discoagent.model.instance import Instance
 
 FAILURES_MAX = 3  # in a row; they eject an instance
 EJECTION_SECONDS = 1.0  # doubles with each failed probe
-SLOW_SECONDS = 5.0  # until a slow instance is tried again
+SLOW_FIRST_SECONDS, SLOW_SECONDS = 1.0, 5.0  # until a slow instance is tried again
 PAUSE_FACTOR = 10  # times the length of a bad call, so that a caller spends little time on probes
 PAUSE_SECONDS_MAX = 30.0
 TIMES_KEPT = 3
+STATUSES_KEPT, STATUS_FACTOR = 32, 1.5
 SLOW_FACTOR, SLOW_MARGIN_SECONDS = 3, 0.02
 BUSY_FACTOR = 2
 BUSY_CALLS_MIN = 3  # fewer calls overlap by chance, and a canary would lose a part of its share
@@ -46,12 +47,16 @@ class _Record:
     # The references are weak, so that the count also ends if a signal interrupts `Balancer.end`.
     calls: "set[weakref.ref[Call]]" = field(default_factory=set)
     times: tuple[float, ...] = ()
+    statuses: tuple[int, ...] = ()
+    silent_since: float = 0.0  # the last success, or the first call after an idle time
     slow_until: float = 0.0
     cancelled: int = 0  # calls since the last success
+    worked_at: float = 0.0  # the latest start of a call that has succeeded
     failures: int = 0
     ejected: Outcome | None = None  # FAILED or UNREACHABLE
     backoff: float = EJECTION_SECONDS
     probe_at: float = 0.0
+    probe_began: float | None = None  # None once the last probe is out of date
 
     def is_slower_than(self, seconds: float) -> bool:
         # A tight deadline cuts the times of a hung instance short, so they never reach the factor.
@@ -59,12 +64,36 @@ class _Record:
         bound = factor * seconds + SLOW_MARGIN_SECONDS
         return len(self.times) == TIMES_KEPT and min(self.times) > bound
 
-    def is_slow_beside(self, other: "_Record") -> bool:
-        return bool(other.times) and self.is_slower_than(max(other.times))
+    def is_slow_beside(self, other: "_Record", now: float) -> bool:
+        was_slow = bool(other.times) and self.is_slower_than(max(other.times))
+        # A call that hangs adds no time, so the other's times stay as quick as they were.
+        return was_slow and self.is_slower_than(other.waiting_seconds(now))
 
-    def add_time(self, seconds: float, now: float) -> None:
+    def waiting_seconds(self, now: float) -> float:
+        """Return the length of its silence, or the median age of its calls if it has several."""
+        starts = sorted(call.began for it in self.calls.copy() if (call := it()))
+        median = starts[len(starts) // 2] if len(starts) >= BUSY_CALLS_MIN else now
+        return now - min(self.silent_since, median) if starts else 0
+
+    def refuses_beside(self, other: "_Record") -> bool:
+        """Return whether it has just given a status of 300 or more that the other seldom gives."""
+        if not other.statuses and (other.cancelled or other.failures):  # any answer beats none
+            return False
+        return any(
+            it >= 300 and self.frequency(it) > STATUS_FACTOR * other.frequency(it)
+            for it in self.statuses[-TIMES_KEPT:]
+        )
+
+    def frequency(self, status: int) -> float:
+        return self.statuses.count(status) / (len(self.statuses) or 1)
+
+    def add_time(self, seconds: float, now: float, *, was_slow: bool) -> None:
         self.times = (*self.times, seconds)[-TIMES_KEPT:]
-        self.slow_until = now + _pause(SLOW_SECONDS, seconds)
+        # All may have been slow. Only a call that began while another was quick shows otherwise.
+        self.slow_until = now + (_pause(SLOW_SECONDS, seconds) if was_slow else SLOW_FIRST_SECONDS)
+
+    def end_pause(self) -> None:
+        self.backoff, self.probe_at, self.probe_began = EJECTION_SECONDS, 0.0, None
 
 
 @dataclass(eq=False)
@@ -74,8 +103,13 @@ class Call:
     instance: Instance
     record: _Record
     began: float
-    is_probe: bool
     was_ejected: bool
+    was_slow: bool
+
+    @property
+    def is_probe(self) -> bool:
+        """Whether its end decides when the instance is probed again."""
+        return self.was_ejected and self.began == self.record.probe_began
 
 
 class _View(NamedTuple):
@@ -129,8 +163,7 @@ class Balancer:
             if self._ejected(second):
                 shares = self._view(choices).serving
                 second = _another(first, shares, random)
-            if self._is_clearly_worse(first, second, shares.total, now):
-                return self._begin(second, now)
+            return self._begin_either(first, second, shares.total, now)
         return self._begin(first, now)
 
     def begin_by_key(self, choices: Choices, key: bytes, now: float) -> Call:
@@ -144,23 +177,31 @@ class Balancer:
             unreachable = record.ejected is Outcome.UNREACHABLE
             if not unreachable or now >= record.probe_at:
                 return self._begin(instance, now, is_probe=unreachable)
+        self._end_pauses(order)
         return self._begin(order[0], now)
 
-    def end(self, call: Call, outcome: Outcome, now: float) -> bool:
-        """End a call. Return whether it has failed, and its instance is ejected."""
+    def end(self, call: Call, outcome: Outcome, now: float, status: int = 0) -> bool:
+        """End a call. Return whether it has failed, and its instance is ejected.
+
+        `status` is that of the answer, if there was one.
+        """
         record, seconds = call.record, now - call.began
         record.calls.discard(weakref.ref(call))
+        if status:
+            record.statuses = (*record.statuses, status)[-STATUSES_KEPT:]
         if outcome in (Outcome.FAILED, Outcome.UNREACHABLE):
             self._fail(call, outcome, now)
             return record.ejected is not None
         if outcome is Outcome.SUCCEEDED:
-            record.add_time(seconds, now)
-            record.cancelled = 0
+            record.add_time(seconds, now, was_slow=call.was_slow)
+            record.cancelled, record.silent_since = 0, now
+            record.worked_at = max(record.worked_at, call.began)
             if call.was_ejected or not record.ejected:  # a call from before proves no recovery
-                record.failures, record.backoff = 0, EJECTION_SECONDS
+                record.failures = 0
+                record.end_pause()
                 self._set_ejected(record, None)
         elif outcome is Outcome.CANCELLED:  # giving up early must not make it look quicker
-            record.add_time(max(seconds, min(record.times, default=0)), now)
+            record.add_time(max(seconds, min(record.times, default=0)), now, was_slow=call.was_slow)
             record.cancelled += 1
         if call.is_probe:
             record.probe_at = now + _pause(0, seconds)
@@ -171,39 +212,53 @@ class Balancer:
         for record in self._records.values():
             record.calls.clear()
 
-    def _begin(self, instance: Instance, now: float, *, is_probe: bool = False) -> Call:
+    def _begin(
+        self, instance: Instance, now: float, *, is_probe: bool = False, is_slow: bool = False
+    ) -> Call:
         record = self._record(instance)
-        call = Call(instance, record, now, is_probe, record.ejected is not None)
+        call = Call(instance, record, now, record.ejected is not None, is_slow)
+        if not record.calls:
+            record.silent_since = now
         record.calls.add(weakref.ref(call, record.calls.discard))
         if is_probe:  # a deadline and no flag, because a probe without a timeout may never end
-            record.probe_at = now + PAUSE_SECONDS_MAX
-        elif record.ejected is Outcome.UNREACHABLE:
-            # None is reachable. When the network is back, the first to answer must not get all.
-            record.probe_at = now
-        if record.times and now >= record.slow_until:  # only one call tries a slow one again
+            record.probe_began, record.probe_at = now, now + PAUSE_SECONDS_MAX
+        if is_slow:  # only one call tries a slow one again
             record.slow_until = now + _pause(SLOW_SECONDS, record.times[-1])
         return call
+
+    def _begin_either(self, first: Instance, second: Instance, total: int, now: float) -> Call:
+        """Take the first unless it is clearly worse. Always the better would undo the weights."""
+        one, other = self._record(first), self._record(second)
+        # One that fails or refuses at once always looks quick and idle.
+        if other.failures or other.refuses_beside(one) or other.is_slow_beside(one, now):
+            return self._begin(first, now)
+        is_slow = 2 * _weight(first) <= total and one.is_slow_beside(other, now)
+        load, other_load = len(one.calls) / _weight(first), (len(other.calls) + 1) / _weight(second)
+        is_busy = len(one.calls) >= BUSY_CALLS_MIN and load > BUSY_FACTOR * other_load
+        if is_busy or (is_slow and now < one.slow_until):
+            return self._begin(second, now)
+        return self._begin(first, now, is_slow=is_slow)
 
     def _fail(self, call: Call, outcome: Outcome, now: float) -> None:
         record = call.record
         record.failures += 1
+        if call.began < record.worked_at:  # the timeouts of an outage still arrive after its end
+            return
         is_enough = outcome is Outcome.UNREACHABLE or record.failures >= FAILURES_MAX
         if call.is_probe or (is_enough and not record.ejected):
-            record.probe_at = now + _pause(record.backoff, now - call.began)
+            # The first timeouts may be those of one slow path, or of an outage that is over.
+            is_sure = call.is_probe or outcome is Outcome.UNREACHABLE
+            record.probe_at = now + _pause(record.backoff, now - call.began if is_sure else 0)
             record.backoff = min(2 * record.backoff, PAUSE_SECONDS_MAX)
             self._set_ejected(record, outcome)
         elif record.ejected and (call.was_ejected or outcome is Outcome.UNREACHABLE):
             self._set_ejected(record, outcome)
 
-    def _is_clearly_worse(self, first: Instance, second: Instance, total: int, now: float) -> bool:
-        """To take the better one always would undo the weights."""
-        one, other = self._record(first), self._record(second)
-        if other.failures or other.is_slow_beside(one):  # one that fails fast always looks idle
-            return False
-        if now < one.slow_until and 2 * _weight(first) <= total and one.is_slow_beside(other):
-            return True
-        load, other_load = len(one.calls) / _weight(first), (len(other.calls) + 1) / _weight(second)
-        return len(one.calls) >= BUSY_CALLS_MIN and load > BUSY_FACTOR * other_load
+    def _end_pauses(self, instances: list[Instance]) -> None:
+        """After a common outage, the first instance that answers must not get all calls."""
+        for instance in instances:
+            if record := self._records.get(_identity(instance)):
+                record.end_pause()
 
     def _record(self, instance: Instance) -> _Record:
         identity = _identity(instance)
@@ -230,13 +285,16 @@ class Balancer:
         if reachable := [it for it in drawn if self._ejected(it) is not Outcome.UNREACHABLE]:
             everyone = Shares(reachable)
             healthy = Shares(it for it in reachable if not self._ejected(it))
+            if 2 * healthy.total >= everyone.total:
+                return _View(healthy)
             # If most fail, the cause is the request or a shared database: do not overrun the rest.
-            is_panic = 2 * healthy.total < everyone.total
-            return _View(everyone, (Outcome.FAILED,)) if is_panic else _View(healthy)
+            self._end_pauses(reachable)
+            return _View(everyone, (Outcome.FAILED,))
         lost = set(map(_identity, drawn))
         rest = [it for it in choices.usable if _identity(it) not in lost]
         if any(self._ejected(it) is not Outcome.UNREACHABLE for it in rest):
             return _View(best, fallback=Choices(rest))
+        self._end_pauses(drawn)
         return _View(best, (Outcome.FAILED, Outcome.UNREACHABLE))
 
 

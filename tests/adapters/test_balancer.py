@@ -2,18 +2,16 @@
 
 import heapq
 import itertools
-import statistics
 import weakref
 from collections import Counter
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
 from discoagent.adapters.balancer import RECORDS_MAX, Balancer, Outcome
 from discoagent.client.answers import Choices
 from discoagent.client.choice import by_key
-from tests.benchmarks.kit.report import quantile
+from tests.adapters.fleets import instance
 
 QUICK, ERROR = (Outcome.SUCCEEDED, 0.004), (Outcome.FAILED, 0.001)
 SLOW, SILENT = (Outcome.SUCCEEDED, 0.3), (Outcome.UNREACHABLE, 5)
@@ -22,12 +20,6 @@ SICKNESSES = {"error": ERROR, "slow": SLOW} | {
     for outcome in (Outcome.UNREACHABLE, Outcome.FAILED, Outcome.CANCELLED)
     for deadline in (0.3, 5)
 }
-
-
-def instance(port, weight=1, state="passing", ref="a.1.1"):
-    place = {"id": f"i{port}", "node": "a", "address": "10.0.0.1", "node_address": None}
-    weights = {"passing": weight, "warning": weight}
-    return SimpleNamespace(port=port, state=state, ref=ref, weights=weights, **place)
 
 
 class Caller:
@@ -47,7 +39,7 @@ class Caller:
         draws = itertools.chain([0.0], itertools.repeat(0.999))
         return self.balancer.begin(self.choices, self.now, draws.__next__)
 
-    def run(self, count, sick=None, *, at_once=1, key=None, healthy=lambda: QUICK):
+    def run(self, count, sick=None, *, at_once=1, key=None, healthy=lambda: QUICK, status=200):
         """Make calls, and count them by port. `sick` has an outcome and seconds for some ports."""
         ends, got = [], Counter()
         for number in range(count):
@@ -57,7 +49,7 @@ class Caller:
             heapq.heappush(ends, (self.now + seconds, number, call, outcome))
             while len(ends) >= (at_once if number < count - 1 else 1):
                 self.now, _, call, outcome = heapq.heappop(ends)
-                self.balancer.end(call, outcome, self.now)
+                self.balancer.end(call, outcome, self.now, status * (outcome is Outcome.SUCCEEDED))
         return got
 
 
@@ -76,6 +68,11 @@ def test_a_sick_instance_is_avoided_until_it_is_mended(sickness, at_once):
 
     caller.now += 30
     assert 75 <= caller.run(400, at_once=at_once)[0] <= 125
+
+
+@pytest.mark.parametrize("sickness", SICKNESSES)
+def test_it_is_also_avoided_where_all_answer_404(sickness):
+    assert Caller(1, 1, 1, 1).run(400, {0: SICKNESSES[sickness]}, status=404)[0] <= 12
 
 
 def test_a_hung_instance_is_avoided_under_a_deadline_near_the_usual_time():
@@ -160,11 +157,26 @@ def test_a_probe_that_never_ends_is_replaced():
     assert [it.instance.port for it in calls] == [0, 1, 0]
 
 
-def test_all_instances_return_together_after_an_outage_of_the_network():
-    caller = Caller(1, 1)
-    caller.run(6, {0: SILENT, 1: SILENT})
+@pytest.mark.parametrize("at_once", [1, 40])
+@pytest.mark.parametrize("sickness", SICKNESSES)
+def test_all_instances_return_together_after_a_common_outage(sickness, at_once):
+    caller = Caller(1, 1, 1, 1)
+    caller.run(40, healthy=lambda: SICKNESSES[sickness], at_once=at_once)
+    caller.now += 1
 
-    assert shares(caller.run(200), 2) == pytest.approx([0.5, 0.5], abs=0.1)
+    assert shares(caller.run(400), 4) == pytest.approx([0.25] * 4, abs=0.07)
+
+
+def test_only_a_failed_probe_makes_timeouts_eject_for_long():
+    caller = Caller(1, 1)
+    for call in [caller.draw_first() for _ in range(3)]:
+        caller.balancer.end(call, Outcome.FAILED, 2)
+    caller.now = 3
+    probe = caller.draw_first()
+    caller.balancer.end(probe, Outcome.FAILED, 5)
+    caller.now = 24
+
+    assert (probe.instance.port, caller.draw_first().instance.port) == (0, 1)
 
 
 @pytest.mark.parametrize(("sickness", "expected"), [(SILENT, {0: 1, 1: 49}), (ERROR, {0: 50})])
@@ -215,44 +227,3 @@ def test_instances_that_have_ended_are_forgotten(count):
         caller.run(2, {port: SILENT})
 
     assert (len(caller.balancer._records.values()), len(alive)) == (RECORDS_MAX, 1)
-
-
-def fleet(seed, workers, *, balance):
-    """Simulate 200 callers of ten servers at 97 % of their capacity, for 100 s.
-
-    A server makes 20 calls a second, and answers 503 if one would wait for over a second. With more
-    workers each call takes longer, so a caller has more of them under way.
-    Return the errors, the 99th percentile, and the deviation of a server's calls in 5 s.
-    """
-    arrivals, further, now = Random(seed), iter(Random(seed + 1_000).random, None), 0.0
-    choices, callers = Choices([instance(it) for it in range(10)]), [Balancer() for _ in range(200)]
-    free_at, ends, times, got = [[0.0] * workers for _ in range(10)], [], [], Counter()
-    while (now := now + arrivals.expovariate(194)) < 100:
-        while ends and ends[0][0] <= now:
-            at, caller, call, outcome = heapq.heappop(ends)
-            caller.end(call, outcome, at)
-        caller, work = arrivals.choice(callers), arrivals.expovariate(20 / workers)
-        draw = itertools.chain([arrivals.random()], further).__next__  # the first is the same
-        call = caller.begin(choices, now, draw) if balance else None
-        port = (call.instance if call else choices.best.draw(draw())).port
-        got[port, now // 5] += 1
-        at, outcome = now + 0.001, Outcome.FAILED
-        if (start := max(now, free_at[port][0])) <= now + 1:
-            at, outcome = start + work, Outcome.SUCCEEDED
-            heapq.heapreplace(free_at[port], at)
-            times.append(at - now)
-        if call:
-            heapq.heappush(ends, (at, caller, call, outcome))
-    swing = statistics.pstdev(got[it] for it in itertools.product(range(10), range(20)))
-    return got.total() - len(times), quantile(times, 0.99), swing
-
-
-@pytest.mark.parametrize("workers", [1, 40])
-def test_many_callers_near_the_capacity_do_no_worse_than_at_random(workers):
-    """The margins are for chance."""
-    errors, p99, swing = fleet(1, workers, balance=True)
-    random_errors, random_p99, random_swing = fleet(1, workers, balance=False)
-
-    assert 0 < errors <= 1.02 * random_errors
-    assert p99 <= 1.02 * random_p99
-    assert swing <= 1.02 * random_swing

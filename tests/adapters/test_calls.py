@@ -12,7 +12,7 @@ import socket
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, aclosing
+from contextlib import ExitStack, aclosing, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from socketserver import TCPServer, ThreadingMixIn
@@ -50,16 +50,19 @@ class Handler(BaseHTTPRequestHandler):
             body += self.rfile.read(size + 2)[:-2]
             if not size:
                 break
-        peer = self.client_address[1]
+        peer, does = self.client_address[1], self.server.does
         self.server.seen.append(
             SimpleNamespace(path=self.path, headers=self.headers, body=body, peer=peer)
         )
-        if self.server.does == "hang":
+        if does == "hang":
             self.rfile.read(1)
-        if self.server.does in ("hang", "break"):
+        if does == "hold":
+            self.server.released.wait()
+        if does in ("hang", "hold", "break"):
             self.close_connection = True
             return
-        self.send_response(302 if self.path == "/moved" else self.server.does)
+        self.server.work()
+        self.send_response(302 if self.path == "/moved" else does)
         self.send_header("Location", "/there")
         self.send_header("Set-Cookie", "basket=7")
         self.send_header("Content-Length", "0")
@@ -72,9 +75,13 @@ class Handler(BaseHTTPRequestHandler):
 
 
 class Server(ThreadingMixIn, HTTPServer):
-    """`does`: answer with this status, "break" the connection, "hang", or "refuse" to connect."""
+    """`does`: answer with this status, "break" the connection, "hang", or "refuse" to connect.
+
+    With "hold" it hangs until `released` is set. It calls `work` before each answer.
+    """
 
     daemon_threads = True
+    request_queue_size = 64
     server_bind = TCPServer.server_bind  # without a look-up of its name
 
     def __init__(self, does, address, tls):
@@ -82,6 +89,7 @@ class Server(ThreadingMixIn, HTTPServer):
         super().__init__((address, 0), Handler, bind_and_activate=False)
         self.server_bind()
         self.does, self.port, self.seen, self.names = does, self.server_address[1], [], []
+        self.work, self.released = lambda: None, threading.Event()
         if tls:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
             context.load_cert_chain(PEM)
@@ -478,6 +486,7 @@ def test_an_empty_key_is_refused(call, key):
 def clock(monkeypatch):
     """The time of the balancer, which passes only if the test says so."""
     clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    clock.advance = lambda seconds: setattr(clock, "now", clock.now + seconds)
     monkeypatch.setattr(attempts, "time", clock)
     return clock
 
@@ -588,6 +597,72 @@ class TestBalancing:
             for _ in range(40):
                 call("GET", API)
         assert 12 <= len(sick.seen) <= 28
+
+
+class TestNoWorseThanChance:
+    """The servers' work advances the balancer's clock, so the machine's load does not count."""
+
+    @pytest.fixture(autouse=True)
+    def seeded(self, monkeypatch):
+        monkeypatch.setattr(attempts, "random", random.Random(1).random)
+
+    @pytest.fixture
+    def begin(self, caller, serve):
+        """Begin a call in a thread, and return its future once it has ended or a server has it."""
+
+        def post():
+            with caller() as call, suppress(*NO_ANSWER):
+                call("POST", API, timeout=600)
+
+        def begin(hung):
+            holding.update(hung)
+            before, future = sum(len(it.seen) for it in hung), threads.submit(post)
+            wait_until(lambda: future.done() or sum(len(it.seen) for it in hung) > before)
+            return future
+
+        holding = set()
+        with ThreadPoolExecutor(40) as threads:
+            yield begin
+            for server in holding:
+                server.released.set()
+
+    @pytest.mark.parametrize(("status", "size"), [(404, 2), (401, 4), (429, 5)])
+    def test_quick_refusals_draw_no_calls(self, call, serve, clock, status, size):
+        sick = serve(status)
+        for _ in range(size - 1):
+            serve().work = lambda: clock.advance(0.3)
+
+        for _ in range(100):
+            call("GET", API)
+        assert len(sick.seen) == pytest.approx(100 / size, abs=10)
+
+    def test_the_quickest_loses_its_calls_when_it_hangs(self, call, begin, serve, clock):
+        near, far = serve(), serve()
+        far.work = lambda: clock.advance(0.5)
+        for _ in range(30):
+            call("GET", API)
+        assert len(near.seen) > 20
+
+        near.does, near.seen, far.seen = "hold", [], []
+        for _ in range(20):
+            begin([near])
+            clock.advance(0.1)
+        assert len(near.seen) <= 10 <= len(far.seen)
+
+    def test_all_have_their_shares_after_slow_failures_of_all(self, call, begin, serve, clock):
+        servers = [serve("hold") for _ in range(4)]
+        calls = [begin(servers) for _ in range(40)]
+        clock.advance(3)
+        for server in servers:
+            server.does, server.seen = 200, []
+            server.released.set()
+        for future in calls:
+            future.result()
+
+        clock.advance(1)
+        for _ in range(100):
+            call("GET", API)
+        assert [len(it.seen) for it in servers] == pytest.approx([25] * 4, abs=12)
 
 
 def test_a_plain_call_loads_no_certificates(serve, monkeypatch):
