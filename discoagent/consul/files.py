@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from discoagent.consul import definitions, hcl
 from discoagent.consul.definitions import CheckDefinition, ServiceDefinition
-from discoagent.consul.fields import WITHOUT_EFFECT, folded
+from discoagent.consul.fields import WITHOUT_EFFECT, folded, is_empty
 from discoagent.errors import InvalidRequest, shorten
 
 # Keys that Consul knows and we do not support. They are harmless while they are empty.
@@ -142,7 +142,17 @@ def _tidied(value: object, known: Collection[str]) -> object:
         block[key] = _merged(each) if name in _OBJECTS else each
         if name == "taggedaddresses" and isinstance(block[key], dict):
             block[key] = {tag: _merged(it) for tag, it in block[key].items()}
+        if name == "weights" and isinstance(block[key], dict):
+            block[key] = _with_both_weights(block[key])
     return block
+
+
+def _with_both_weights(weights: dict[str, Any]) -> dict[str, Any]:
+    """In a file, a missing weight is 1. In a request it is 0."""
+    given = {key: it for key, it in weights.items() if it is not None}
+    if "passing" in map(folded, given) and is_empty(given):  # as in a request, these mean none
+        return given
+    return {"passing": 1, "warning": 1} | given
 
 
 def _merged(value: object) -> Any:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from discoagent.consul import names
+from discoagent.consul import files, names
 from discoagent.consul.definitions import read_check, read_service
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
@@ -172,3 +172,20 @@ def test_a_deeply_nested_value_is_judged_without_recursion():
         nested = {"a": nested}
 
     assert service(Proxy=nested) == service()
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('service { name = "web" weights { passing = 5 } }', {"passing": 5, "warning": 1}),
+        ('service { name = "web" Weights { Warning = 3 } }', {"passing": 1, "warning": 3}),
+        ('{"service": {"name": "web", "weights": {"warning": 0}}}', {"passing": 1, "warning": 0}),
+        ('{"service": {"name": "web", "weights": [{"passing": 1, "warning": null}]}}', None),
+        ('service { name = "web" weights {} }', None),
+        ('service { name = "web" weights { passing = 0 } }', None),
+    ],
+)
+def test_in_a_file_a_missing_weight_is_1(text, expected):
+    (found,), _ = files.read(text, is_hcl=True)
+
+    assert found.definition.weights == expected
