@@ -1,9 +1,11 @@
 """Real clients lose no call while an agent or the door restarts, and follow changes afterwards."""
 
 import signal
+import time
 
 import pytest
 
+from discoagent.client.view import MISSING_SECONDS_MAX
 from tests.agent.harness import wait_until
 from tests.doors.xds.clients.fleet import PORTS, at
 
@@ -43,7 +45,8 @@ def test_restarts_of_the_agents_and_of_the_door(own_fleet):
 def test_an_agent_that_restarts_alone(own_fleet):
     """The other agent is silent, but its instances answer."""
     fleet = own_fleet
-    callers = fleet.calling("web", [A, B])
+    callers = fleet.calling("web", [A, B], parallel=1)
+    only_far = fleet.calling("db", [D], ["grpcio", "envoy"], parallel=1)
 
     fleet.cluster["near"].stop()
     fleet.cluster["far"].signal(signal.SIGSTOP)
@@ -51,12 +54,14 @@ def test_an_agent_that_restarts_alone(own_fleet):
         near = fleet.cluster.start("near")
         with near.raw() as asker:
             wait_until(lambda: near.status()["alone"] and not asker.list("web"))
-            callers.settle(at(A, B), streak=200)
             asker.register("web", port=C, address="127.0.0.1")
         callers.settle(at(A, B, C))  # so the door has followed the lone agent
+        time.sleep(MISSING_SECONDS_MAX + 1)  # for so long, any watch keeps the missing instances
+        callers.settle(at(A, B, C))
     finally:
         fleet.cluster["far"].signal(signal.SIGCONT)
     fleet.disco.maint(on=True, id=f"web-{A}")
     callers.settle(at(B, C))
+    only_far.settle(at(D))
 
-    assert callers.failures == {}
+    assert callers.failures == only_far.failures == {}
