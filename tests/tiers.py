@@ -19,6 +19,7 @@ DEAR = {
         "test_each_request_chooses_and_sees_own_changes",
         "test_without_an_instance_the_error_names_the_service",
     ),
+    "adapters/test_chance.py": (),
     "adapters/test_layer.py": ("test_a_group_and_a_channel_across_hosts",),
     "adapters/test_layer_handover.py": ("test_a_requested_job_finds_room_and_keeps_its_expiry",),
     "adapters/test_layer_jobs.py": (),

@@ -31,10 +31,15 @@ static_resources:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: services
                 route_config:
+                  validate_clusters: false  # so that a route of yours may say `cluster: web`
                   virtual_hosts:
+                    - name: door  # it has no route, so that callers cannot reach the door
+                      domains: [discoagent-xds]
                     - name: services
                       domains: ["*"]
                       routes:
+                        - match: { prefix: /, grpc: {} }  # the default of 15 s would cut streams
+                          route: { cluster_header: ":authority", timeout: 0s }
                         - match: { prefix: / }
                           route: { cluster_header: ":authority" }
                 http_filters:

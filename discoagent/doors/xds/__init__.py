@@ -11,6 +11,7 @@ retention     the instances that stay while the agent knows too little of other 
 reports       the log of what is refused
 name_reports  the log of names without a service, and of instances that are left out
 messages      the requests and resources of xDS as bytes. Pure
+versions      the note for the next door in the version of a response. Pure
 protobuf      Protobuf's wire format. Pure
 limits        the bounds, and the error that ends a stream
 

@@ -25,6 +25,7 @@ class EndpointList(NamedTuple):
     encoded: bytes
     size: int
     left_out: tuple[tuple[str, str], ...] = ()
+    has_remote: bool = False  # an endpoint is on another node
 
 
 NO_SERVICE = EndpointList(b"", 0)
@@ -40,7 +41,9 @@ def meanings(name: str) -> Iterator[tuple[str | None, str]]:
 class _Service:
     """The instances of a service by tag, until one changes. All have the tag None."""
 
-    def __init__(self, rows: Iterable[Row]) -> None:
+    def __init__(self, rows: Iterable[Row], own_node: str) -> None:
+        self._own_node = own_node
+        self._remote_tags: set[str | None] = set()
         self._weights: dict[str | None, list[tuple[Address, int]]] = {}
         self._left_out: defaultdict[str | None, list[tuple[str, str]]] = defaultdict(list)
         self._lists: dict[str | None, EndpointList] = {}
@@ -60,13 +63,17 @@ class _Service:
                 self._left_out[tag].append((f"{row[NAME]}/{row[ID]}@{row[NODE]}", address))
             else:
                 weights.append(((host, port), weight))
+                if row[NODE] != self._own_node:
+                    self._remote_tags.add(tag)
 
     def tagged(self, tag: str | None) -> EndpointList | None:
         """Return the endpoints with a tag; None if no instance has it."""
         if tag not in self._lists and tag in self._weights:
             weights = endpoint_weights(self._weights[tag])
             left_out = tuple(self._left_out.get(tag, ()))
-            self._lists[tag] = EndpointList(messages.localities(weights), len(weights), left_out)
+            self._lists[tag] = EndpointList(
+                messages.localities(weights), len(weights), left_out, tag in self._remote_tags
+            )
         return self._lists.get(tag)
 
 
@@ -116,7 +123,7 @@ class Catalog:
         if name in self._cached:
             self._cached.move_to_end(name)
         elif rows := self.instances.rows(name):
-            self._cached[name] = _Service(rows)
+            self._cached[name] = _Service(rows, self.instances.node)
             self._memory += self._cached[name].memory
             while self._memory > limits.CACHED_BYTES_MAX and len(self._cached) > 1:
                 self._evict(next(iter(self._cached)))

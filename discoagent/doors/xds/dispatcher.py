@@ -72,6 +72,7 @@ class Dispatcher:
             "Content-Type: text/plain",
             "Connection: close",
             "",
+            *([] if self._follower.current else ["The door has no current data from the agent."]),
             "This is discoagent-xds, which speaks gRPC. See `discoctl manual grpc`.\n",
         ]
         return "\r\n".join(lines).encode()
@@ -131,6 +132,9 @@ class Dispatcher:
                 stream = self._resumed.pop()
                 self._sessions[stream].end_inheritance()
                 self.wake(stream)
+            reports.withheld(
+                {name for it in self._resumed for name in self._sessions[it].inherited}
+            )
             self._name_reports.end_mended()
             if number % RENEW_REVIEWS == 0:
                 sessions = self._sessions.values()

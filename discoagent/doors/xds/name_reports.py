@@ -24,7 +24,7 @@ class NameReports:
             found = self._catalog.find(name)
             left_out.update(dict.fromkeys(found.left_out[: KEPT_MAX - len(left_out)]))
             if found is NO_SERVICE:
-                text = f"a client asks for {name!r}, but there is no such service or tag"
+                text = f"a client asks for {name!r}, but the agent knows no such service or tag"
                 self._unknown.report(name, text, "its calls fail; see `discoctl services`")
         for instance, address in left_out:
             text = f"{instance} gets no calls by xDS, because its address is {address}"

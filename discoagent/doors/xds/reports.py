@@ -3,6 +3,8 @@
 from discoagent.doors.xds.limits import StreamError
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
 
+_SEE_MANUAL = "see `discoctl manual 'xds#while-the-agent-knows-too-little'`"
+
 _streams = Troubles("streams")
 _connections = Troubles("connections")
 _responses = Troubles("responses")
@@ -32,6 +34,16 @@ def retained(instances: int) -> None:
         text = (
             f"the agent has lacked its peers, so clients keep instances of other nodes: {instances}"
         )
-        _agent.report(None, text, "see `discoctl manual 'xds#while-the-agent-knows-too-little'`")
+        _agent.report(None, text, _SEE_MANUAL)
     else:
         _agent.end(None, "clients follow the agent again")
+
+
+def withheld(names: set[str]) -> None:
+    """Report the names whose clients keep the endpoints that an earlier door has sent."""
+    if names:
+        listed = ", ".join(sorted(names)[:10]) + (" and more" if len(names) > 10 else "")
+        text = f"until the agent knows its peers, reconnected clients get no changes of {listed}"
+        _agent.report("withheld", text, _SEE_MANUAL)
+    else:
+        _agent.end("withheld")

@@ -36,6 +36,11 @@ class Retention:
         self._has_changes, self._has_removals = asyncio.Event(), asyncio.Event()
         follower.subscribe(self._apply)
 
+    @property
+    def node(self) -> str:
+        """The name of this node."""
+        return self._follower.node
+
     def rows(self, service: str) -> list[Row]:
         """Return the instances of a service, usable or not."""
         return [*self._follower.rows(service), *self._kept.get(service, {}).values()]
@@ -103,11 +108,7 @@ class Retention:
         if about is None:
             return
         service, row = about.service.lower(), row_of(about)
-        if (
-            event.kind == "removed"
-            and event.cause in _INFERRED
-            and about.node != self._follower.node
-        ):
+        if event.kind == "removed" and event.cause in _INFERRED and about.node != self.node:
             self._kept.setdefault(service, {})[key_of(row)] = row
             self._has_removals.set()
         else:

@@ -7,14 +7,13 @@ state once the client has acknowledged the last response of that type.
 from collections.abc import Iterable
 
 from discoagent.core.names import is_name
-from discoagent.doors.xds import limits, messages
+from discoagent.doors.xds import limits, messages, versions
 from discoagent.doors.xds.catalog import NO_SERVICE, Catalog, EndpointList, meanings
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS, Request
 
 # gRPC keeps an endpoint ejected even if it is the last one, so small services get no ejection.
 EJECT_ENDPOINTS_MIN = 3
 RESPONSE_BYTES = 1 << 20  # further lists wait for the next response; gRPC accepts 4 MiB
-EMPTY_VERSION = "0"  # of a response without resources
 WILDCARD = "*"
 
 
@@ -40,7 +39,7 @@ class _Subscription:
     def subscribe(self, request: Request) -> None:
         """Replace the names with those of a request."""
         if not self.is_requested:
-            self.is_requested, self.is_resumed = True, request.version not in ("", EMPTY_VERSION)
+            self.is_requested, self.is_resumed = True, request.version not in ("", versions.EMPTY)
         self._has_named |= bool(request.names)
         self.wants_all = WILDCARD in request.names or not self._has_named
         if not self.wants_all:
@@ -87,7 +86,9 @@ class Session:
         }
         self._responses = 0
         self._generation = 0  # of the catalog, when all clusters were last sent
-        self._inherited: set[str] = set()  # the names whose endpoints are from an earlier stream
+        self._remote: set[str] = set()  # the names that were sent with endpoints on other nodes
+        self.inherited: set[str] = set()
+        """The names for which the client has such endpoints from an earlier stream."""
         self.names_bytes = 0
         self.troubled: dict[str, int] = {}
         """The names that lack a service or some of its instances, with a digest of these."""
@@ -113,9 +114,10 @@ class Session:
         if subscription is self._endpoints:
             for name in removed:
                 self.troubled.pop(name, None)
-            self._inherited -= removed
-            if is_first and subscription.is_resumed and not self._catalog.instances.is_complete:
-                self._inherited = set(added)
+            self.inherited -= removed
+            self._remote -= removed
+            if is_first and not self._catalog.instances.is_complete:
+                self.inherited = versions.remote_among(added, request.version)
 
     def mark(self, services: set[str]) -> bool:
         """Record that these services have changed; return whether a response may be due."""
@@ -125,8 +127,8 @@ class Session:
 
     def end_inheritance(self) -> None:
         """Let the client's earlier endpoints go, because the door now knows all services."""
-        self._endpoints.due.update(dict.fromkeys(self._inherited))
-        self._inherited.clear()
+        self._endpoints.due.update(dict.fromkeys(self.inherited))
+        self.inherited.clear()
 
     def next_response(self) -> bytes | None:
         """Return a response that is due, which then counts as sent, or None."""
@@ -135,7 +137,8 @@ class Session:
             if subscription.awaited_nonce is None and (resources := encode()) is not None:
                 self._responses += 1
                 nonce = subscription.awaited_nonce = str(self._responses)
-                version = nonce if resources else EMPTY_VERSION
+                remote = self._remote | self.inherited if type_url == ENDPOINTS else ()
+                version = versions.version(nonce, remote) if resources else versions.EMPTY
                 return messages.response(type_url, resources, version, nonce)
         return None
 
@@ -158,7 +161,7 @@ class Session:
         changed = [it for it in list(clusters.due) if clusters.replace(it, self._ejects(it))]
         whole: list[str] = []
         if clusters.wants_all:
-            kept = [it for it in self._inherited if is_name(it) and catalog.find(it) is NO_SERVICE]
+            kept = [it for it in self.inherited if is_name(it) and catalog.find(it) is NO_SERVICE]
             digest = catalog.generation, len(kept)
             if not changed and digest == clusters.all_sent:
                 return None
@@ -184,11 +187,12 @@ class Session:
         resources, size = [], 0
         for name in list(self._endpoints.due):
             found = self._catalog.find(name)
-            if not found.size and name in self._inherited:
+            if not found.has_remote and name in self.inherited:
                 del self._endpoints.due[name]
                 continue
             self._note_trouble(name, found)
-            self._inherited.discard(name)
+            self.inherited.discard(name)
+            (self._remote.add if found.has_remote else self._remote.discard)(name)
             if self._endpoints.replace(name, hash(found.encoded)):
                 resources.append(messages.load_assignment(name, found.encoded))
                 size += len(ENDPOINTS) + len(resources[-1])

@@ -95,20 +95,35 @@ def test_a_lone_agent_changes_only_its_own_instances():
         ads.assert_nothing_is_due()
 
 
-def test_a_new_door_beside_a_lone_agent_erases_nothing_that_a_client_has():
-    with Cluster() as cluster, ExitStack() as stack:
-        agent = cluster.start("a", join=["127.0.0.1:1"])
-        register(agent, "own", 1)
-        door = stack.enter_context(XdsDoor(agent.socket, patches=PATCHES))
-        fresh, envoy = (stack.enter_context(door.client()) for _ in range(2))
-        assert fresh.ask(ENDPOINTS, "far").endpoints("far") == {}
-        envoy.subscribe(CLUSTERS, version="5")
-        envoy.assert_nothing_is_due()
-        envoy.subscribe(ENDPOINTS, "far", "own", version="6")
-        assert sorted(envoy.receive().resources) == ["far", "own"]
-        assert list(envoy.receive().resources) == ["own"]
-        envoy.assert_nothing_is_due()
+def test_a_new_door_beside_a_lone_agent_erases_no_endpoint_of_another_node():
+    names = ["far", "mixed", "own"]
+    with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:
+        for port, place in enumerate(["a own", "a mixed", "b far", "b mixed"], 1):
+            node, service = place.split()
+            register(cluster[node], service, port)
+        with XdsDoor(cluster["a"].socket) as door, door.client() as envoy:
+            envoy.subscribe(ENDPOINTS, *names)
+            version = envoy.until("mixed", at_ports(2, 4)).version
+        for node in "ab":
+            cluster[node].stop()
+        cluster.start("a")
 
-        cluster.start("b")
-        assert list(envoy.receive().resources) == ["own"]
-        assert envoy.receive().endpoints("far") == {}
+        for _ in range(2):  # the note in the version outlasts a further restart
+            door = stack.enter_context(XdsDoor(cluster["a"].socket, patches=PATCHES))
+            envoy = stack.enter_context(door.client())
+            envoy.subscribe(CLUSTERS, version="5")
+            envoy.assert_nothing_is_due()
+            envoy.subscribe(ENDPOINTS, *names, version=version)
+            assert sorted(envoy.receive().resources) == names
+            response = envoy.receive()
+            assert list(response.resources) == ["own"]
+            envoy.assert_nothing_is_due()
+            version = response.version
+        door.line("get no changes of far, mixed;")
+        with door.client() as fresh:
+            assert fresh.ask(ENDPOINTS, "mixed").endpoints("mixed") == at_ports(2)
+
+        cluster.start("c")
+        assert sorted(envoy.receive().resources) == ["mixed", "own"]
+        response = envoy.receive()
+        assert (response.endpoints("far"), response.endpoints("mixed")) == ({}, at_ports(2))

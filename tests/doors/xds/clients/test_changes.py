@@ -83,6 +83,7 @@ def test_a_rolling_restart_loses_no_call(fleet):
 def test_a_hung_instance_of_four_spoils_few_calls(fleet):
     """20 s include its return after the first ejection. Without ejection it spoils a quarter."""
     [caller] = fleet.calling("hung", PORTS, ["grpcio"], timeout=1)
+    patient = fleet.calling("long", [D], ["envoy"], timeout=60, parallel=1)
 
     with fleet.hung(D):
         time.sleep(20)
@@ -90,6 +91,7 @@ def test_a_hung_instance_of_four_spoils_few_calls(fleet):
 
     print(f"{failed} of {calls} calls failed")
     assert 0 < failed <= 0.03 * calls
+    assert patient.failures == {}, "the example for Envoy must not cut a long call"
 
 
 @pytest.mark.parametrize("others", [[B], [B, C]], ids=["of two", "of three"])

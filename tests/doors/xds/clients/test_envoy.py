@@ -67,3 +67,9 @@ def test_a_service_that_goes_and_returns(fleet):
         with fleet.register("again", port):
             wait_until(lambda: get("again") == "here")
         wait_until(lambda: get("again") == "")  # an empty cluster would say "no healthy upstream"
+
+
+def test_the_example_does_not_lead_to_the_door(fleet):
+    [caller] = fleet.dial("discoagent-xds", ["envoy"], parallel=1)
+
+    assert "the door serves" not in caller.line(r"^call failed UNIMPLEMENTED.*")[0]

@@ -58,6 +58,13 @@ def test_an_agent_that_restarts_alone(own_fleet):
         callers.settle(at(A, B, C))  # so the door has followed the lone agent
         time.sleep(MISSING_SECONDS_MAX + 1)  # for so long, any watch keeps the missing instances
         callers.settle(at(A, B, C))
+
+        fleet.door.signal(signal.SIGTERM)  # its successor has never known the other node
+        fleet.door.code()
+        fleet.start_door()
+        fleet.door.line("get no changes of")
+        time.sleep(3)  # for the last client to reconnect
+        callers.settle(at(A, B, C))
     finally:
         fleet.cluster["far"].signal(signal.SIGCONT)
     fleet.disco.maint(on=True, id=f"web-{A}")
