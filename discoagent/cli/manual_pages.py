@@ -10,7 +10,7 @@ KINDS = {
     "intro": ("start", "concepts", "glossary"),
     "guide": (
         *("services", "checks", "python", "presence", "broadcast", "frameworks"),
-        *("integrations", "grpc", "containers", "consul"),
+        *("integrations", "grpc", "containers", "kubernetes", "consul"),
         *("operating", "joining", "security", "production", "monitoring", "runbooks"),
         "datacenters",
     ),
