@@ -1,29 +1,23 @@
 """The Compose example, by the commands of the guide. CONTRIBUTING.md says what it needs."""
 
-import os
 import re
 import shutil
-import subprocess
 import sys
-import tarfile
-from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.agent.harness import Raw
-from tests.house.project import PACKAGE, ROOT
-from tests.lab import netlab, podman
+from tests.house.project import ROOT
+from tests.lab import images, netlab, podman
 from tests.lab.documented import blocks
 from tests.lab.engine import SYSTEM_PATH, Beside, Inside, lacking
+from tests.lab.images import BASE, GUIDE
 from tests.lab.waiting import until, watched
-from tests.package.building import environment_with_index
 
 SECONDS_MAX = 900
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(2 * SECONDS_MAX)]
 
-GUIDE = PACKAGE / "manual" / "containers.md"
-BASE = "localhost/base"
 # The control groups of the containers are below ours, so that our limits hold for them.
 OWN_GROUPS = "services: {agent: {cgroup_parent: .}, web: {cgroup_parent: .}}"
 DOCKER = """docker() {{ case $1 in
@@ -32,33 +26,16 @@ DOCKER = """docker() {{ case $1 in
 esac; }}
 """
 NEEDED = {
-    "mmdebstrap": "mmdebstrap",
     "/usr/lib/podman/aardvark-dns": "aardvark-dns",
     "docker-compose": "docker-compose of conda-forge",
 }
-
-
-def make_base(archive, directory):
-    """Write Debian 12 with Python, and with the pinned wheels in /wheels, as a tar file."""
-    run = partial(subprocess.run, check=True, env=environment_with_index())
-    sources = (Path("/etc/apt", it) for it in ("sources.list", "sources.list.d/debian.sources"))
-    made, wheels = directory / "unfinished.tar", directory / "wheels"
-    options = ["--quiet", "--variant=essential", "--include=python3-venv,libstdc++6", "bookworm"]
-    run(["mmdebstrap", *options, made, *filter(Path.exists, sources)])
-    download = [sys.executable, "-m", "pip", "download", "-q", "--python-version=3.11"]
-    for pins in (ROOT / "systemd" / "package").glob("*requirements.txt"):
-        run([*download, "--only-binary=:all:", "-d", wheels, "-r", pins])
-    with tarfile.open(made, "a") as tar:
-        tar.add(wheels, "wheels")
-    shutil.move(made, archive)
 
 
 class Host(Beside):
     """A clone of the project, in which `docker` stands for Compose and podman."""
 
     def prepare(self, archive):
-        pip = ("--change", "ENV PIP_NO_INDEX=1", "--change", "ENV PIP_FIND_LINKS=/wheels")
-        self.engine("import", *pip, archive, BASE)
+        images.import_base(self.engine, archive)
         self.clone = self.directory / "clone"
         shutil.copytree(ROOT, self.clone, ignore=shutil.ignore_patterns(".*", "__pycache__"))
         (self.clone / "added.yaml").write_text(OWN_GROUPS)
@@ -87,11 +64,9 @@ class Host(Beside):
 
 @pytest.fixture
 def host(tmp_path):
-    if missing := netlab.missing() + podman.missing() + lacking(NEEDED):
+    if missing := netlab.missing() + images.missing() + lacking(NEEDED):
         pytest.skip(f"missing: {', '.join(missing)}")
-    archive = Path(os.environ.get("DISCO_TEST_BASE") or tmp_path / "base.tar")
-    if not archive.exists():
-        make_base(archive, tmp_path)
+    archive = images.base_archive(tmp_path)
     with podman.BuildingPodman() as engine, Host(engine) as host:
         host.prepare(archive)
         yield host

@@ -1,0 +1,69 @@
+"""The image of the examples and its base, made without a registry."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tarfile
+from functools import partial
+from pathlib import Path
+
+from tests.house.project import PACKAGE, ROOT
+from tests.lab import podman
+from tests.lab.documented import block
+from tests.lab.engine import lacking
+from tests.package.building import SECONDS_MAX, copy_of_project, environment_with_index
+
+BASE, EXAMPLE = "localhost/base", "localhost/discoagent"
+GUIDE = PACKAGE / "manual" / "containers.md"
+BASE_OPTIONS = (
+    "--variant=essential",
+    "--include=python3-venv,libstdc++6",
+    # The default base, python:3.13-slim, has no bytecode either.
+    '--customize-hook=find "$1/usr" -name "*.pyc" -delete',
+)
+
+
+def missing():
+    """Name all that is needed and not here."""
+    return podman.missing() + lacking({"mmdebstrap": "mmdebstrap"})
+
+
+def base_archive(directory):
+    """Return a tar file of Debian 12 with Python, and with the pinned wheels in /wheels."""
+    archive = Path(os.environ.get("DISCO_TEST_BASE") or directory / "base.tar")
+    if archive.exists():
+        return archive
+    run = partial(subprocess.run, check=True, env=environment_with_index())
+    sources = (Path("/etc/apt", it) for it in ("sources.list", "sources.list.d/debian.sources"))
+    made, wheels = directory / "unfinished.tar", directory / "wheels"
+    run(["mmdebstrap", "--quiet", *BASE_OPTIONS, "bookworm", made, *filter(Path.exists, sources)])
+    download = [sys.executable, "-m", "pip", "download", "-q", "--python-version=3.11"]
+    for pins in (ROOT / "systemd" / "package").glob("*requirements.txt"):
+        run([*download, "--only-binary=:all:", "-d", wheels, "-r", pins])
+    with tarfile.open(made, "a") as tar:
+        tar.add(wheels, "wheels")
+    shutil.move(made, archive)
+    return archive
+
+
+def import_base(engine, archive):
+    """Give an engine the image BASE, in which pip needs no index."""
+    pip = ("--change", "ENV PIP_NO_INDEX=1", "--change", "ENV PIP_FIND_LINKS=/wheels")
+    _run(engine, *engine.client, "import", *pip, archive, BASE)
+
+
+def example_archive(directory):
+    """Build the image EXAMPLE by the guide's command; return the tar file of `docker save`."""
+    base, archive = base_archive(directory), directory / "example.tar"
+    _, *build, context = block(GUIDE, "The image").split()
+    build += ["--build-arg", f"BASE={BASE}", "--pull=never", "--cgroup-parent=.", context]
+    with podman.BuildingPodman() as engine:
+        import_base(engine, base)
+        _run(engine, "env", "-C", copy_of_project(directory), *engine.client, *build)
+        _run(engine, *engine.client, "save", "--output", archive, EXAMPLE)
+    return archive
+
+
+def _run(engine, *argv):
+    subprocess.run(engine.inside(*argv), check=True, timeout=SECONDS_MAX)
