@@ -103,7 +103,9 @@ class Enclosure(ExitStack):
 
 def machine_settings():
     """Return the machine's mounts, its links, and all that can be set in /proc/sys."""
-    found = {"mounts": Path("/proc/self/mounts").read_text(), "links": str(socket.if_nameindex())}
+    mounts = Path("/proc/self/mounts").read_text().splitlines()
+    # Another test may be making a base image in /tmp, with mounts of its own.
+    found = {"mounts": [it for it in mounts if " /tmp/" not in it], "links": socket.if_nameindex()}
     for file in Path("/proc/sys").rglob("*"):
         with suppress(OSError):  # some can only be written
             if file.name not in NO_SETTINGS and file.stat().st_mode & stat.S_IWUSR:
