@@ -48,6 +48,7 @@ class Docker(Engine):
     """dockerd with `live-restore`. It serves from the start, because its client needs it."""
 
     has_own_pids = True
+    settings = DOCKERD
 
     def set_up(self):
         # With `container` set, dockerd loads no profile into the machine's AppArmor.
@@ -55,10 +56,6 @@ class Docker(Engine):
         self.client = [*self._environment, "docker", "--config", "/run/client"]
         self.client += ["--host", f"unix://{self.socket}"]
         (self.directory / "containerd.toml").write_text(CONTAINERD)
-        settings = DOCKERD | {"hosts": [f"unix://{self.socket}"]}
-        if "version 20." in self.execute(*self._environment, "dockerd", "--version"):
-            settings["deprecated-key-path"] = "/run/key.json"  # else it writes to /etc/docker
-        (self.directory / "daemon.json").write_text(json.dumps(settings))
         argv = [*self._environment, "containerd", "--config", f"{self.directory}/containerd.toml"]
         self.enter_context(Inside(self, argv)).line("containerd successfully booted")
         self._daemon = None
@@ -68,6 +65,10 @@ class Docker(Engine):
         """Start dockerd unless it runs. It is no child of a test, since it outlives that."""
         if self._daemon and not self._has_ended():
             return
+        settings = self.settings | {"hosts": [f"unix://{self.socket}"]}
+        if "version 20." in self.execute(*self._environment, "dockerd", "--version"):
+            settings["deprecated-key-path"] = "/run/key.json"  # else it writes to /etc/docker
+        (self.directory / "daemon.json").write_text(json.dumps(settings))
         log = self.directory / "dockerd.txt"
         script = 'dockerd --config-file "$0/daemon.json" >"$1" 2>&1 & echo $!'
         self._daemon = int(
@@ -77,7 +78,7 @@ class Docker(Engine):
         assert self._answers(), log.read_text()
 
     def stop_serving(self):
-        """End dockerd as systemd does; the containers go on."""
+        """End dockerd as systemd does; with `live-restore` the containers go on."""
         self.kill(self._daemon, "TERM")
         until(self._has_ended, "the end of dockerd")
 

@@ -46,18 +46,22 @@ class Engine(ExitStack):
             self.socket = self.directory / "engine"
             self.client = []  # the command line of the engine's client
             self._ids = []
-            pids = ["--pid", "--mount-proc", "--kill-child"] if self.has_own_pids else []
-            argv = ["unshare", "--net", "--mount", *pids, "env", "-i", f"PATH={SYSTEM_PATH}"]
-            holder = Running([*argv, "sh", "-c", SET_UP], stdin=subprocess.PIPE)
-            self.enter_context(holder).line("^ready$")
-            self.callback(holder.code)
-            self.callback(holder.process.stdin.close)
-            (self.holder,) = _children(holder) if self.has_own_pids else [holder.process.pid]
-            self.set_up()
-            self.callback(self._clear)
-            self("import", "/run/image.tar", IMAGE)
+            self.boot()
             undo.pop_all()
         return self
+
+    def boot(self):
+        """Make the namespaces, and set the engine up in them."""
+        pids = ["--pid", "--mount-proc", "--kill-child"] if self.has_own_pids else []
+        argv = ["unshare", "--net", "--mount", *pids, "env", "-i", f"PATH={SYSTEM_PATH}"]
+        holder = Running([*argv, "sh", "-c", SET_UP], stdin=subprocess.PIPE)
+        self.enter_context(holder).line("^ready$")
+        self.callback(holder.code)
+        self.callback(holder.process.stdin.close)
+        (self.holder,) = _children(holder) if self.has_own_pids else [holder.process.pid]
+        self.set_up()
+        self.callback(self._clear)
+        self("import", "/run/image.tar", IMAGE)
 
     def inside(self, *argv):
         """Return what runs a command in the engine's namespaces."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.house.project import PACKAGE, ROOT
 from tests.lab import podman
 from tests.lab.documented import block
+from tests.lab.enclosed_engines import EnclosedPodman
 from tests.lab.engine import lacking
 from tests.package.building import SECONDS_MAX, copy_of_project, environment_with_index
 
@@ -22,6 +23,8 @@ BASE_OPTIONS = (
     # The default base, python:3.13-slim, has no bytecode either.
     '--customize-hook=find "$1/usr" -name "*.pyc" -delete',
 )
+# By default a build asks for higher limits than a machine may allow.
+LIMITS = ("--ulimit=nofile=1024:1024", "--ulimit=nproc=4096:4096")
 
 
 def missing():
@@ -57,8 +60,8 @@ def example_archive(directory):
     """Build the image EXAMPLE by the guide's command; return the tar file of `docker save`."""
     base, archive = base_archive(directory), directory / "example.tar"
     _, *build, context = block(GUIDE, "The image").split()
-    build += ["--build-arg", f"BASE={BASE}", "--pull=never", "--cgroup-parent=.", context]
-    with podman.BuildingPodman() as engine:
+    build += ["--build-arg", f"BASE={BASE}", "--pull=never", *LIMITS, context]
+    with EnclosedPodman() as engine:
         import_base(engine, base)
         _run(engine, "env", "-C", copy_of_project(directory), *engine.client, *build)
         _run(engine, *engine.client, "save", "--output", archive, EXAMPLE)

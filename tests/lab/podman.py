@@ -65,12 +65,6 @@ class Podman(Engine):
         until(lambda: _processes_in(mounts) == 2, "the end of podman's helpers")
 
 
-class BuildingPodman(Podman):
-    """podman for large images, which vfs would copy for each layer."""
-
-    driver = "overlay"
-
-
 def _processes_in(mounts):
     count = 0
     for link in Path("/proc").glob("[0-9]*/ns/mnt"):

@@ -11,6 +11,7 @@ from tests.agent.harness import Raw
 from tests.house.project import ROOT
 from tests.lab import images, netlab, podman
 from tests.lab.documented import blocks
+from tests.lab.enclosed_engines import EnclosedPodman
 from tests.lab.engine import SYSTEM_PATH, Beside, Inside, lacking
 from tests.lab.images import BASE, GUIDE
 from tests.lab.waiting import until, watched
@@ -67,7 +68,7 @@ def host(tmp_path):
     if missing := netlab.missing() + images.missing() + lacking(NEEDED):
         pytest.skip(f"missing: {', '.join(missing)}")
     archive = images.base_archive(tmp_path)
-    with podman.BuildingPodman() as engine, Host(engine) as host:
+    with EnclosedPodman() as engine, Host(engine) as host:
         host.prepare(archive)
         yield host
 
