@@ -116,7 +116,10 @@ def secret_remedy(path: str | Path, unit_name: str = AGENT) -> str:
     In /etc/discoagent that is the user of the unit, whoever asks: other advice would break it.
     """
     if mounts.are_trusted():  # nobody in the container could change the owner
-        return "where it is mounted from, give it mode 0644 within a private directory"
+        return (
+            "where it is mounted from, give it mode 0644 within a private directory; under "
+            f"Kubernetes, give its volume `defaultMode: 0440` and the pod `fsGroup: {os.getegid()}`"
+        )
     path, own, unit = Path(path).absolute(), _own_name(), Unit(unit_name)
     is_of_unit = unit.installed and path.is_relative_to(CONFIG_DIRECTORY)
     account = _user_of(unit) if is_of_unit else None

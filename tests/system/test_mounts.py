@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 
 import pytest
 
@@ -110,3 +111,15 @@ def test_an_agent_that_ignores_the_variable_says_why(*, files, prefix, value, na
     assert f"{files}/{name} " in errors
     assert "DISCO_TRUST_MOUNTS is ignored" in errors
     assert cause in errors
+
+
+def test_the_advice_for_an_unreadable_key_fits_compose_and_kubernetes(files):
+    os.chown(files / "key", 0, 0)
+    # The user changes after the imports, because this project may be in a private directory.
+    script = (
+        "import os, sys; from discoagent.system import file_rights\n"
+        "os.setgid(7800); os.setuid(7800); print(file_rights.secret_remedy(sys.argv[1]))"
+    )
+
+    with Running([sys.executable, "-c", script, f"{files}/key"], TRUST) as advice:
+        advice.line("0644 within a private directory.*defaultMode: 0440.*fsGroup: 7800")
