@@ -32,6 +32,7 @@ for it in /tmp /proc/sys /proc/sys/net; do mount --rbind $it $it; done
 umount --lazy /sys; mount -t sysfs sysfs /sys; mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
 {hierarchies}
 mkfifo /run/kmsg; mount --bind /run/kmsg /dev/kmsg
+exec 3<>/run/kmsg # without a writer, the kubelet would wait to open it
 for it in / /sys /proc/sys; do mount -o remount,bind,ro $it; done
 mount --make-rshared /
 echo ready; cat; exit"""
