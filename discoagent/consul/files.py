@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, NamedTuple
 
-from discoagent.consul import definitions, hcl
+from discoagent.consul import definitions, hcl, settings
 from discoagent.consul.definitions import CheckDefinition, ServiceDefinition
 from discoagent.consul.fields import WITHOUT_EFFECT, folded, is_empty
 from discoagent.errors import InvalidRequest, shorten
@@ -53,7 +53,7 @@ def read(text: str, *, is_hcl: bool) -> tuple[list[Defined], list[Doubt]]:
         what = "a list" if isinstance(top, list) else "no object"
         return [], [Doubt(None, f"has {what} at its top, and is skipped: {_PUT_BELOW}")]
     services, checks = list(_blocks(top, "service")), list(_blocks(top, "check"))
-    doubts = []
+    doubts = [Doubt(None, it) for it in settings.warnings(top)]
     if _has(top, "name"):  # the body of an HTTP request, whose checks are not those of the node
         text = f"has `name` at its top, which is skipped with its checks: {_PUT_BELOW}"
         doubts.append(Doubt(None, text))

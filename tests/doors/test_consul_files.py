@@ -1,6 +1,8 @@
 """A copy of Consul's directory in `services.d`, as Consul's clients see it."""
 
+import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,9 +15,10 @@ from discoagent.client import Disco
 from discoagent.model.check import Check
 from tests.agent.harness import scratch_directory, start_agent, wait_until
 from tests.agent.users import OWNER, STRANGER, as_user, codes
+from tests.cli.ctl import ctl
 from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
-from tests.processes import clean_environment
+from tests.processes import Running, clean_environment
 
 SAMPLES = Path(__file__).with_name("consul.d")
 
@@ -183,3 +186,26 @@ def test_a_door_with_a_user_of_its_own_reports_for_the_owner_only():
         of_db, of_other = (("ttl", {"id": it, "word": "pass"}) for it in ("db", "other"))
         assert codes(agent, DOOR, of_db, of_other, ("deregister", {"id": "db"})) == [0, 4, 4]
         assert codes(agent, STRANGER, of_db) == [4]
+
+
+def test_settings_that_clients_depend_on_give_warnings():
+    settings = {
+        "watches": [{"type": "service", "service": "web", "args": ["/bin/private"]}],
+        "recursors": ["private.example"],
+        "dns_config": {"only_passing": True},
+        "node_meta": {"zone": "private"},
+        "domain": "private",
+        "alt_domain": "private",
+    }
+    more = {"settings.json": json.dumps(settings | {"service": {"name": "kept"}})}
+    with host(more) as (agent, door):
+        reloaded = ctl("reload", env={"DISCO_SOCKET": agent.socket})
+        config = str(Path(agent.socket).with_name("agent.toml"))
+        argv = [sys.executable, "-m", "discoagent.agent", "--check-config", "--config", config]
+        with Running(argv) as checked:
+            assert (checked.code(), reloaded.code) == (0, 0)
+        assert "kept" in services_at(door.port)
+
+    for said in (reloaded.out + reloaded.err, "\n".join(checked.lines)):
+        assert re.findall(r"/settings.json: (\w+): .* has no effect; ", said) == [*settings]
+        assert "private" not in said
