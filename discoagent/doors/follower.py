@@ -352,5 +352,5 @@ class Follower:
 
 def _identity(member: Member) -> tuple[object, ...]:
     """Return the parts of a member whose change counts for the index."""
-    present = member.state in PRESENT_STATES
-    return member.node, member.address, present, member.labels, member.checks, member.maint
+    state = "present" if member.state in PRESENT_STATES else member.state
+    return member.node, member.address, state, member.labels, member.checks, member.maint

@@ -105,7 +105,7 @@ class Catalog:
     async def _node(self, request: web.Request, query: Query, *, as_list: bool = False) -> Answer:
         fits = row_filter(query, shapes.SERVICE)
         index, name = await self._nodes.wait(query, named(request, "node name"))
-        if name is None:
+        if name is None or name in self._nodes.down:
             return Answer(
                 index, dump({"Node": None, "Services": None} if as_list else None) + b"\n"
             )

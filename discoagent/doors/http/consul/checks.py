@@ -21,11 +21,11 @@ def of_node(node: str, held: Iterable[Json], maint: MaintenanceShown | None) -> 
     return found
 
 
-def serf_health(node: str) -> Json:
-    """Return the check that a node is up. It always passes, because no other node is shown."""
-    return _check(
-        node, "serfHealth", "Serf Health Status", PASSING, Output="Agent alive and reachable"
-    )
+def serf_health(node: str, *, is_up: bool = True) -> Json:
+    """Return the check that a node is up."""
+    status = PASSING if is_up else CRITICAL
+    output = "Agent alive and reachable" if is_up else "Agent not live or unreachable"
+    return _check(node, "serfHealth", "Serf Health Status", status, Output=output)
 
 
 def of_service(instance: Instance) -> list[Json]:

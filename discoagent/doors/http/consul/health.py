@@ -61,7 +61,8 @@ class Health:
         fits = listing.filter(query)
         index = await blocking.wait(self._source, query)
         self._nodes.look()
-        names = [name for name, it in self._nodes.by_name.items() if not labelled or labelled(it)]
+        nodes = self._nodes.by_name | self._nodes.down
+        names = [name for name, it in nodes.items() if not labelled or labelled(it)]
         of_nodes = _in(state, (it for name in names for it in self._nodes.checks(name)))
         if state in self._whole and not (fits or labelled or query.one("near")):
             return Answer(index, await self._whole[state].array(await encoded(of_nodes, None)))

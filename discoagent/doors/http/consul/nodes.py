@@ -10,17 +10,20 @@ from discoagent.model.instance import PRESENT_STATES, Event, Instance, Json, Mem
 
 
 class Nodes:
-    """The nodes that are up. `look` updates them."""
+    """The nodes that are up, and those that are down. `look` updates them."""
 
     def __init__(self, source: Source) -> None:
         self._datacenter = ""  # that `by_name` shows
         self.by_name: dict[str, Json] = {}
+        """The nodes that are up."""
+        self.down: dict[str, Json] = {}
+        """The nodes that are down. They appear only by their check `serfHealth`."""
         self.on_change: list[Callable[[], None]] = []
         """Called when `by_name` has changed, to empty the caches that contain nodes."""
         self._source = source
         self._members: Sequence[Member] | None = None
         self._present: dict[str, Member] = {}
-        self._index = 0  # of the last change of `by_name`
+        self._index = 0  # of the last change of `by_name` or `down`
         self._changed: dict[str, int] = {}  # by node: of a later change of its instances or checks
         source.subscribe(self._take)
 
@@ -31,8 +34,9 @@ class Nodes:
             self._members, self._datacenter = self._source.members, self._source.datacenter
             before = self._present
             self._present = {it.node: it for it in self._members if it.state in PRESENT_STATES}
-            if renamed or _listed(before) != _listed(self._present):
-                self._index = self._source.index
+            down = {it.node: self._node(it) for it in self._members if it.state == "down"}
+            if renamed or down != self.down or _listed(before) != _listed(self._present):
+                self._index, self.down = self._source.index, down
                 self._changed.clear()
                 self.by_name = {name: self._node(it) for name, it in self._present.items()}
                 for call in self.on_change:
@@ -58,7 +62,9 @@ class Nodes:
         return known or self._json(instance.node, instance.address, {})
 
     def checks(self, name: str) -> list[Json]:
-        """Return the checks of a node that is up, with `serfHealth`."""
+        """Return the checks of a node, with `serfHealth`. One that is down has no other."""
+        if name in self.down:
+            return [checks.serf_health(name, is_up=False)]
         member = self._present[name]
         return [checks.serf_health(name), *checks.of_node(name, member.checks, member.maint)]
 
@@ -77,7 +83,7 @@ class Nodes:
     def _spelling(self, name: str) -> str | None:
         if name in self._present:
             return name
-        return next((it for it in self._present if it.lower() == name.lower()), None)
+        return next((it for it in (*self._present, *self.down) if it.lower() == name.lower()), None)
 
     def _node(self, member: Member) -> Json:
         return self._json(member.node, host_of(member.address), member.labels)
