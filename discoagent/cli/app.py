@@ -209,6 +209,8 @@ class Discoctl(BaseCommand, click.Group):
     ) -> Any:
         """Run the command line and exit; without `standalone_mode` return the exit code."""
         streams.have_all()
+        if os.getpid() == 1:
+            _end_on_signals()
         if os.environ.get(COMPLETE_VARIABLE):
             from discoagent.cli import completion
 
@@ -254,6 +256,15 @@ class Discoctl(BaseCommand, click.Group):
             quiet=options.quiet or quiet,
         )
         return known.code
+
+
+def _end_on_signals() -> None:
+    """Handle the signals that stop a container, or the kernel drops them for its first process."""
+    import signal
+
+    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):  # Python handles SIGINT
+        if signal.getsignal(number) is signal.SIG_DFL:
+            signal.signal(number, lambda it, _: os._exit(128 + it))
 
 
 def leave(code: int) -> Never:

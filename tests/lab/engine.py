@@ -58,7 +58,7 @@ class Engine(ExitStack):
         self.enter_context(holder).line("^ready$")
         self.callback(holder.code)
         self.callback(holder.process.stdin.close)
-        (self.holder,) = _children(holder) if self.has_own_pids else [holder.process.pid]
+        (self.holder,) = children(holder) if self.has_own_pids else [holder.process.pid]
         self.set_up()
         self.callback(self._clear)
         self("import", "/run/image.tar", IMAGE)
@@ -136,18 +136,24 @@ class Inside(Running):
     def signal(self, number):
         """nsenter forks to enter a pid namespace, and passes no signal on to its child."""
         is_forked = self._engine.has_own_pids and self.process.poll() is None
-        if not (is_forked and (children := _children(self))):
+        if not (is_forked and (forked := children(self))):
             super().signal(number)
             return
         self.expect_end(-number)
         with contextlib.suppress(ProcessLookupError):
-            os.kill(children[0], number)
+            os.kill(forked[0], number)
 
 
 class DoorInside(Inside, ContainersDoor):
     """`discoagent-containers` in the namespaces of an engine."""
 
 
-def _children(running):
+def has_client(process):
+    """Return whether the `discoctl` at this path in /proc has got as far as to open a socket."""
+    return any(it.is_socket() for it in Path(process, "fd").iterdir())
+
+
+def children(running):
+    """Return the pids of a process's children."""
     pid = running.process.pid
     return [int(it) for it in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
