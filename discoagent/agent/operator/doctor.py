@@ -3,7 +3,8 @@
 import asyncio
 import os
 import resource
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
@@ -112,7 +113,7 @@ class Doctor:
         alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
         looking = asyncio.ensure_future(_look_at(self._store))
         peers, missed, doors, gateways, restart, refused = await asyncio.gather(
-            asyncio.gather(*(self._peer(view, limit) for view in views[:PEERS_MAX])),
+            asyncio.gather(*(self._peer(view, limit) for view in peers_to_examine(views))),
             never_connected(alive, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
             self._datacenters(),
@@ -190,6 +191,24 @@ class Doctor:
             return None
         finally:
             self._asked.pop(number, None)
+
+
+def peers_to_examine(views: Sequence[MemberView]) -> list[MemberView]:
+    """Return up to PEERS_MAX peers in the given order, without those that have left.
+
+    Healthy peers and those in trouble get places in turn, so that neither kind hides the other.
+    Of those in trouble, the ones that were heard last get theirs first.
+    """
+    healthy, troubled = [], []
+    for view in views:
+        if view.state is NodeState.ALIVE and not view.quarantined:
+            healthy.append(view)
+        elif view.state is not NodeState.LEFT:
+            troubled.append(view)
+    troubled.sort(key=lambda view: view.heard)
+    in_turn = [view.replica for pair in zip_longest(troubled, healthy) for view in pair if view]
+    chosen = set(in_turn[:PEERS_MAX])
+    return [view for view in views if view.replica in chosen]
 
 
 async def _both_ports(text: str, limit: asyncio.Semaphore) -> tuple[DialOutcome, DialOutcome]:
