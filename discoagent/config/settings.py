@@ -136,6 +136,7 @@ class DnsSettings:
     allow: tuple[str, ...] = ()
     max_stale: float = MAX_STALE
     datacenter: str | None = None  # not a key: `http.datacenter`, if that is set
+    node_targets: bool = False
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each combination of values that cannot be used."""
@@ -575,6 +576,7 @@ KEYS: Mapping[str, Key] = {
     "dns.ttl": Key(_duration),
     "dns.max_stale": Key(_duration),
     "dns.allow": Key(_read(policy.networks), _listed),
+    "dns.node_targets": Key(_flag, _worded),
     "xds.listen": Key(_listen),
     "xds.allow": Key(_read(policy.networks), _listed),
     "xds.max_stale": Key(_duration),

@@ -150,4 +150,4 @@ def test_a_request_whose_connection_is_lost_needs_a_token():
     lost.protocol.transport = None
 
     with pytest.raises(Refused, match="needs a token"):
-        Access(Tokens(None, READ_TOKEN), (), str).check(lost)
+        Access(Tokens(None, READ_TOKEN), (), lambda: ("a", "dc1")).check(lost)

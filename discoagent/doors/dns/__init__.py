@@ -14,6 +14,7 @@ forms      what the labels of a name may stand for, and in which datacenter. Pur
 reverse    the name of the node or of a service at an address. Pure
 zone       the names, and the addresses behind each, changed by each event. Pure
 service    the instances of one name, by tag and by id. Pure
+targets    the names of nodes as the targets of SRV records. Pure
 hosts      the contents of the records of one name, packed. Pure
 
 dnspython parses unusual queries. The answers are packed here: dnspython takes 0.3 ms for 3

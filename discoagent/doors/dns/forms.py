@@ -35,6 +35,11 @@ def lacks_datacenter(labels: Sequence[str]) -> bool:
     return labels[-1] in KINDS or is_srv(labels) or tuple(labels) == ("ns",)
 
 
+def datacenter_labels(datacenter: str) -> str:
+    """Return a datacenter as a name has it: with `.dc` if it is called like a form of names."""
+    return f"{datacenter}.dc" if datacenter.rpartition(".")[2] in {*KINDS, "dc"} else datacenter
+
+
 def readings(labels: Sequence[str]) -> Iterator[tuple[str | None, str]]:
     """Yield each possible meaning of the labels: a tag, or None, and the name of a service."""
     if _is_rfc_2782(labels):

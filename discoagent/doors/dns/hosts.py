@@ -14,6 +14,7 @@ from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 from discoagent import endpoints
+from discoagent.doors.dns.targets import NodeTargets
 
 STRING_BYTES_MAX = 255  # of a string in a TXT record
 NAMES_MAX = 256  # host names that are resolved for one answer
@@ -83,6 +84,9 @@ class _Addresses(NamedTuple):
 
 class Hosts:
     """The usable instances or the node behind a name. Each type of record is packed when needed."""
+
+    remote_targets: NodeTargets | None = None
+    """With `node_targets`, the nodes of another datacenter that has these instances."""
 
     def __init__(
         self,

@@ -8,7 +8,8 @@ from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels
 from discoagent.doors.dns.hosts import FAILED, Entry, Hosts, canonical, packed
 from discoagent.doors.dns.service import entry_of
-from discoagent.doors.dns.zone import Zone
+from discoagent.doors.dns.targets import NodeTargets
+from discoagent.doors.dns.zone import Zone, node_targets
 from discoagent.doors.remote import Remotes, Snapshot, is_unknown, remember
 from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.model.instance import datacenter_of, row_of
@@ -19,7 +20,10 @@ from discoagent.system.troubles import Troubles
 class RemoteNames:
     """Finds names as a `Zone` does, in the agent's answers about other datacenters."""
 
-    def __init__(self, remotes: Remotes, domains: Sequence[str]) -> None:
+    def __init__(
+        self, remotes: Remotes, domains: Sequence[str], *, node_targets: bool = False
+    ) -> None:
+        self._names_nodes = node_targets
         self._remotes = remotes
         self._domains = sorted(domains, key=len, reverse=True)
         # The names that have had an address, with the services that had instances then.
@@ -56,6 +60,8 @@ class RemoteNames:
         hosts = self._find(labels, found)
         if hosts is not None and not hosts.empty:
             remember(self._in_use, name, [it for it in services or () if found.spellings(it)])
+            if self._names_nodes:
+                hosts.remote_targets = found.derived(_targets)
         return hosts
 
     async def _denied(self, unreachable: Sequence[str] = ()) -> Hosts | None:
@@ -127,6 +133,10 @@ class RemoteNames:
         head = host.removesuffix(f".{domain}")
         if domain is None or not forms.lacks_datacenter(head.split(".")):
             return entry
-        dc = datacenter_of(row)
-        address = f"{head}.{dc}{'.dc' if dc in {*forms.KINDS, 'dc'} else ''}.{domain}"
+        address = f"{head}.{forms.datacenter_labels(datacenter_of(row))}.{domain}"
         return entry._replace(address=address, usable=entry.usable and is_dns_name(address))
+
+
+def _targets(snapshot: Snapshot) -> NodeTargets:
+    """All instances of an answer are in one datacenter, also those of a failover."""
+    return node_targets(snapshot.instances[0].datacenter, snapshot.members)

@@ -33,6 +33,7 @@ from discoagent.doors.dns.hosts import (
 )
 from discoagent.doors.dns.question import EDNS_BYTES, MALFORMED, OPCODE, Question, parse
 from discoagent.doors.dns.reverse import Reverse, address_of
+from discoagent.doors.dns.targets import NodeTargets
 from discoagent.doors.dns.zone import Zone
 from discoagent.system.late_reads import StalledReadError
 
@@ -121,11 +122,12 @@ class Responder:
         resolved: Callable[[str], Resolved],
         reverse: Reverse | None = None,
         incomplete: Callable[[Labels, Gap], None] = lambda *_: None,
+        node_targets: bool = False,
     ) -> None:
         """`ttl` in seconds; `serial`: the number of the last change, None while it is not known.
 
         `resolved` returns what is known about a name outside the domains. `incomplete` is called
-        with each name whose answer has a gap.
+        with each name whose answer has a gap. `node_targets` is that setting.
         """
         self._resolved = resolved
         self._incomplete = incomplete
@@ -134,6 +136,7 @@ class Responder:
         self._ttl = ttl
         self._serial = serial
         self._cache = AnswerCache()
+        self._targets = zone.node_targets() if node_targets else None
         named = [Domain(tuple(it.split(".")), packed_name(it)) for it in domains]
         self._domains = sorted(named, key=lambda it: -len(it.labels))  # the longest match wins
         self._of_pointers = next((it for it in named if it.labels == CONSUL), named[0])
@@ -158,6 +161,10 @@ class Responder:
         if len(query) < _HEADER.size or query[2] & QR >> 8:
             return None  # an answer to an answer could cause a loop
         serial = self._serial()
+        if self._targets and (targets := self._zone.node_targets()) is not self._targets:
+            if targets != self._targets:
+                self._cache = AnswerCache()
+            self._targets = targets
         key = query[2:], loopback
         cached = None if tcp or not allowed or serial is None else self._cache.get(key)
         if cached is not None:
@@ -206,7 +213,7 @@ class Responder:
             hosts, own = self._elsewhere(names, domain, hosts, fetched, final=final)
         begin = _HEADER.size + len(question.wire)
         end = (TCP_BYTES if tcp else question.limit) - len(question.opt)
-        packer = Packer(domain, begin, end, ttl=self._ttl, truncates=not tcp)
+        packer = Packer(domain, begin, end, ttl=self._ttl, truncates=not tcp, targets=self._targets)
         if hosts is not None and not self._add(packer, question, hosts, fetched, final=final):
             return None, Sections(Rcode.SERVFAIL)
         if tcp and not packer.complete:
@@ -301,9 +308,19 @@ class Responder:
 class Packer:
     """Packs the records of one answer, as far as they fit, section by section."""
 
-    def __init__(self, domain: Domain, begin: int, end: int, *, ttl: int, truncates: bool) -> None:
-        """The records go from `begin` to `end` of the message."""
+    def __init__(
+        self,
+        domain: Domain,
+        begin: int,
+        end: int,
+        *,
+        ttl: int,
+        truncates: bool,
+        targets: NodeTargets | None,
+    ) -> None:
+        """The records go from `begin` to `end` of the message. `targets`: of the own datacenter."""
         self._domain = domain
+        self._targets = targets
         self._place = begin
         self._end = end
         self._ttl = ttl
@@ -394,12 +411,10 @@ class Packer:
 
     def _add_services(self, hosts: Hosts) -> None:
         """Add SRV records, then the addresses of their targets as far as they fit."""
-        ports, below = hosts.ports, b"\4addr" + self._domain.wire
-        selected = self._selected(ports, _ANSWER_HEAD.size + (0 if hosts.names else len(below)))
-        contents = [it + below if it[-1] else it for it in selected]
+        selected, contents = self._services(hosts)
         place = self._place
         added = self._add_all(ANSWER, self._answers(RdataType.SRV, contents))
-        self._complete &= added == len(ports)
+        self._complete &= added == len(hosts.ports)
         if not self._complete:
             return
         targets: dict[bytes, bytes] = {}
@@ -416,6 +431,24 @@ class Packer:
             for it, owner in targets.items()
         ]
         self._add_all(ADDITIONAL, more)
+
+    def _services(self, hosts: Hosts) -> tuple[list[bytes], list[bytes]]:
+        """Return a selection of `hosts.ports`, and the same with the whole names of the targets."""
+        targets = hosts.remote_targets or self._targets
+        if targets is None:
+            below = b"\4addr" + self._domain.wire
+            head = _ANSWER_HEAD.size + (0 if hosts.names else len(below))
+            selected = self._selected(hosts.ports, head)
+            return selected, [it + below if it[-1] else it for it in selected]
+        domain = ".".join(self._domain.labels)
+
+        def named(port: bytes) -> bytes:
+            address = unhexlify(port[PORT.size + 1 :])
+            return port[: PORT.size] + packed_name(targets.name(address, domain))
+
+        # A node's name may be shorter than the address that it replaces, so more records may fit.
+        selected = hosts.ports.shuffled(2 * self._end, _ANSWER_HEAD.size)
+        return selected, [named(it) if it[-1] else it for it in selected]
 
     def _answers(self, kind: int, contents: list[bytes]) -> list[bytes]:
         """Return a record for each content, with the name of the question."""

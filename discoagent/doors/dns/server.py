@@ -73,8 +73,10 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         resolved=resolver.cached,
         reverse=reverse,
         incomplete=reports.incomplete_answer,
+        node_targets=settings.node_targets,
     )
-    waiting = Waiting(responder, resolver, RemoteNames(remotes, settings.domains))
+    remote_names = RemoteNames(remotes, settings.domains, node_targets=settings.node_targets)
+    waiting = Waiting(responder, resolver, remote_names)
     door = DnsServer(responder, waiting, may_ask(settings.allow))
     loop = asyncio.get_running_loop()
     server = await asyncio.start_server(door.converse, sock=listener)

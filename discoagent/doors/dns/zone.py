@@ -12,6 +12,7 @@ from discoagent.doors.dns import forms
 from discoagent.doors.dns.forms import Elsewhere, Labels, cuts, is_srv, readings
 from discoagent.doors.dns.hosts import NO_HOSTS, Hosts
 from discoagent.doors.dns.service import FEW, Service, Unpack, entry_of
+from discoagent.doors.dns.targets import NodeTargets
 from discoagent.doors.location import Location
 from discoagent.endpoints import host_of
 from discoagent.model.instance import PRESENT_STATES, Member, ServiceEvent
@@ -50,6 +51,8 @@ class Zone:
         self._small: OrderedDict[str, Service] = OrderedDict()  # the least recent first
         self._members: Sequence[Member] = ()
         self._nodes: tuple[Sequence[Member], dict[str, Hosts]] = ((), {})  # by name
+        self._datacenter = Location().name
+        self._targets: tuple[Sequence[Member], NodeTargets] | None = None
         self._kinds: Mapping[str, Callable[[list[str]], Hosts | None]] = {
             "service": self._service,
             "instance": self._instance,
@@ -95,6 +98,7 @@ class Zone:
         named = [tuple(it.lower().split(".")) for it in location.names]
         self._suffixes = [suffix for it in named for suffix in (it, (*it, "dc"))]
         self._gateway = location.gateway
+        self._datacenter, self._targets = location.name, None
         # Cached answers may be for another datacenter now.
         for name in [*self._large, *self._small]:
             self._drop(name)
@@ -110,6 +114,12 @@ class Zone:
         if not labels:
             return NO_HOSTS
         return self._in_datacenter(tuple(labels)) if self._suffixes else self._in_any(labels)
+
+    def node_targets(self) -> NodeTargets:
+        """Return the names of this datacenter's nodes by their addresses."""
+        if self._targets is None or self._targets[0] is not self._members:
+            self._targets = self._members, node_targets(self._datacenter, self._members)
+        return self._targets[1]
 
     def elsewhere(self, labels: Labels, found: Hosts | None) -> Elsewhere | None:
         """Return what to ask other datacenters about a name, given the result of `find`."""
@@ -162,8 +172,7 @@ class Zone:
 
     def _node(self, labels: list[str]) -> Hosts | None:
         if self._nodes[0] is not self._members:
-            named = {it.node.lower(): _hosts_of(it) for it in sorted(self._members, key=_rank)}
-            self._nodes = self._members, named
+            self._nodes = self._members, _by_name(self._members)
         name = ".".join(labels)
         return self._nodes[1].get(name) or _hosts_of_longer(name, self._nodes[1])
 
@@ -229,6 +238,17 @@ class Zone:
         longer = (name for name in self._services.get(names[-1], ()) if name.endswith(f".{end}"))
         services = filter(None, map(self._named, longer))
         return NO_HOSTS if any(last == "_tcp" or it.tagged(last[1:]) for it in services) else None
+
+
+def node_targets(datacenter: str, members: Iterable[Member]) -> NodeTargets:
+    """Return for each address the first name that leads to it."""
+    named = sorted(_by_name(members).items(), reverse=True)
+    nodes = {address: name for name, it in named for address in (*it.ipv4, *it.ipv6)}
+    return NodeTargets(forms.datacenter_labels(datacenter.lower()), nodes)
+
+
+def _by_name(members: Iterable[Member]) -> dict[str, Hosts]:
+    return {it.node.lower(): _hosts_of(it) for it in sorted(members, key=_rank)}
 
 
 def _hosts_of_longer(name: str, known: Iterable[str]) -> Hosts | None:

@@ -5,8 +5,8 @@ even if the door needs no token: by the `Host`, if a site has rebound its name t
 the `Origin` or `Sec-Fetch-Site`.
 
 Among the names of `discoagent-dns`, the `Host` may be that of this node or of an address
-(`HEX.addr`), because no registration can change their meaning. Prometheus sends them after a lookup
-of SRV records.
+(`HEX.addr`), with or without the own datacenter, because no registration can change their meaning.
+Prometheus sends them after a lookup of SRV records.
 
 A POST without an `Origin` is not from a browser, so any `Host` is accepted: Envoy sends the name of
 its cluster.
@@ -25,6 +25,7 @@ from aiohttp import web
 
 from discoagent import endpoints
 from discoagent.config.settings import DnsSettings
+from discoagent.doors.dns.forms import datacenter_labels
 from discoagent.doors.http.consul.missing import REASONS
 from discoagent.doors.http.secret_files import Tokens
 from discoagent.errors import Refused
@@ -43,24 +44,30 @@ _has_read_token = ContextVar("has_read_token", default=False)
 _has_full_token = ContextVar("has_full_token", default=False)
 _FIXED = re.compile(
     r"(([0-9a-f]{8}|[0-9a-f]{32})[.]addr|(?P<node>.+)[.]node)[.]"
+    r"((?P<datacenter>.+)[.])??"
     rf"({'|'.join(map(re.escape, DnsSettings().domains))})"
 )
 
 
 class Access:
-    """The rules for requests. `hosts`: names of this host; `node` returns the name of the node."""
+    """The rules for requests. `hosts`: names of this host.
 
-    def __init__(self, tokens: Tokens, hosts: Collection[str], node: Callable[[], str]) -> None:
+    `place` returns the names of the node and of its datacenter.
+    """
+
+    def __init__(
+        self, tokens: Tokens, hosts: Collection[str], place: Callable[[], tuple[str, str]]
+    ) -> None:
         self._tokens = tokens
         self._hosts = frozenset(hosts)
-        self._node = node
+        self._place = place
         self._is_ours = lru_cache(maxsize=16)(self._names_this_host)  # clients repeat a `Host`
 
     def check(self, request: web.BaseRequest) -> None:
         """Raise Refused if the request may not be answered."""
         host = request.headers.get("Host", "")
         browser = request.method != "POST" or "Origin" in request.headers
-        if host and browser and not self._is_ours(host, self._node()):
+        if host and browser and not self._is_ours(host, *self._place()):
             raise Refused(
                 f"Host {host!r} is not a name of this host; add it to `hosts` in [http]",
                 kind="host",
@@ -85,10 +92,14 @@ class Access:
                 kind="token",
             )
 
-    def _names_this_host(self, host: str, node: str) -> bool:
+    def _names_this_host(self, host: str, node: str, datacenter: str) -> bool:
         name, node = _name(host), node.lower()
         if fixed := _FIXED.fullmatch(name):
-            return fixed["node"] in (None, node)
+            is_own = fixed["node"] in (None, node)
+            if fixed["datacenter"] is None:
+                return is_own
+            if is_own and fixed["datacenter"] == datacenter_labels(datacenter.lower()):
+                return True
         return (
             name in self._hosts
             or name == "localhost"

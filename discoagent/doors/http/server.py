@@ -87,7 +87,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     tokens, certificate, warnings = _load_files(settings)
     for warning in warnings:
         _log.warning("%s", warning)
-    access = Access(tokens, settings.hosts, lambda: follower.node)
+    access = Access(tokens, settings.hosts, lambda: (follower.node, follower.datacenter))
     refusals = Refusals(tokens, follower)
     logging.getLogger("aiohttp.server").addFilter(refusals)
     remotes = Remotes(follower)

@@ -213,3 +213,18 @@ def test_dig(east, transport):
     *_, port, target = dig("_web._v2.service.west.dc.disco.internal", "SRV")
     assert (port, dig(target)) == ("81", ["10.2.0.1"])
     assert dig("only.query.consul") == ["10.2.0.5"]
+
+
+def test_node_targets_are_those_of_the_datacenter_that_has_the_instance(east, tmp_path):
+    """The second instance has the address of a node in `east`, as if the networks overlapped."""
+    (tmp_path / "door.toml").write_text("dns.node_targets = true\n")
+    overlapping = socket.inet_aton(HOSTS["east"]).hex()
+    expected = ["SRV 1 1 1 a.node.west.consul.", f"SRV 1 1 2 {overlapping}.addr.west.consul."]
+    with (
+        east.export("placed", port=1),
+        east.export("placed", port=2, address=HOSTS["east"]),
+        DnsDoor(east.sites["east"]["a"].socket, "--config", f"{tmp_path}/door.toml") as door,
+    ):
+        for name in ("placed.service.west", "placed.query"):
+            assert summary(door.ready().ask(name, "SRV")) == ("NOERROR", expected)
+        assert door.addresses("a.node.west") == {HOSTS["west"]}
