@@ -52,7 +52,7 @@ def is_served(host):
 
 
 def services(host):
-    return sorted(it["service"] for it in host.lines(host.ctl("list", "-o", "jsonl")))
+    return sorted(it["service"] for it in host.lines(host.ctl("list", "--all", "-o", "jsonl")))
 
 
 def test_a_mistyped_setting():

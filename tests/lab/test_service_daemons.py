@@ -122,7 +122,8 @@ def test_the_drop_in_works_in_the_unit_that_it_names() -> None:
     (unit,) = re.findall(rf"{UNITS}/(\S+)[.]d/", drop_in)
     with installed(tree={f"{UNITS}/{unit}.d/registered.conf": drop_in}) as host:
         host.check("systemctl", "start", unit)
-        (db,) = host.told("list", "db")
+        (db,) = host.told("list", "db", "--all")
+        assert [it["kind"] for it in db["checks"]] == ["tcp"]
 
         assert host.check("redis-cli", "-p", str(db["port"]), "ping") == "PONG\n"
         ends_and_comes_with(host, unit, "db")

@@ -78,6 +78,36 @@ def test_a_template_binds_an_entry_to_a_unit() -> None:
         assert [it["id"] for it in host.told("list", "worker")] == ["one"]
 
 
+# What is typed after --meta, and the value that it gives.
+METAS = {
+    'double="1.4"': "1.4",
+    "single='a  \"b\" c'": 'a  "b" c',
+    '"whole=it\'s so"': "it's so",
+    'empty=""': "",
+    "lone='90s": "'90s",
+    "owner=o'brien": "o'brien",
+    'cfg={"a":1}': '{"a":1}',
+    'two="a","b"': '"a","b"',
+    'later=a="b"': 'a="b"',
+    "shell=a&b;$HOME$(id)`id`%i|>#~": "a&b;$HOME$(id)`id`%i|>#~",
+    "pattern='[a-z]* ?'": "[a-z]* ?",
+    'last="ö': '"ö',
+}
+
+
+def test_the_registering_unit_removes_only_quotes_that_enclose_a_value():
+    words = """web --tag "v2" --tag * \t--check 'tcp:127.0.0.1:1'"""
+    words += "".join(f" --meta {it}" for it in METAS)
+    tree = {f"{UNITS}/web.service": SERVER, "/etc/discoagent/units/web.env": f"REGISTER={words}\n"}
+    expected = {typed.partition("=")[0].strip('"'): it for typed, it in METAS.items()}
+    with installed(tree=tree) as host:
+        host.check("systemctl", "start", "web", "discoagent-register@web")
+        (web,) = host.told("list", "web", "--all")
+
+        assert (sorted(web["tags"]), web["meta"], len(web["checks"])) == (["*", "v2"], expected, 1)
+        assert "nss-user-lookup.target" in host.property("After").split()
+
+
 def test_a_drop_in_registers_a_unit() -> None:
     """It starts without an agent, too."""
     drop_in = (EXAMPLES / "systemd" / "registered.conf").read_text(encoding="utf-8")
@@ -93,11 +123,14 @@ def test_a_drop_in_registers_a_unit() -> None:
 
 
 def test_an_application_unit() -> None:
-    """It drains before it stops."""
+    """It is restarted after a crash, and drains before it stops."""
     unit = (EXAMPLES / "systemd" / "web.service").read_text(encoding="utf-8")
     unit = unit.replace(" python3 ", f" {python()} ")
     with installed(tree={f"{UNITS}/web.service": unit}) as host:
         host.check("systemctl", "start", "web")
+        until(lambda: listed(host, "web"), "web to be registered")
+        host.check("kill", "-SEGV", str(listed(host, "web")[0]))
+        until(lambda: host.property("NRestarts", "web") == "1", "web to be restarted")
         until(lambda: host.ctl("resolve", "web").returncode == 0, "web to be passing")
         host.check("systemctl", "stop", "--no-block", "web")
         until(lambda: states(host) == ["draining"], "web to be draining")
