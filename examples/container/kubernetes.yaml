@@ -1,6 +1,6 @@
 # Three pods, each with a web server and an agent as its sidecar, for Kubernetes 1.29 or later. Put
 # your copy of the image into both `image` lines, and create the Secret first, as
-# `discoctl manual containers` shows. That page also says what was tested: Kubernetes itself was not.
+# `discoctl manual kubernetes` shows.
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,6 +20,7 @@ metadata:
   name: web
 spec:
   replicas: 3
+  minReadySeconds: 5 # longer than the interval of the agent's check, which may pass after the probe
   selector:
     matchLabels:
       app: web
@@ -51,6 +52,9 @@ spec:
               value: /run/key/cluster.key
             - name: DISCOAGENT_LEAVE_ON_STOP # a stopped pod never returns
               value: "true"
+            - name: DISCOAGENT_TIMING__FORGET_AFTER # so that stopped pods do not fill `members`
+              value: 1m
+          # Add no livenessProbe: on a busy node it times out, and stops an agent that works.
           startupProbe:
             exec:
               command: [discoctl, status, --wait-ready, 5s]
@@ -74,8 +78,11 @@ spec:
         - name: web
           image: localhost/discoagent
           imagePullPolicy: IfNotPresent
-          command: [discoctl, run, web, --port, "8000", --check, tcp, --]
+          command: [discoctl, run, web, --port, "8000", --check, "tcp,interval=2s", --]
           args: [python3, -m, http.server, --directory, /tmp, "8000"]
+          readinessProbe: # without it, an update stops an old pod before the new one listens
+            tcpSocket: { port: 8000 }
+            periodSeconds: 2
           securityContext:
             runAsUser: 8000 # neither root nor the agent's user, who may operate the agent
             runAsGroup: 8000

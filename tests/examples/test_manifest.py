@@ -1,4 +1,6 @@
-"""The manifest for Kubernetes against its schemas. `tests/lab/test_pods.py` runs its commands."""
+"""The manifest for Kubernetes as a text. `tests/lab/test_kubernetes.py` runs it."""
+
+import re
 
 import pytest
 import yaml
@@ -7,11 +9,12 @@ from tests.house.project import ROOT
 
 pytestmark = pytest.mark.doors
 
+MANIFEST = (ROOT / "examples" / "container" / "kubernetes.yaml").read_text()
+
 
 def test_the_manifest_passes_the_strict_schema():
     schemas = pytest.importorskip("kubernetes_validate")
-    text = (ROOT / "examples" / "container" / "kubernetes.yaml").read_text()
-    service, deployment = yaml.safe_load_all(text)
+    service, deployment = yaml.safe_load_all(MANIFEST)
 
     for resource in (service, deployment):
         schemas.validate(resource, "1.37", strict=True)
@@ -19,3 +22,16 @@ def test_the_manifest_passes_the_strict_schema():
     deployment["spec"]["template"]["spec"]["shareProcessNamespaces"] = True
     with pytest.raises(schemas.ValidationError, match="shareProcessNamespaces"):
         schemas.validate(deployment, "1.37", strict=True)
+
+
+def test_kubernetes_stops_neither_an_old_pod_too_early_nor_a_busy_agent():
+    _, deployment = yaml.safe_load_all(MANIFEST)
+    pod = deployment["spec"]["template"]["spec"]
+    (agent,), (web,) = pod["initContainers"], pod["containers"]
+    command = " ".join(web["command"])
+
+    assert f"--port {web['readinessProbe']['tcpSocket']['port']} " in command
+    # Kubernetes notes the time of readiness in whole seconds, so it may wait a second less.
+    shortest_wait = deployment["spec"]["minReadySeconds"] - 1
+    assert shortest_wait > int(re.search(r"--check tcp,interval=(\d+)s", command)[1])
+    assert "livenessProbe" not in agent

@@ -71,6 +71,7 @@ def test_three_pods_meet_by_one_name_and_a_stopped_one_has_left():
         until(lambda: first.states() == dict.fromkeys(("h1", "h2", "h3"), "alive"), "three nodes")
         wanted = [(lab.ipv4(3), "passing")]
         until(lambda: [(it.address, it.state) for it in first.list()] == wanted, "the application")
+        assert first.ask("status")["timing"]["forget_after_ms"] == 60_000
         agents[3].signal(signal.SIGTERM)
 
         assert agents[3].code() == 0
