@@ -133,6 +133,7 @@ DEAR = {
     "core/test_slow_peers.py": (),
     "doors/beside_consul/test_table.py": (),
     "doors/consul/test_addresses.py": (),
+    "doors/consul/test_dead_hosts.py": (),
     "doors/consul/test_maintainers.py": (),
     "doors/consul/test_reads.py": (),
     "doors/consul/test_shared_ids.py": (),
