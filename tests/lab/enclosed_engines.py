@@ -4,6 +4,7 @@ from tests.lab.docker import Docker
 from tests.lab.enclosure import Enclosure
 from tests.lab.engine import Engine
 from tests.lab.podman import Podman
+from tests.lab.waiting import until
 
 
 class Enclosed(Engine):
@@ -36,6 +37,8 @@ class EnclosedPodman(Enclosed, Podman):
 
     driver = "overlay"
 
-    def boot(self):
-        super().boot()
-        self.callback(self.stop_serving)
+    def serve(self):
+        """Start the API, and wait for it."""
+        self.socket.unlink(missing_ok=True)
+        super().serve()
+        until(self.socket.exists, "the API of podman")

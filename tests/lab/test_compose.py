@@ -1,29 +1,36 @@
-"""The Compose example, by the commands of the guide. CONTRIBUTING.md says what it needs."""
+"""The image and the Compose example, by the guide's commands. CONTRIBUTING.md has their needs."""
 
 import re
 import shutil
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from discoagent.core.timing import Timing
 from tests.agent.harness import Raw
-from tests.house.project import ROOT
-from tests.lab import images, netlab, podman
-from tests.lab.documented import blocks
-from tests.lab.enclosed_engines import EnclosedPodman
-from tests.lab.engine import SYSTEM_PATH, Beside, Inside, lacking
-from tests.lab.images import BASE, GUIDE
+from tests.lab import docker, images
+from tests.lab.documented import block, blocks
+from tests.lab.enclosed_engines import EnclosedDocker, EnclosedPodman
+from tests.lab.engine import SYSTEM_PATH, Beside, Inside, has_client, lacking
+from tests.lab.images import BASE, EXAMPLE, GUIDE
 from tests.lab.waiting import until, watched
+from tests.package.building import copy_of_project
 
-SECONDS_MAX = 900
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(2 * SECONDS_MAX)]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
 
-# The control groups of the containers are below ours, so that our limits hold for them.
-OWN_GROUPS = "services: {agent: {cgroup_parent: .}, web: {cgroup_parent: .}}"
+REFERENCE, LEAVING = GUIDE.with_name("containers-reference.md"), "Let the agent leave at each stop"
+START, UPGRADE, STOP, RESUME, REMOVE, MAKE_KEY = blocks(GUIDE, "Run the agent under Compose")
+UP, LIST = START.splitlines()
+AGENT, REPLICAS = "discoagent-agent-1", ("discoagent-web-1", "discoagent-web-2")
+CHANGE = '"(added|updated|removed)"'
+REMOVAL_SECONDS = 2.0
 DOCKER = """docker() {{ case $1 in
-    compose) file=$3; shift 3; {compose} -f "$file" -f added.yaml $MORE "$@";;
-    run) shift; {podman} run --pull=never --cgroup-parent=. "$@";;
+    compose) file=$3; shift 3; {compose} -f "$file" {added} "$@";;
+    run) shift; {client} run --pull=never "$@";;
 esac; }}
 """
 NEEDED = {
@@ -33,23 +40,27 @@ NEEDED = {
 
 
 class Host(Beside):
-    """A clone of the project, in which `docker` stands for Compose and podman."""
+    """A clone of the project, in which `docker` stands for Compose and the engine's client."""
 
-    def prepare(self, archive):
-        images.import_base(self.engine, archive)
-        self.clone = self.directory / "clone"
-        shutil.copytree(ROOT, self.clone, ignore=shutil.ignore_patterns(".*", "__pycache__"))
-        (self.clone / "added.yaml").write_text(OWN_GROUPS)
-        self.engine.serve()
-        until(self.engine.socket.exists, "the API of podman")
+    def __init__(self, engine):
+        super().__init__(engine)
+        self.clone = copy_of_project(self.directory)
+        self._added = []
+
+    def shell(self, script):
+        """Return what runs commands in the clone."""
+        function = DOCKER.format(
+            compose=shutil.which("docker-compose"),
+            added=" ".join(f"-f {it}" for it in self._added),
+            client=" ".join(self.engine.client),
+        )
+        argv = ["env", "-i", "-C", self.clone, f"PATH={SYSTEM_PATH}", f"HOME={self.directory}"]
+        argv += [f"DOCKER_HOST=unix://{self.engine.socket}", f"BASE={BASE}"]
+        return [*argv, "sh", "-ec", function + script]
 
     def do(self, script):
         """Run commands that have to succeed; return their output."""
-        compose = shutil.which("docker-compose")
-        docker = DOCKER.format(compose=compose, podman=" ".join(self.engine.client))
-        argv = ["env", "-i", "-C", self.clone, f"PATH={SYSTEM_PATH}", f"HOME={self.directory}"]
-        argv += [f"DOCKER_HOST=unix://{self.engine.socket}", f"BASE={BASE}"]
-        with Inside(self.engine, [*argv, "sh", "-ec", docker + script]) as sh:
+        with Inside(self.engine, self.shell(script)) as sh:
             # Without systemd, podman has no timers for health checks.
             while not watched(lambda: sh.process.poll() is not None, 2):
                 for name in self.engine("ps", "--quiet").split():
@@ -62,64 +73,199 @@ class Host(Beside):
     def log(self, name):
         return self.engine.execute("sh", "-c", '"$@" 2>&1', "sh", *self.engine.client, "logs", name)
 
+    def add(self, page, heading):
+        """Add the settings below a heading to the Compose file."""
+        settings = re.search(rf"(?s)## {heading}\n.*?```yaml\n(.*?)```", page.read_text())[1]
+        self._added.append(self.clone / f"{page.stem}.yaml")
+        self._added[-1].write_text(settings)
+
+    def watch(self, socket=None):
+        """Return a watcher of `web` that is up to date, by default at the example's agent."""
+        volume = self.engine("volume", "inspect", "-f", "{{.Mountpoint}}", "discoagent_socket")
+        discoctl = [
+            Path(sys.executable).with_name("discoctl"),
+            "--socket",
+            socket or f"{volume}/agent.sock",
+        ]
+        watcher = self.start([*discoctl, "watch", "web", "-o", "jsonl"])
+        watcher.line('"synced"')
+        watcher.known = len(watcher.lines)
+        return watcher
+
+    def join_another(self):
+        """Start the example in a cluster with an ordinary agent, whose client is `other`."""
+        self.do(f"cd examples/container\n{MAKE_KEY}install -m 600 private/cluster.key ../../key")
+        self.add(GUIDE, "Several hosts")
+        flags = "--bind", "10.0.0.1:7800", "--key-file", f"{self.clone}/key"
+        self.seed = self.agent("seed", 7800, *flags)
+        self.other = self.enter_context(Raw(self.seed.socket))
+        self.do(UP)
+        self.await_replicas()
+
+    def await_replicas(self):
+        until(lambda: [it.state for it in self.other.list()] == ["passing"] * 2, "both replicas")
+
+    def removal_delay(self, stop):
+        """Call `stop`; return how long the other host lists replicas after both have ended."""
+        processes = [self.process(it) for it in REPLICAS]
+        assert all(map(Path.exists, processes))
+        with ThreadPoolExecutor() as pool:
+            stopping = pool.submit(stop)
+            until(lambda: not any(map(Path.exists, processes)), "the end of the replicas")
+            ended = time.monotonic()
+            until(lambda: not self.other.list(), "the removal of the replicas")
+            delay = time.monotonic() - ended
+            stopping.result()
+        print(f"removed after {delay:.3f} s")
+        return delay
+
+    def process(self, name):
+        """Return the directory in /proc of a container's first process."""
+        return self.engine.host.path(f"/proc/{self.engine.pid(name)}")
+
+
+@pytest.fixture(scope="module")
+def base(tmp_path_factory):
+    if missing := images.missing() + docker.missing() + lacking(NEEDED):
+        pytest.skip(f"missing: {', '.join(missing)}")
+    return images.base_archive(tmp_path_factory.mktemp("base"))
+
+
+@pytest.fixture(scope="module", params=["docker", "podman"])
+def engine(request, base):
+    with {"docker": EnclosedDocker, "podman": EnclosedPodman}[request.param]() as engine:
+        images.import_base(engine, base)
+        for address in ("10.0.0.1", "10.0.0.5"):
+            engine.execute("ip", "address", "add", address, "dev", "lo")
+        with serving(engine) as host:
+            host.do(UP)  # builds the image
+        yield engine
+
 
 @pytest.fixture
-def host(tmp_path):
-    if missing := netlab.missing() + images.missing() + lacking(NEEDED):
-        pytest.skip(f"missing: {', '.join(missing)}")
-    archive = images.base_archive(tmp_path)
-    with EnclosedPodman() as engine, Host(engine) as host:
-        host.prepare(archive)
+def host(engine):
+    with serving(engine) as host:
         yield host
 
 
-def test_the_example_runs_by_the_commands_of_the_guide(host):
-    """Both replicas are listed, a new agent causes no event, and the end of a replica does."""
-    start, upgrade, remove, make_key = blocks(GUIDE, "Run the agent under Compose")
-    engine, agent = host.engine, "discoagent-agent-1"
-    up, listing = start.splitlines()
+@contextmanager
+def serving(engine):
+    with Host(engine) as host:
+        host.callback(engine.stop_serving)
+        engine.serve()
+        yield host
+        host.do(REMOVE)
 
-    host.do(up)
-    listed = host.do(listing)
+
+only_docker = pytest.mark.parametrize("engine", ["docker"], indirect=True, scope="module")
+
+
+def test_the_example_runs_by_the_commands_of_the_guide(host):
+    engine = host.engine
+    host.do(UP)
+    listed = host.do(LIST)
+
     facts = "{{.Config.Hostname}} {{.NetworkSettings.Networks.discoagent_default.IPAddress}}"
-    replicas = dict(engine("inspect", "-f", facts, f"discoagent-web-{n}").split() for n in (1, 2))
+    replicas = dict(engine("inspect", "-f", facts, it).split() for it in REPLICAS)
     assert len(replicas) == 2
     for name, address in replicas.items():
         assert re.search(rf"(?m)^(?=.*{name})(?=.*{address}:8000).*passing", listed), listed
-    _, *findings = engine("exec", agent, "discoctl", "doctor").splitlines()
+    _, *findings = engine("exec", AGENT, "discoctl", "doctor").splitlines()
     assert {it.split()[0] for it in findings} == {"ok"}, findings
+    imports = engine("exec", AGENT, "sh", "-c", "PYTHONVERBOSE=1 discoctl ping 2>&1")
+    assert set(re.findall(r"code object from .*\.(pyc?)\b", imports)) == {"pyc"}
 
-    volume = engine("volume", "inspect", "-f", "{{.Mountpoint}}", "discoagent_socket")
-    discoctl = [str(Path(sys.executable).with_name("discoctl")), f"--socket={volume}/agent.sock"]
-    watcher = host.start([*discoctl, "watch", "web", "-o", "jsonl"])
-    watcher.line('"synced"')
-    before, former = len(watcher.lines), engine("inspect", "-f", "{{.Id}}", agent)
-    host.do(upgrade)
-    assert engine("inspect", "-f", "{{.Id}}", agent) != former
-    assert host.do(listing).count("passing") == 2
-
-    engine("kill", "discoagent-web-1")
-    first = watcher.line('"(added|updated|removed)"', after=before)
-    assert first[1] == "removed"
-    assert next(iter(replicas)) in first.string
-    assert '"exit' in first.string
-
-    watcher.kill()
-    host.do(remove)
+    with host.watch() as watcher:
+        upgrade_without_event(host, UPGRADE, [watcher])
+    host.do(REMOVE)
     assert engine("ps", "--all", "--quiet") == engine("volume", "ls", "--quiet") == ""
-    join_another_host(host, make_key, up)
 
 
-def join_another_host(host, make_key, up):
-    """With the guide's secret and settings, the image's agent meets an ordinary one."""
-    host.do(f"cd examples/container\n{make_key}install -m 600 private/cluster.key ../../key")
-    settings = re.search(r"(?s)### Several hosts.*?```yaml\n(.*?)```", GUIDE.read_text())[1]
-    (host.clone / "hosts.yaml").write_text(settings)
-    for address in ("10.0.0.1", "10.0.0.5"):
-        host.engine.execute("ip", "address", "add", address, "dev", "lo")
-    seed = host.agent("seed", 7800, "--bind", "10.0.0.1:7800", "--key-file", f"{host.clone}/key")
+def upgrade_without_event(host, commands, watchers):
+    """Give the agent new code. The watchers' next event must be the later end of a replica."""
+    (host.clone / "discoagent" / "newer.py").touch()
+    host.do(commands)
+    host.engine("exec", AGENT, "python3", "-m", "discoagent.newer")
+    time.sleep(Timing().restart_grace)  # what the upgrade has lost would be removed by now
+    assert host.do(LIST).count("passing") == 2
+    name = host.engine("inspect", "-f", "{{.Config.Hostname}}", REPLICAS[0])
 
-    host.do(f"MORE='-f hosts.yaml'\n{up.replace('--build', '')} agent")
+    host.engine("kill", REPLICAS[0])
 
-    with Raw(seed.socket) as asker:
-        until(lambda: asker.states().get("host-5") == "alive", "the container's node")
+    for watcher in watchers:
+        first = watcher.line(CHANGE, after=watcher.known)
+        assert first[1] == "removed", first.string
+        assert name in first.string
+        assert '"exit' in first.string
+
+
+@pytest.mark.parametrize("leaves", [False, True], ids=["default", "leave_on_stop"])
+def test_an_upgrade_causes_no_event_on_either_host(host, leaves):
+    if leaves:
+        host.add(REFERENCE, LEAVING)
+    host.join_another()
+    commands = block(REFERENCE, LEAVING) if leaves else UPGRADE
+    upgrade_without_event(host, commands, [host.watch(), host.watch(host.seed.socket)])
+
+
+def test_after_the_steps_for_a_stop_another_host_removes_the_instances(host):
+    def stop():
+        host.do(STOP)
+        host.engine.stop_serving()
+
+    host.join_another()
+
+    assert host.removal_delay(stop) < REMOVAL_SECONDS
+
+    host.engine.serve()
+    host.do(RESUME)
+    host.await_replicas()
+    assert host.removal_delay(lambda: host.do(REMOVE)) < REMOVAL_SECONDS
+    until(lambda: host.other.states()["host-5"] == "down", "the end of restart_grace")
+
+
+@only_docker
+def test_with_leave_on_stop_the_node_leaves_when_docker_stops(host):
+    host.add(REFERENCE, LEAVING)
+    host.join_another()
+
+    assert host.removal_delay(host.engine.stop_serving) < REMOVAL_SECONDS
+
+    assert host.other.states()["host-5"] == "left"
+    host.engine.serve()
+    host.await_replicas()
+
+
+@only_docker
+def test_docker_stop_ends_the_commands_that_wait(host):
+    """After its timeout Docker would kill them, with the code 137."""
+    host.do(f"{UP} agent")
+    (template := host.directory / "template").write_text("{{ service('web') }}")
+    options = ["-v", "discoagent_socket:/run/discoagent:ro", "-v", f"{template}:/template"]
+    for command in ("watch web", "wait web", "listen news", "render /template /tmp/out"):
+        name = host.engine("run", "--detach", *options, EXAMPLE, "discoctl", *command.split())
+        until(lambda name=name: has_client(host.process(name)), command)
+
+        host.engine("stop", "--time=2", name)
+
+        assert host.engine("wait", name) == "143", command
+        host.engine("rm", name)
+
+
+@only_docker
+def test_a_container_beside_the_agent_of_a_host(host):
+    engine, socket = host.engine, "/run/discoagent/agent.sock"
+    (groups := host.directory / "group").write_text("root:x:0:\ndiscoagent:x:900:\n")
+    engine.execute("mount", "--bind", groups, "/etc/group")
+    host.callback(engine.execute, "umount", "/etc/group")
+    engine.execute("mkdir", "-m", "755", "/run/discoagent")
+    host.agent("a", 7800, "--socket", socket)
+    asker = host.enter_context(Raw(engine.host.path(socket)))
+    command = block(GUIDE, "Let a container register itself")
+
+    host.do(command.replace("IMAGE", f"--detach --rm --name web {EXAMPLE}"))
+
+    (instance,) = until(asker.list, "the instance")
+    assert (instance.id, instance.owner.uid) == ("web-8080", 7800)
+    engine("stop", "web")
+    until(lambda: not asker.list(), "the end of the instance")
