@@ -15,6 +15,7 @@ from typing import TypeVar
 from discoagent.aio import AsyncDisco
 from discoagent.client import calls
 from discoagent.client._async.watch import keeping
+from discoagent.core.entry import CauseWord
 from discoagent.doors.instances import Instances
 from discoagent.doors.location import Location, located
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, TimeoutExpired
@@ -272,8 +273,16 @@ class Follower:
         elif about is not None:
             self._held.changed(about)
             self._advance(about.service)
+            if event.cause == CauseWord.NODE_DOWN:
+                self._take_death(about.node)
         for subscriber in list(self._subscribers):
             subscriber(event)
+
+    def _take_death(self, node: str) -> None:
+        """Show a node as down at once, or it would look healthy without its instances."""
+        if any(it.node == node and it.state in PRESENT_STATES for it in self.members):
+            members = [it._replace(state="down") if it.node == node else it for it in self.members]
+            self._take_members(members)
 
     def _advance(self, service: str | None) -> None:
         """Count a change, of a service or of the members, and wake the callers that wait for it."""

@@ -173,6 +173,14 @@ def assert_limits(host):
     assert status(host, NGINX, "session/create", "-XPUT") == 501
 
 
+def assert_a_hung_copy_holds_no_client(host):
+    """Both requests use one connection, and must end before the door's watchdog restarts it."""
+    report = f"localhost:{NGINX}/v1/agent/check/pass/service:shop"
+    kill = "systemctl kill discoagent-http -s"
+    curl = f"curl -sf --max-time 5 -XPUT {report} {report}"
+    run(host, f"{kill} STOP", curl, f"{kill} CONT")
+
+
 def move(hosts, callers):
     (start_doors,) = blocks(GUIDE, "1. Run both")
     stop_consul, take_ports = blocks(GUIDE, "4. Stop Consul")
@@ -185,6 +193,7 @@ def move(hosts, callers):
     set_up_nginx(hosts, nginx, to_consul=True)
     callers.restart(NGINX)
     until(callers.are_in_both, "equal catalogs")
+    assert_a_hung_copy_holds_no_client(hosts[0])
 
     for host in hosts:
         swap(host, to_beside)

@@ -45,8 +45,9 @@ def test_the_routes_until_the_node_is_forgotten():
             index = door.ask(f"/v1/health/{path}").headers["X-Consul-Index"]
             return threads.submit(health, f"{path}?index={index}")
 
+        dying = next_change("node/b")
         cluster["b"].signal(signal.SIGSTOP)
-        wait_until(lambda: health("state/critical"))
+        assert dying.result() == DEAD  # if its instances went first, their alerts would all clear
         for path in (
             *("state/critical", "state/critical?near=b", "node/b", "node/B"),
             *("state/any?node-meta=rack:2", "state/any?filter=Node==b"),
