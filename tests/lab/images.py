@@ -23,8 +23,6 @@ BASE_OPTIONS = (
     # The default base, python:3.13-slim, has no bytecode either.
     '--customize-hook=find "$1/usr" -name "*.pyc" -delete',
 )
-# By default a build asks for higher limits than a machine may allow.
-LIMITS = ("--ulimit=nofile=1024:1024", "--ulimit=nproc=4096:4096")
 
 
 def missing():
@@ -60,7 +58,7 @@ def example_archive(directory):
     """Build the image EXAMPLE by the guide's command; return the tar file of `docker save`."""
     base, archive = base_archive(directory), directory / "example.tar"
     _, *build, context = block(GUIDE, "The image").split()
-    build += ["--build-arg", f"BASE={BASE}", "--pull=never", *LIMITS, context]
+    build += ["--build-arg", f"BASE={BASE}", "--pull=never", context]
     with EnclosedPodman() as engine:
         import_base(engine, base)
         _run(engine, "env", "-C", copy_of_project(directory), *engine.client, *build)

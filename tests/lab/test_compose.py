@@ -154,6 +154,8 @@ def serving(engine):
         host.callback(engine.stop_serving)
         engine.serve()
         yield host
+        if not engine.socket.exists():  # a test has failed while Docker was stopped
+            engine.serve()
         host.do(REMOVE)
 
 
