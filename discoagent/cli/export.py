@@ -21,7 +21,7 @@ from discoagent.system.output_files import STDOUT, OutputFile
 if TYPE_CHECKING:
     from discoagent.client import Disco
 
-NODES_MAX = 200  # whose evidence `dashboard` saves, those that are not alive first
+NODES_MAX = 200  # whose evidence `dashboard` saves, those in trouble first
 FAMILIES: TableView[prometheus.Family] = TableView(
     columns=(), name=lambda it: it.name, to_json=lambda it: it.to_json(), none="no metrics"
 )
@@ -149,7 +149,8 @@ def _data(disco: "Disco") -> Json:
     status, members = disco.status(), disco.members()
     datacenters = _datacenters(disco, status)
     why = {}
-    for member in sorted(members, key=lambda it: it.state == "alive")[:NODES_MAX]:
+    by_interest = sorted(members, key=lambda it: (it.state == "left", it.state == "alive"))
+    for member in by_interest[:NODES_MAX]:
         with suppress(NoInstance):  # forgotten since
             why[member.node] = disco.why(member.node)
     return {

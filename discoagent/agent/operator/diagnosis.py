@@ -321,7 +321,7 @@ def _peers(facts: Facts) -> Iterator[Finding]:
     """Report for each peer whether the connections in both directions work."""
     for peer in facts.peers:
         # On a bad path an answer may wait behind a large packet; the finding `path` has the cause.
-        if peer.state is NodeState.LEFT or peer.has_bad_path:
+        if peer.has_bad_path:
             continue
         found = list(_faults(facts, peer))
         yield from found

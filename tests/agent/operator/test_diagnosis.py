@@ -195,9 +195,8 @@ def test_not_ready_yet_is_no_problem() -> None:
 
 
 def test_past_faults() -> None:
-    """A node that left, and an address that peers alone reach."""
-    left = B._replace(state=NodeState.LEFT, router=REFUSED)
-    facts = HEALTHY._replace(peers=(B, left), advertised=SILENT)
+    """An address that peers alone reach."""
+    facts = HEALTHY._replace(peers=(B,), advertised=SILENT)
     assert {it.state for it in diagnose(facts)} == {State.OK}
 
 
