@@ -138,8 +138,10 @@ class Troubles:
 
     def end_all(self, fits: Callable[[Hashable], bool]) -> None:
         """Report that the troubles with such keys are over."""
-        for key in filter(fits, list(self._records)):
-            self.end(key)
+        for key in list(self._records):
+            record = self._records.get(key)
+            if record is not None and not record.has_ended and fits(key):
+                self.end(key)
 
     def clear(self) -> None:
         """Forget all troubles, when the part that reports them closes."""

@@ -135,8 +135,7 @@ async def _look_at_door(node: str, place: DoorPlace, *, expected: bool) -> DoorF
     fits = all(0 < len(label) <= LABEL_BYTES_MAX for label in node.split("."))
     name = f"{node}.node.{place.domain}" if fits else place.domain
     try:
-        async with asyncio.timeout(DOOR_ANSWER_SECONDS):
-            answer = await _exchange(place.listen, _query(name) if place.domain else _HTTP_REQUEST)
+        answer = await _exchange(place.listen, _query(name) if place.domain else _HTTP_REQUEST)
     except (OSError, TimeoutError):
         return DoorFacts(place, expected, listens=False)
     if place.domain:
@@ -153,8 +152,7 @@ async def _look_at_door(node: str, place: DoorPlace, *, expected: bool) -> DoorF
 async def _look_at_xds(place: DoorPlace, *, expected: bool) -> DoorFacts:
     """The door answers HTTP/1 with its name. Other HTTP/2 servers send a frame, or hang up."""
     try:
-        async with asyncio.timeout(DOOR_ANSWER_SECONDS):
-            answer = await _exchange(place.listen, _HEALTH_REQUEST)
+        answer = await _exchange(place.listen, _HEALTH_REQUEST)
     except ConnectionResetError:
         answer = b""
     except (OSError, TimeoutError):
@@ -175,8 +173,7 @@ def _http_facts(place: DoorPlace, answer: bytes, *, expected: bool, foreign: boo
 
 async def _look_at_containers(place: DoorPlace, *, expected: bool) -> DoorFacts:
     try:
-        async with asyncio.timeout(DOOR_ANSWER_SECONDS):
-            answer = await _exchange(place.listen, _HEALTH_REQUEST, to_end=True)
+        answer = await _exchange(place.listen, _HEALTH_REQUEST, to_end=True)
     except (OSError, TimeoutError):
         return DoorFacts(place, expected, listens=False)
     with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):
@@ -193,14 +190,15 @@ async def _exchange(listen: str, request: bytes, *, to_end: bool = False) -> byt
     host, port = parse(listen, any_port=True, port_max=65_535)
     if is_wildcard(host):
         host = "::1" if ":" in host else "127.0.0.1"
-    reader, writer = await _connect(Endpoint(host, port))
-    try:
-        writer.write(request)
-        return await (reader.readexactly if to_end else reader.read)(ANSWER_BYTES_MAX)
-    except asyncio.IncompleteReadError as short:
-        return short.partial
-    finally:
-        writer.close()
+    async with asyncio.timeout(DOOR_ANSWER_SECONDS):
+        reader, writer = await _connect(Endpoint(host, port))
+        try:
+            writer.write(request)
+            return await (reader.readexactly if to_end else reader.read)(ANSWER_BYTES_MAX)
+        except asyncio.IncompleteReadError as short:
+            return short.partial
+        finally:
+            writer.close()
 
 
 async def _connect(at: Endpoint) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

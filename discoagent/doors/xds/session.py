@@ -36,17 +36,17 @@ class _Subscription:
         self._has_named = False
         self._by_service: dict[str, set[str]] = {}
 
-    def subscribe(self, request: Request) -> None:
-        """Replace the names with those of a request."""
+    def subscribe(self, request: Request, added: Iterable[str], removed: Iterable[str]) -> None:
+        """Apply a request, which adds and removes these names."""
         if not self.is_requested:
             self.is_requested, self.is_resumed = True, request.version not in ("", versions.EMPTY)
         self._has_named |= bool(request.names)
         self.wants_all = WILDCARD in request.names or not self._has_named
         if not self.wants_all:
             self.all_sent = None
-        for name in self.sent.keys() - request.names:
+        for name in removed:
             self._remove(name)
-        for name in sorted(request.names.difference(self.sent, [WILDCARD])):
+        for name in sorted(added):
             self.sent[name] = self.due[name] = None
             for _, service in meanings(name):
                 self._by_service.setdefault(service, set()).add(name)
@@ -108,7 +108,7 @@ class Session:
             raise limits.exhausted(f"{most} MiB for the names of all streams")
         self.names_bytes += growth
         is_first = not subscription.is_requested
-        subscription.subscribe(request)
+        subscription.subscribe(request, added, removed)
         if request.nonce == subscription.awaited_nonce:
             subscription.awaited_nonce = None
         if subscription is self._endpoints:

@@ -3,7 +3,6 @@
 Instances are registered at the agent `far`. The door follows the agent `near`.
 """
 
-import ctypes
 import http.client
 import signal
 import socket
@@ -17,9 +16,8 @@ import pytest
 
 from discoagent import Disco
 from tests import npm
-from tests.agent import preloaded
 from tests.agent.harness import Cluster, wait_until
-from tests.doors.programs import CLONE_NEWNET
+from tests.doors.beside_consul.systems import own_network
 from tests.doors.test_clients import program
 from tests.house.project import ROOT
 from tests.processes import DEADLINE, Running
@@ -33,23 +31,6 @@ ENVOY_YAML, ENVOY_PORT = ROOT / "examples/envoy/envoy.yaml", 10_000
 PORTS = (5001, 5002, 5003, 5004)  # of the shared servers; no connection takes so low a port
 CLIENTS = ("grpcio", "grpc-js", "envoy")
 STREAK = 60  # calls in a row, which show what a client's list has
-
-
-@contextmanager
-def own_network():
-    """Move this thread, and all that it starts, into a new network namespace."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    with Path("/proc/thread-self/ns/net").open("rb") as home, pytest.MonkeyPatch.context() as patch:
-        if libc.unshare(CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "unshare")
-        try:
-            patch.setattr(preloaded, "in_use", False)  # it would fork in the machine's network
-            for name in ("grpc_proxy", "https_proxy", "http_proxy", "no_grpc_proxy", "no_proxy"):
-                patch.delenv(name, raising=False)
-            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-            yield
-        finally:
-            assert libc.setns(home.fileno(), CLONE_NEWNET) == 0
 
 
 def at(*ports):
@@ -142,6 +123,9 @@ class Fleet:
         self.undo = ExitStack()
         self._node = npm.environment_with("@grpc/grpc-js", "@grpc/grpc-js-xds")
         stack.enter_context(own_network())
+        patch = stack.enter_context(pytest.MonkeyPatch.context())
+        for name in ("grpc_proxy", "https_proxy", "http_proxy", "no_grpc_proxy", "no_proxy"):
+            patch.delenv(name, raising=False)
         self.servers = {it: stack.enter_context(Running([*SERVER, str(it)])) for it in PORTS}
         self.cluster = stack.enter_context(Cluster("far", "near"))
         self.disco = stack.enter_context(Disco(self.cluster["far"].socket, timeout=DEADLINE))
