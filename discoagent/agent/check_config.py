@@ -14,7 +14,6 @@ from discoagent import __version__
 from discoagent.agent import next_start
 from discoagent.agent.door_processes import DoorStart
 from discoagent.agent.driver import Clock, Driver
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import UserNames
@@ -27,7 +26,7 @@ from discoagent.config.settings import DOORS
 from discoagent.core.entry import MemberRecord
 from discoagent.core.replica import Replica
 from discoagent.errors import Refused
-from discoagent.system import accounts, file_rights, mounts, unit_checks
+from discoagent.system import accounts, capabilities, file_rights, mounts, unit_checks
 from discoagent.system.interpreter import module_command
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check

@@ -19,7 +19,6 @@ from functools import partial
 from discoagent import endpoints
 from discoagent.agent.driver import Clock
 from discoagent.agent.health.command import start_programs_without_the_lock
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
 from discoagent.agent.key_files import Keys, read_wan_keys
@@ -40,7 +39,7 @@ from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
 from discoagent.store.rows import Identity
 from discoagent.store.store import Store
-from discoagent.system import late_reads, logs, network
+from discoagent.system import capabilities, late_reads, logs, network
 from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.systemd import HOST_STATE_SECONDS, Manager, host_stops
 

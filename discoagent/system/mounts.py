@@ -6,12 +6,10 @@ and no setting, because the files with the settings are checked before they are 
 
 import os
 from functools import cache
-from pathlib import Path
 
-from discoagent.system.proc import Status
+from discoagent.system import capabilities
 
 VARIABLE = "DISCO_TRUST_MOUNTS"
-CAP_SETUID = 7
 
 
 def are_trusted() -> bool:
@@ -41,5 +39,4 @@ def _privilege() -> str | None:
     """
     if 0 in os.getresuid():
         return "runs as root"
-    status = Status(Path("/proc/self/status").read_bytes())
-    return "has CAP_SETUID" if status.effective_capabilities >> CAP_SETUID & 1 else None
+    return "has CAP_SETUID" if capabilities.have(capabilities.CAP_SETUID) else None

@@ -14,10 +14,9 @@ from discoagent.agent.health import scripts, spawning
 from discoagent.agent.health.command import CommandRun, Ending, Process, StartError
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.agent.health.state import OUTPUT_BYTES, UNKNOWN, CheckOutcome
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
 from discoagent.model.check import CRITICAL, PASSING, WARNING
-from discoagent.system import accounts
+from discoagent.system import accounts, capabilities
 
 SEARCH_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NOBODY_S_GROUP = 65_534

@@ -18,10 +18,10 @@ from itertools import islice
 from pathlib import Path
 
 from discoagent.agent.health.state import CheckOutcome
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
 from discoagent.errors import Refused
 from discoagent.model.check import PASSING
+from discoagent.system import capabilities
 from discoagent.system.proc import stat_of
 
 WAITING_MAX = 10_000  # waiting checks of one user

@@ -11,8 +11,8 @@ import signal
 import struct
 from pathlib import Path
 
-from discoagent.agent.host import capabilities
 from discoagent.core.entry import CauseWord
+from discoagent.system import capabilities
 from discoagent.system.proc import Stat, Status
 
 # <linux/pidfd.h>: struct pidfd_info in its first version, of which mask and exit_code are read.

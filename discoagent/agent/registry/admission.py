@@ -5,7 +5,6 @@ from collections.abc import Iterable
 
 from discoagent.agent.health.exec_check import may_run_as
 from discoagent.agent.health.port_check import Look
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RegisterCall
@@ -16,6 +15,7 @@ from discoagent.core.entry import Entry
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.model.check import PASSING, PENDING, PORT, Check, Json, held
 from discoagent.model.instance import Body, is_of_a_file, unpack_owner
+from discoagent.system import capabilities
 from discoagent.system.extras import missing
 from discoagent.system.late_reads import guarded
 

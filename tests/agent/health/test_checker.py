@@ -16,13 +16,13 @@ import pytest
 from discoagent.agent.health import host_names
 from discoagent.agent.health.checker import ScheduledCheck
 from discoagent.agent.health.tcp_check import is_to_itself
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import WORKERS_MAX
 from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.registry.admission import Admission
 from discoagent.errors import Refused
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance
+from discoagent.system import capabilities
 from tests.agent.local_world import ME, STRANGER, World, a_process, in_world, refusal, turn
 from tests.agent.users import privileges
 

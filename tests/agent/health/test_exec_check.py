@@ -16,8 +16,8 @@ from discoagent.agent.health.command import FLOOD_PAUSE, _Pipe
 from discoagent.agent.health.exec_check import NOBODY_S_GROUP, Running, Users, may_run_as
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.agent.health.state import UNKNOWN, CheckOutcome
-from discoagent.agent.host import capabilities
 from discoagent.agent.host.threads import Workers
+from discoagent.system import capabilities
 from discoagent.system.proc import children
 from tests.agent.harness import scratch_directory, wait_until
 from tests.loop_time import skip

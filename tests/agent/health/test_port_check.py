@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 from discoagent.agent.health import port_check
-from discoagent.agent.host import capabilities
 from discoagent.agent.local_api.operations import parse_call
 from discoagent.config.policy import Policy
 from discoagent.errors import DiscoError, Refused
 from discoagent.model.instance import Instance
+from discoagent.system import capabilities
 from tests.agent.harness import AgentProcess, Raw
 from tests.agent.local_world import DEADLINE, ME, World, a_process, end, in_world, turn
 from tests.agent.users import as_user
