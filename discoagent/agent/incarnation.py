@@ -27,6 +27,7 @@ from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.rows import RowFormat
 from discoagent.agent.messaging import Messaging
+from discoagent.agent.operator.doctor import Doctor
 from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
@@ -209,16 +210,11 @@ class Incarnation:
         self._stalls = Stalls(self._replica, now=self.now, measure=self._transport.traffic)
         self._datacenters = self._new_datacenters()
         self.status = self._new_status()
-        self._operator = Operator(
-            loop=self._loop,
+        self._doctor = Doctor(
             privileges=self.privileges,
             driver=self._driver,
             status=self.status,
             store=store,
-            send_here=self._socket.send,
-            is_connected=self._socket.is_connected,
-            spawn=self.spawn,
-            settings=self._settings,
             services=self.registry.services,
             drained_earlier=self.registry.maintenance.drained_earlier,
             doors=config.find_doors,
@@ -227,6 +223,16 @@ class Incarnation:
             sources=lambda: self._sources.examine() if self._sources else (),
             bad_paths=self._stalls.behind_bad_path,
             next_start=next_start,
+        )
+        self._operator = Operator(
+            loop=self._loop,
+            privileges=self.privileges,
+            driver=self._driver,
+            doctor=self._doctor,
+            send_here=self._socket.send,
+            is_connected=self._socket.is_connected,
+            spawn=self.spawn,
+            settings=self._settings,
         )
         self._replication = ReplicationWait(loop=self._loop, driver=self._driver)
         self._cluster_keys = ClusterKeys(
@@ -261,7 +267,7 @@ class Incarnation:
         driver.on(Greeted, self._known_peers.greeted)
         driver.log.takes_refusal = self._known_peers.takes_hello_refusal
         driver.on(HelloRefused, self._discovery.refused)
-        driver.on(Probed, self._operator.doctor.probed)
+        driver.on(Probed, self._doctor.probed)
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self._known_peers.changed)
         driver.on(StateChanged, lambda _: self._discovery.peers_changed())

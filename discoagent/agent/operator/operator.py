@@ -1,7 +1,7 @@
 """The operations for operators: the log, the diagnosis, the settings, and other nodes."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
@@ -11,14 +11,8 @@ from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.operator.doctor import Doctor
 from discoagent.agent.operator.door_reports import DoorReports
-from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.nodes import Nodes
-from discoagent.agent.operator.status import AgentStatus
-from discoagent.agent.registry.service_files import ServiceFiles
-from discoagent.config.config import DoorPlace
-from discoagent.core.entry import Entry
-from discoagent.store.store import Store
 from discoagent.system import logs
 
 
@@ -31,43 +25,21 @@ class Operator:
         loop: asyncio.AbstractEventLoop,
         privileges: Privileges,
         driver: Driver,
-        status: AgentStatus,
-        store: Store,
+        doctor: Doctor,
         send_here: Callable[[bytes, bytes], bool],
         is_connected: Callable[[bytes], bool],
         spawn: Callable[[Coroutine[Any, Any, None]], None],
         settings: Callable[[], Mapping[str, Any]],
-        services: ServiceFiles,
-        drained_earlier: Callable[[], Collection[Entry]],
-        doors: Callable[[], Iterable[DoorPlace]],
-        warnings: Callable[[], Collection[str]],
-        datacenters: Callable[[], Awaitable[Collection[Finding]]],
-        sources: Callable[[], Collection[Finding]],
-        bad_paths: Callable[[], Collection[str]],
-        next_start: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
         """`privileges` decide which users may use them; `send_here` answers on the local socket."""
         self._privileges = privileges
+        self._doctor = doctor
         self._spawn = spawn
         self._settings = settings
         self._nodes = Nodes(driver, privileges)
         self._door_reports = DoorReports(is_connected, privileges.is_trusted)
         self._examined: list[Caller] = []  # they wait for the examination in progress
         self.monitors = LogStreams(loop=loop, send=send_here, listen=logs.listen)
-        self.doctor = Doctor(
-            privileges=privileges,
-            driver=driver,
-            status=status,
-            store=store,
-            services=services,
-            drained_earlier=drained_earlier,
-            doors=doors,
-            warnings=warnings,
-            datacenters=datacenters,
-            sources=sources,
-            bad_paths=bad_paths,
-            next_start=next_start,
-        )
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
         """Return the handler of each operation."""
@@ -107,7 +79,7 @@ class Operator:
     async def _examination(self, replies: Replies) -> None:
         reply: Callable[[Caller], None]
         try:
-            found = [*await self.doctor.examine(), *self._door_reports.findings()]
+            found = [*await self._doctor.examine(), *self._door_reports.findings()]
             reply = partial(replies.answer, body={"diagnoses": found})
         except Exception as error:  # noqa: BLE001 - the exception is the answer
             reply = partial(replies.fail, error=error)
