@@ -119,7 +119,6 @@ REPEATED = {
     "key of another name",
     "WAN key of root",
     "empty token",
-    "settings under umask 077",
     "settings of the agent's user",
     "settings that all may write",
     "closed directory",
