@@ -210,25 +210,11 @@ class Incarnation:
         self._stalls = Stalls(self._replica, now=self.now, measure=self._transport.traffic)
         self._datacenters = self._new_datacenters()
         self.status = self._new_status()
-        self._doctor = Doctor(
-            privileges=self.privileges,
-            driver=self._driver,
-            status=self.status,
-            store=store,
-            services=self.registry.services,
-            drained_earlier=self.registry.maintenance.drained_earlier,
-            doors=config.find_doors,
-            warnings=lambda: self._config.warnings,
-            datacenters=self._datacenters.examine,
-            sources=lambda: self._sources.examine() if self._sources else (),
-            bad_paths=self._stalls.behind_bad_path,
-            next_start=next_start,
-        )
         self._operator = Operator(
             loop=self._loop,
             privileges=self.privileges,
             driver=self._driver,
-            doctor=self._doctor,
+            doctor=self._new_doctor(next_start),
             send_here=self._socket.send,
             is_connected=self._socket.is_connected,
             spawn=self.spawn,
@@ -267,7 +253,7 @@ class Incarnation:
         driver.on(Greeted, self._known_peers.greeted)
         driver.log.takes_refusal = self._known_peers.takes_hello_refusal
         driver.on(HelloRefused, self._discovery.refused)
-        driver.on(Probed, self._doctor.probed)
+        driver.on(Probed, self._operator.doctor.probed)
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self._known_peers.changed)
         driver.on(StateChanged, lambda _: self._discovery.peers_changed())
@@ -352,6 +338,22 @@ class Incarnation:
             queries=self._queries,
             watches=self._watches,
             at_once=self._socket.serve_after,
+        )
+
+    def _new_doctor(self, next_start: Callable[[], Awaitable[Collection[Finding]]]) -> Doctor:
+        return Doctor(
+            privileges=self.privileges,
+            driver=self._driver,
+            status=self.status,
+            store=self._store,
+            services=self.registry.services,
+            drained_earlier=self.registry.maintenance.drained_earlier,
+            doors=self._config.find_doors,
+            warnings=lambda: self._config.warnings,
+            datacenters=self._datacenters.examine,
+            sources=lambda: self._sources.examine() if self._sources else (),
+            bad_paths=self._stalls.behind_bad_path,
+            next_start=next_start,
         )
 
     def _new_status(self) -> AgentStatus:

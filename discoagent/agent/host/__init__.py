@@ -1,1 +1,1 @@
-"""The host as the kernel reports it: credentials, processes, ports and capabilities."""
+"""The host as the kernel reports it: credentials, processes and ports."""

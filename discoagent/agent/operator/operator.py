@@ -33,7 +33,7 @@ class Operator:
     ) -> None:
         """`privileges` decide which users may use them; `send_here` answers on the local socket."""
         self._privileges = privileges
-        self._doctor = doctor
+        self.doctor = doctor
         self._spawn = spawn
         self._settings = settings
         self._nodes = Nodes(driver, privileges)
@@ -79,7 +79,7 @@ class Operator:
     async def _examination(self, replies: Replies) -> None:
         reply: Callable[[Caller], None]
         try:
-            found = [*await self._doctor.examine(), *self._door_reports.findings()]
+            found = [*await self.doctor.examine(), *self._door_reports.findings()]
             reply = partial(replies.answer, body={"diagnoses": found})
         except Exception as error:  # noqa: BLE001 - the exception is the answer
             reply = partial(replies.fail, error=error)
