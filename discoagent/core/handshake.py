@@ -426,9 +426,11 @@ class Handshake:
         self._count_list(len(welcome.members), asked, now)
         peer, elsewhere = members.peers.get(sender.node), asked.target != welcome.endpoint
         effects: list[Effect] = []
-        if peer is None or peer.replica != sender or not elsewhere:
-            # Of a known peer, only an answer from the advertised endpoint shows that it is reached.
-            age = now - asked.at
+        is_new = peer is None or peer.replica != sender
+        # Of a known peer, only an answer from the advertised endpoint shows that it is reached.
+        if is_new or not elsewhere:
+            # Our Hello may have waited for a new incarnation to start, which is no silence of it.
+            age = 0.0 if is_new else now - asked.at
             peer, effects = members.learn(sender, welcome.endpoint, age, now, direct=True)
         if elsewhere:
             # Another address of a known peer, for which one connection is enough, or the former
@@ -437,8 +439,6 @@ class Handshake:
             self._said[asked.target] = asked._replace(number=0)
         if peer is None:
             return None, effects
-        if peer.since == now:  # however late its answer is, its first heartbeat needs time
-            peer.reported = max(peer.reported, now - members.timing.suspect_after)
         if asked.at > peer.since:
             peer.farewell = False  # it answered later, so it did not stop
         if peer.state is NodeState.DOWN and not elsewhere:

@@ -139,13 +139,13 @@ class TestSaying:
     def test_an_answer_that_comes_after_the_repetition(
         self, members: Membership, handshake: Handshake
     ) -> None:
-        """It counts, as of its question: on a busy host each of them may be that late."""
+        """It counts: on a busy host each of them may be that late."""
         handshake.greet(["b:1"], 1.0)
         handshake.tick(1.0 + GREETING_TIMEOUT)
         handshake.greet(["b:1"], 3.0)
         answers(handshake, welcome(1), B, 4.0)
 
-        assert members.peers["b"].heard == 1.0
+        assert members.peers["b"].welcomed
         handshake.greet(["c:1"], 5.0)
         for at in (7.0, 7.0 + LATE_SECONDS):
             handshake.tick(at)
@@ -380,10 +380,10 @@ class TestRefusing:
 class TestBeingAnswered:
     """Effects of an answer to our Hello."""
 
-    def test_a_welcome_is_a_sign_from_the_time_of_the_question(
+    def test_a_first_welcome_is_a_sign_from_its_arrival(
         self, members: Membership, handshake: Handshake
     ) -> None:
-        """The time of the answer is unknown: it is merely later than our question."""
+        """The Hello may have waited for the peer to start."""
         handshake.greet(["b:1"], 1.0)
 
         effects = answers(handshake, welcome(), B, 2.5)
@@ -393,7 +393,18 @@ class TestBeingAnswered:
             StateChanged(B, None, NodeState.ALIVE, ""),
             Greeted("b:1", B),
         ]
-        assert members.peers["b"].heard == 1.0
+        assert members.peers["b"].heard == 2.5
+
+    def test_a_further_welcome_is_a_sign_from_the_time_of_the_question(
+        self, members: Membership, handshake: Handshake
+    ) -> None:
+        """The time of the answer is unknown: it is merely later than our question."""
+        peer = meet(members, B)
+        handshake.again("b:1", 11.0)
+
+        answers(handshake, welcome(), B, 12.5)
+
+        assert peer.heard == 11.0
 
     def test_an_answer_to_a_later_question_takes_a_farewell_back(
         self, members: Membership, handshake: Handshake
