@@ -34,6 +34,7 @@ from discoagent.config.config import Config, ConfigError, DoorPlace
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
 from discoagent.system import logs, mounts, streams
+from discoagent.system.hints import most_similar
 from discoagent.system.systemd import Manager
 
 if TYPE_CHECKING:
@@ -72,10 +73,8 @@ class Daemon(click.Command):
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as error:
-            from difflib import get_close_matches  # only a mistake needs its memory
-
-            near = get_close_matches(error.option_name, error.possibilities or (), n=1, cutoff=0.5)
-            meant = f"; did you mean {near[0]}?" if near else ""
+            near = most_similar(error.option_name, error.possibilities or ())
+            meant = f"; did you mean {near}?" if near else ""
             raise WrongUse(f"no such option: {error.option_name}{meant}") from None
         except click.UsageError as error:
             raise WrongUse(error.format_message()) from None

@@ -26,6 +26,7 @@ from discoagent.cli import output
 from discoagent.cli.command import COMPLETE_VARIABLE, EXITS, BaseCommand, GlobalOptions, either
 from discoagent.errors import DiscoError, InvalidRequest, Refused
 from discoagent.system import streams
+from discoagent.system.hints import most_similar
 
 USAGE, INTERRUPTED, READER_GONE = 2, 130, 141
 
@@ -110,6 +111,7 @@ MEANT = {
     "renew": "refresh heartbeat keepalive",
     "ttl": "pass fail report",
     "maint": "maintenance disable enable",
+    "drain --undo": "undrain",
     "run": "exec start",
     "broadcast": "publish pub send emit event fire",
     "listen": "subscribe sub receive",
@@ -348,10 +350,7 @@ def _nearest_option(error: click.NoSuchOption) -> str:
 
 def nearest(word: str, known: Iterable[str], aliases: Mapping[str, str]) -> str:
     """Return `; did you mean X?` for the known word that was probably meant, or an empty text."""
-    import difflib
-
-    similar = difflib.get_close_matches(word.lower(), known, n=1, cutoff=0.6)
-    found = aliases.get(word.lower()) or next(iter(similar), None)
+    found = aliases.get(word.lower()) or most_similar(word, known)
     return f"; did you mean {found}?" if found else ""
 
 

@@ -27,6 +27,7 @@ from discoagent.cli.output import Printer
 from discoagent.cli.views import INSTANCES, SERVICES
 from discoagent.errors import DatacenterUnreachable, DiscoError, NoInstance
 from discoagent.model.instance import Instance, Member
+from discoagent.system.hints import as_argument, why_hint
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -100,7 +101,7 @@ def list_command(
         usage(f"--sort: unknown key {by!r}; use one of {', '.join(SORTED_BY)}", "sort")
     if dc is not None and options.moment is not None:
         usage("--dc: the event log has only this datacenter; run `discoctl at` there", "dc")
-    counts_hidden = printer.format == "table" and printer.out.isatty() and not everything
+    counts_hidden = printer.format in ("table", "wide") and not everything
     with options.disco() as disco:
         moment = options.moment
         asked_for = partial(disco.list, dc=dc) if moment is None else partial(disco.at, moment)
@@ -111,31 +112,35 @@ def list_command(
             all=everything or counts_hidden,
             filter=filter,
         )
-        known = len(found)
+        known, remote = len(found), disco.remote
         if counts_hidden:
             found = [it for it in found if it.usable]
         if by:
             key = _distance(disco) if by == "rtt" else lambda it: getattr(it, by) or 0
             found = sorted(found, key=key, reverse=str(sort).startswith("-"))
         hidden = known - len(found)
-        if found or not hidden:
-            printer.many(found[:limit], INSTANCES)
-        if hidden:
-            more = "more " if found else ""
-            printer.info(f"{hidden} {more}not usable; `discoctl list --all{_in(dc)}` shows why")
-        asked = bool(services or tags or node is not None or filter is not None)
-        return finish(printer, disco, 1 if asked and not found else 0)
+        filtered = bool(tags or node is not None or filter is not None)
+        # `why` explains the present, so it is no help for a past moment.
+        none = _empty_list(services if moment is None else (), hidden, remote, filtered=filtered)
+        printer.many(found[:limit], INSTANCES._replace(none=none))
+        if found and hidden and printer.out.isatty():
+            printer.info(f"{hidden} more not usable; add --all to see why")
+        return finish(printer, disco, 1 if (services or filtered) and not found else 0)
+
+
+def _empty_list(services: Sequence[str], hidden: int, remote: str | None, *, filtered: bool) -> str:
+    """Return the remark in place of an empty table; `hidden` instances match but are not usable."""
+    match = " match" if filtered else ""
+    if hidden:
+        return f"no usable instances{match}, and {hidden} not usable; add --all to see why"
+    hint = f"; {why_hint(services[0], remote)}" if services else ""
+    return f"{INSTANCES.none}{match}{hint}"
 
 
 def _distance(disco: "Disco") -> Callable[[Instance], float]:
     from discoagent.client.choice import distance
 
     return distance(disco.members() if disco.remote is None else ())
-
-
-def _in(dc: str | None) -> str:
-    """Return the option for a command that is suggested."""
-    return "" if dc is None else f" --dc {dc}"
 
 
 @subcommand(
@@ -255,7 +260,7 @@ def resolve(
         elif found or (printer.format == "json" and not one):
             printer.many(found, INSTANCES)
         if not found and not disco.partial and (disco.stale is None or stale_ok):
-            raise _none(service, tags, dc, disco.unreachable)
+            raise _none(service, tags, None if failover else disco.remote, disco.unreachable)
         code = _staleness(printer, disco, stale_ok=stale_ok)
         return finish(printer, disco, code) if disco.remote is None else code
 
@@ -289,7 +294,7 @@ def _arranged(
 
 
 def _none(
-    service: str, tags: Sequence[str], dc: str | None, unreachable: tuple[str, ...]
+    service: str, tags: Sequence[str], remote: str | None, unreachable: tuple[str, ...]
 ) -> DiscoError:
     """Return the error of a `resolve` that has found nothing."""
     none = f"{service}: no usable instance with a port"
@@ -297,7 +302,9 @@ def _none(
         none += f" and the tag{'s' if len(tags) > 1 else ''} {', '.join(tags)}"
     if unreachable:
         return DatacenterUnreachable(f"{none}; unreachable datacenters: {', '.join(unreachable)}")
-    return NoInstance(f"{none}; `discoctl list {service} --all{_in(dc)}` lists all instances")
+    there = "" if remote is None else f" --dc {remote}"
+    listing = f"`discoctl list --all{there} {as_argument(service)}` lists all instances"
+    return NoInstance(f"{none}; {listing}; {why_hint(service, remote)}")
 
 
 def _staleness(printer: Printer, disco: "Disco", *, stale_ok: bool) -> int:

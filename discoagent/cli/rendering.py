@@ -145,6 +145,7 @@ class Rendering:
         self._filled: set[str] | None = None if target.read() else set()
         self._elsewhere: set[str] = set()  # those with an instance on another node
         self._empty_since: dict[str, float] = {}
+        self._known_empty: set[str] = set()  # the services that were reported to have no instances
         self._alone = self._unread = False
         self._awaited: set[str] = set()  # the services that the agent has lacked, alone or unread
         self._refused: bytes | None = None  # the text for which --check has last failed
@@ -198,7 +199,9 @@ class Rendering:
             if (until := self._full_until(now)) > now:
                 names = ", ".join(sorted(self._empty_since))
                 self._say(f"{self._target.path} stays as it is for now: no instances of {names}")
+                self._known_empty.update(self._empty_since)
                 return None, min(until, again or until)
+            self._report_empty()  # before --check, which may fail for that very reason
             if not self._write(text):
                 due = self._plan_check(text)
                 return FAILED, min(due, again or due)
@@ -207,6 +210,13 @@ class Rendering:
         self._empty_since.clear()
         self._awaited, self._refused = set(), None
         return DONE if self.exec_retry.due is None else FAILED, again
+
+    def _report_empty(self) -> None:
+        """Name each service without instances once, because its name may be mistyped."""
+        empty = {name for name, number in self._template.used.items() if not number}
+        if new := empty - self._known_empty:
+            self._say(f"the template finds no instances of {', '.join(sorted(new))}")
+        self._known_empty = empty
 
     def _plan_check(self, text: bytes) -> float:
         """Return when to check a refused text again. As for --exec, a new text begins anew."""

@@ -96,6 +96,15 @@ def test_what_is_not_exported_does_not_exist(sites, say, command):
     assert say(f"{command} hidden --dc west")[:2] == (1, "")
 
 
+@pytest.mark.parametrize("command", ["list", "resolve", "get"])
+def test_a_hint_names_the_datacenter_that_has_the_answer(sites, say, command):
+    there = say(f"{command} nope --dc west").err
+
+    assert "; on a host of datacenter west, `discoctl why nope`" in there
+    assert command == "list" or "`discoctl list --all --dc west" in there
+    assert "; `discoctl why nope`" in say(f"{command} nope --dc EAST").err
+
+
 @pytest.mark.parametrize(
     "command", ["list", "resolve db", "get db", "wait db", "watch", "presence"]
 )

@@ -147,7 +147,7 @@ def test_a_person_learns_of_hidden_instances(
         ill.close()
 
     assert "ill" not in answer.out
-    assert answer.err == "discoctl: 1 more not usable; `discoctl list --all` shows why\n"
+    assert answer.err == "discoctl: 1 more not usable; add --all to see why\n"
     assert "maint: disk" in with_all.out
     assert with_all.err == ""
 

@@ -22,6 +22,7 @@ from tests.cli.stubs import STATUS
 from tests.client.stub import Reply, Stub, friendly
 
 WEB = "{% for it in service('web') %}\n{{ it | hostport }}\n{% endfor %}\n"
+NO_WEB = "discoctl: the template finds no instances of web"
 FORMER = "10.9.9.9:9\n"
 
 
@@ -217,7 +218,8 @@ def test_a_killed_process(disco: Disco, ask: Ask, out: Path) -> None:
 def rendering(out: Path, *options: str) -> Iterator["subprocess.Popen[str]"]:
     """Render in a process of its own, which has written the file once."""
     with started("render", str(template(out)), str(out), *options) as process:
-        assert remark(process) == f"discoctl: {out} is written"
+        said = remark(process)
+        assert (remark(process) if said == NO_WEB else said) == f"discoctl: {out} is written"
         yield process
 
 
@@ -267,6 +269,7 @@ def test_a_directory_that_comes_later(out: Path) -> None:
     """Without --once the command waits for it, as it may have to at boot."""
     late = out.parent / "late" / "out.conf"
     with started("render", str(template(out)), str(late)) as process:
+        assert remark(process) == NO_WEB
         assert remark(process).endswith(f"there is no directory {late.parent}")
         late.parent.mkdir()
         assert remark(process) == f"discoctl: {late} is written"
@@ -278,6 +281,18 @@ def test_an_edited_template_is_read_again(disco: Disco, out: Path) -> None:
         template(out).write_text(f"# edited\n{WEB}")
         disco.register("web", port=80, address="10.0.0.1", ttl="1h")
         wait_until(lambda: out.read_text() == "# edited\n10.0.0.1:80\n")
+
+
+def test_a_first_text_names_the_services_without_instances(
+    disco: Disco, ask: Ask, out: Path
+) -> None:
+    disco.register("api", port=80, ttl="1h")
+    template(out).write_text("{{ service('api') | length }} {{ service('web') | length }}")
+    render = ("render", "--once", template(out))
+
+    assert ask(*render, "-") == (0, "1 0", f"{NO_WEB}\n")
+    assert ask(*render, out, "--check", "false").err.startswith(NO_WEB)
+    assert ask(*render, out) == (0, "", f"{NO_WEB}\ndiscoctl: {out} is written\n")
 
 
 def test_a_file_is_not_emptied_at_once(disco: Disco, out: Path) -> None:

@@ -30,6 +30,7 @@ from discoagent.model.instance import (
 )
 from discoagent.model.presence import packed_key
 from discoagent.model.rows import BODY, NODE, OWNER, Row, with_overlay
+from discoagent.system.hints import why_hint
 
 T = TypeVar("T")
 SIFTING_SECONDS = 0.001  # time for applying a filter before other requests get a turn
@@ -335,11 +336,13 @@ class EntryQueries:
         return self._visible.some(Kind.SERVICE, service, node, FOUND_MAX)
 
     def _of_service(self, service: str) -> str:
-        """Return a hint with the instances of a service, for an ID with a wrong id or node."""
+        """Return a hint for an unknown ID: the instances of its service, or else where to look."""
         names = [(node, entry.key) for node, entry, _ in self._some(service)]
         names.sort(key=lambda it: (it[1], it[0]))
         if not names:
-            return "; `discoctl list --all` lists all"
+            remote = None if self._me else self.rows.datacenter
+            there = "" if remote is None else f" --dc {remote}"
+            return f"; `discoctl list --all{there}` lists all; {why_hint(service, remote)}"
         return f"; the service {service} has {_listed(names)}"
 
     def services(self) -> Iterator[list[tuple[str, dict[str, int]]]]:

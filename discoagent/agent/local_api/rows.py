@@ -16,7 +16,7 @@ class RowFormat:
         host: Callable[[str, Entry], bytes | None] | None = None,
     ) -> None:
         """`host` returns the packed address and labels of the node that has a remote entry."""
-        self._datacenter = datacenter
+        self.datacenter = datacenter
         self._host = host
 
     def of(self, node: str, entry: Entry) -> Row:
@@ -24,14 +24,14 @@ class RowFormat:
         row = (entry.name, entry.id, node, "", entry.owner, entry.body)
         mark = None if entry.kind is Kind.SERVICE else PRESENCE
         if self._host is not None:
-            return (*row, mark, self._datacenter, self._host(node, entry))
-        if self._datacenter is not None:
-            return (*row, mark, self._datacenter)
+            return (*row, mark, self.datacenter, self._host(node, entry))
+        if self.datacenter is not None:
+            return (*row, mark, self.datacenter)
         return row if mark is None else (*row, mark)
 
     def of_instances(self, places: Iterable[Place]) -> list[Row]:
         """Return what `of` returns for each of many instances, in half the time."""
-        dc, host = self._datacenter, self._host
+        dc, host = self.datacenter, self._host
         if host is not None:
             return [
                 (a, b, c, "", it.owner, it.body, None, dc, host(c, it)) for a, b, c, it in places

@@ -81,11 +81,15 @@ class NamedChecks:
         checks = tuple(it for it in before if it.id != call.check)
         if checks == before:
             ids = ", ".join(shorten(it.id) for it in before if it.id)
-            raise InvalidRequest(
-                f"check: {name_of(self._entries.node, entry)} has no check {shorten(call.check)}"
-                + (f", only {ids}" if ids else ""),
-                field="check",
-            )
+            message = f"{name_of(self._entries.node, entry)} has no check {shorten(call.check)}"
+            if ids:
+                message += f", only {ids}"
+            if any(it.id is None for it in before):
+                message += (
+                    "; to remove a check without an id, give the checks to keep to "
+                    "`discoctl update --check`, or remove all with `discoctl update --no-check`"
+                )
+            raise InvalidRequest(f"check: {message}", field="check")
         return self._alter(entry, _with_checks(entry, checks), checks, asker)
 
     def _alter(
