@@ -8,6 +8,7 @@ from typing import NamedTuple
 import click
 
 from discoagent.cli import output
+from discoagent.cli.app import COMMANDS
 from discoagent.cli.command import GlobalOptions, subcommand
 from discoagent.cli.manual_layout import lay_out
 from discoagent.cli.manual_pages import (
@@ -68,7 +69,7 @@ def manual(options: GlobalOptions, words: tuple[str, ...]) -> int:
     """Show a page or section of the manual, or search it.
 
     Without arguments it lists the pages. Words that are not the name of a page list the headings
-    that have them, or else the sections whose text has them. The first words of SECTION are enough
+    that have them, and then the sections whose text has them. The first words of SECTION are enough
     if no other section begins with them.
 
     In a pipe a page or section is Markdown. -o applies only to the list of pages, and to errors.
@@ -82,7 +83,7 @@ def manual(options: GlobalOptions, words: tuple[str, ...]) -> int:
     shown = output.shorten(plain(typed), TYPED_CELLS_MAX)
     page, anchor = split_target(typed)
     if page not in PAGES:
-        return _offer_matches(printer, typed, f"{shown}: no such page")
+        return _offer_matches(printer, typed, shown)
     section = find_section(page, anchor)
     if section is None:
         targets = section_targets(page)
@@ -96,21 +97,27 @@ def manual(options: GlobalOptions, words: tuple[str, ...]) -> int:
     return 0
 
 
-def _offer_matches(printer: Printer, typed: str, problem: str) -> int:
-    targets, in_headings = search(typed)
+def _offer_matches(printer: Printer, typed: str, shown: str) -> int:
+    targets = search(typed)
+    helps = [
+        f"discoctl {it} --help" for it in dict.fromkeys(typed.lower().split()) if it in COMMANDS
+    ]
     if not targets:
-        raise NoInstance(f"{problem}, and no section has that; `discoctl manual` lists the pages")
-    where = "these headings" if in_headings else "the text of these sections"
+        missing = f"{shown}: no such page, and no section has that"
+        see = "".join(f"; see `{it}`" for it in helps)
+        raise NoInstance(f"{missing}; `discoctl manual` lists the pages{see}")
     part = f" (the best {MATCHES_MAX} of {len(targets)})" if len(targets) > MATCHES_MAX else ""
-    return _offer(printer, f"{problem}; found in {where}{part}", targets[:MATCHES_MAX])
+    return _offer(printer, f"{shown}: found in these places{part}", targets[:MATCHES_MAX], helps)
 
 
-def _offer(printer: Printer, message: str, targets: Sequence[str]) -> int:
-    """Fail with the commands that show these targets; in JSON the error's message names them."""
+def _offer(
+    printer: Printer, message: str, targets: Sequence[str], helps: Sequence[str] = ()
+) -> int:
+    """Fail with `helps` and the commands that show the targets; in JSON the message names them."""
     if printer.in_json:
-        raise NoInstance(f"{message}: {', '.join(targets)}")
+        raise NoInstance(f"{message}: {', '.join([*helps, *targets])}")
     room = output.terminal_cells(sys.stderr) - len(output.GAP)
+    commands = [*helps, *(command_for(it, room) for it in targets)]
     # No comments: an interactive zsh would pass them on as arguments.
-    commands = [(command_for(it, room), "") for it in targets]
-    output.next_steps(f"{message}:", commands, quiet=printer.quiet)
+    output.next_steps(f"{message}:", [(it, "") for it in commands], quiet=printer.quiet)
     return NoInstance.code

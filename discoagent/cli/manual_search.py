@@ -1,4 +1,4 @@
-"""The search in the manual: by headings, and if none has the words, by the text."""
+"""The search in the manual: first in the headings, then in the text."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -14,14 +14,14 @@ _LINK_TARGET = re.compile(r"\]\([^)]*\)")
 _SYNONYMS = {
     r"\b(roll ?back|downgrade)\b": "going back",
     r"\brotat(e|ing|ion)\b": "replace key",
+    r"\bhealthcheck": "health check",
+    r"\b(getting started|quick ?start)\b": "first steps",
+    r"\bzero.downtime\b": "drain",
+    r"\bencryption\b": "encrypt",
+    r"\bremove (a )?(node|host)\b": "retire host",
+    r"\badd (a )?(node|host)\b": "joining",
+    r"^how (to|do i) ": "",
 }
-
-
-class Matches(NamedTuple):
-    """Pages and sections as `PAGE` or `PAGE#SECTION`, best first, and where the words were."""
-
-    targets: list[str]
-    in_headings: bool
 
 
 class _Place(NamedTuple):
@@ -29,20 +29,28 @@ class _Place(NamedTuple):
     target: str
     section: Section
 
+    @property
+    def is_reference(self) -> bool:
+        return PAGES[self.page] == "reference"
 
-def search(typed: str) -> Matches:
-    """Find the sections that have all of the words, in any case and with any usual ending."""
+
+def search(typed: str) -> list[str]:
+    """Find the sections that have all of the words, in any case and with any usual ending.
+
+    Returns: each as `PAGE` or `PAGE#SECTION`, the best first.
+    """
     typed = typed.lower()
     for usual, ours in _SYNONYMS.items():
         typed = re.sub(usual, ours, typed)
     terms = [it for it in dict.fromkeys(typed.split()) if _WORD.search(it)]
     if not terms:
-        return Matches([], in_headings=False)
+        return []
     places = list(_places())
-    by_heading = [(rank, it) for it in places if (rank := _heading_rank(it, terms))]
-    ranked = by_heading or [(rank, it) for it in places if (rank := _text_rank(it, terms))]
-    ranked.sort(key=lambda it: it[0])  # equal ones stay in the order of the manual
-    return Matches([place.target for _, place in ranked], in_headings=bool(by_heading))
+    found: list[str] = []
+    for rank_of in (_heading_rank, _text_rank):
+        ranks = {it.target: rank for it in places if (rank := rank_of(it, terms))}
+        found += sorted(ranks, key=ranks.__getitem__)  # equal ones stay in the order of the manual
+    return list(dict.fromkeys(found))
 
 
 def _places() -> Iterator[_Place]:
@@ -65,8 +73,9 @@ def _heading_rank(place: _Place, terms: Sequence[str]) -> tuple[int, ...] | None
     if not found or not all(it in found or _count(it, place.page) for it in terms):
         return None
     return (
-        -len(whole),
         place.page == OUTPUTS,  # its headings are single words, but only name schemas
+        -len(whole),
+        place.is_reference,
         len(heading.split()),
         -sum(_count(it, _prose(read(place.page))) for it in terms),  # the page on that subject
     )
@@ -82,7 +91,14 @@ def _text_rank(place: _Place, terms: Sequence[str]) -> tuple[int, ...] | None:
     verbatim = sum(it in text for it in terms)
     # `consistent hashing` is one term of the field, whatever its words mean alone.
     phrase = len(terms) > 1 and _count(" ".join(terms), text) > 0
-    return -phrase, -defined, -verbatim, -min(_count(it, text) for it in terms)
+    return (
+        place.page == OUTPUTS,
+        -phrase,
+        -defined,
+        -verbatim,
+        place.is_reference,
+        -min(_count(it, text) for it in terms),
+    )
 
 
 def _prose(text: str) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
+from discoagent.cli.app import COMMANDS
 from tests.cli.ctl import ANSWER_SECONDS, Ask, command
 
 KEY = "security#replace-the-cluster-key"
@@ -52,10 +53,11 @@ def links(text: str) -> set[str]:
 
 
 def offered(ask: Ask, *words: str) -> list[str]:
-    """Return the arguments of the commands that an error lists."""
+    """Return the pages and sections that an error lists."""
     answer = ask("manual", *words)
     assert (answer.code, answer.out) == (1, "")
     commands = [shlex.split(line) for line in answer.err.splitlines()[1:]]
+    commands = [it for it in commands if it[-1] != "--help"]
     assert all(it[:-1] == ["discoctl", "manual"] for it in commands)
     return [it[-1] for it in commands]
 
@@ -123,8 +125,8 @@ def test_shells_pass_each_link_on(ask: Ask, show: Show, shell: str, tmp_path: Pa
     ("words", "best"),
     [
         ("keys", KEY),
-        ("upgrade", "compatibility#upgrade"),
-        ("UPGRADES", "compatibility#upgrade"),
+        ("upgrade", "operating#upgrade"),
+        ("UPGRADES", "operating#upgrade"),
         ("replace key", KEY),
         ("replacing keys", KEY),
         ("rotate keys", KEY),
@@ -150,6 +152,17 @@ def test_a_word_leads_to_its_heading(ask: Ask, words: str, best: str) -> None:
         ("decommission", "runbooks#retire-a-host"),
         ("troubleshooting", "runbooks"),
         ("load balancing", "reference#load-balancing-and-outlier-ejection"),
+        ("health check", "checks"),
+        ("healthcheck", "checks"),
+        ("drain", "services#drain-an-instance"),
+        ("graceful shutdown", "services#drain-an-instance"),
+        ("zero downtime", "services#drain-an-instance"),
+        ("completion", "services#in-scripts"),
+        ("DISCO_OUTPUT", "services#in-scripts"),
+        ("DISCO_TIMEOUT", "services#in-scripts"),
+        ("remove a node", "runbooks#retire-a-host"),
+        ("how to add a node", "joining"),
+        ("getting started", "start"),
         ("pubsub", "broadcast"),
         ("pub/sub", "broadcast"),
         ("consistent hashing", "python#choose-an-instance-by-a-key"),
@@ -157,6 +170,24 @@ def test_a_word_leads_to_its_heading(ask: Ask, words: str, best: str) -> None:
 )
 def test_a_term_of_the_field_leads_to_its_section(ask: Ask, term: str, best: str) -> None:
     assert offered(ask, *term.split())[0] == best
+
+
+def test_the_name_of_a_command_leads_to_its_help(ask: Ask) -> None:
+    for name in sorted(COMMANDS.keys() - pages(ask)):
+        title, first, *_ = ask("manual", name).err.splitlines()
+
+        assert title.startswith(f"discoctl: {name}: found in")
+        assert first == f"  discoctl {name} --help"
+    assert "discoctl drain --help" in ask("manual", "Drain", "-o", "json").error["message"]
+    assert "discoctl drain --help" in ask("manual", "drain", "xyzzy").err
+    assert "--help" not in ask("manual", "firewall").err
+
+
+def test_matches_in_the_text_follow_those_in_headings(ask: Ask) -> None:
+    found = offered(ask, "bundle")
+
+    assert found[:2] == ["outputs#bundle", "runbooks#ask-for-help"]
+    assert len(found) == len(set(found))
 
 
 def test_gunicorn_leads_to_the_guide(ask: Ask) -> None:
