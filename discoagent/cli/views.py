@@ -355,12 +355,18 @@ DRAINS: TableView[JsonView] = TableView(
 )
 
 
+def _check_reason(it: JsonView) -> str:
+    from discoagent.model.check import reason_of
+
+    return reason_of(it)
+
+
 NODE_CHECKS: TableView[JsonView] = TableView(
     (
         Column("CHECK", lambda it: plain(it["id"])),
         Column("KIND", lambda it: it["kind"]),
         Column("STATE", lambda it: it["state"]),
-        Column("WHY", lambda it: plain(it.get("reason") or "-")),
+        Column("WHY", lambda it: plain(_check_reason(it) or "-")),
     ),
     name=lambda it: plain(it["id"]),
     to_json=dict,
@@ -381,7 +387,7 @@ def check_line(it: JsonView) -> str:
         line += f" ({span(it['ago_ms'])} ago, in {span(it['took_ms'])})"
     if it.get("failures", 0) > 1:
         line += f", failed {it['failures']} times in a row"
-    details = it.get("output") or it.get("reason")
+    details = it.get("output") or _check_reason(it)
     return line + (f": {details}" if details else "")
 
 
@@ -394,7 +400,7 @@ def _about_check(it: JsonView) -> str:
 
 def node_check_line(it: JsonView) -> str:
     """Return a check of a node by its id, with its state and the reason for it."""
-    return f"{it['id']}: {it['state']}" + (f": {it['reason']}" if it.get("reason") else "")
+    return f"{it['id']}: {it['state']}" + (f": {_check_reason(it)}" if it.get("reason") else "")
 
 
 def instance_lines(it: Instance, when: When) -> Iterator[tuple[str, str]]:
@@ -558,3 +564,5 @@ def _differences(before: Instance, after: Instance) -> Iterator[str]:
         if (was := cell(before)) != (now := cell(after)):
             explained = _explained(after, plain(after.reason or "")) if name == "state" else now
             yield f"{name}: {was} -> {explained}"
+    if before.state == after.state == "pending" and before.reason != after.reason:
+        yield f"still {_explained(after, plain(after.reason or ''))}"

@@ -20,6 +20,7 @@ PRIVATE = ("header", "method", "body")  # the private options
 NO_RESULT = "no result yet"  # the reason for an `initial` state
 # The reason of a check whose result a reboot has voided. It is stored, and marks such a check.
 REBOOTED = "not passed since the reboot"
+DETAIL = "reason_detail"  # the key for why such a check fails: all releases compare `REBOOTED`
 COMMON = ("id", "name", "notes", "initial", "deregister_after_ms")  # optional keys of every kind
 
 Json = dict[str, Any]
@@ -372,15 +373,31 @@ def of(held: Mapping[str, Any]) -> Check:
 
 
 def held(
-    check: Check, state: str = PENDING, *, flapping: bool = False, reason: str | None = None
+    check: Check,
+    state: str = PENDING,
+    *,
+    flapping: bool = False,
+    reason: str | None = None,
+    detail: str | None = None,
 ) -> Json:
     """Return the map of a check for an entry. `reason`: why its state is not `passing`.
 
-    Agents without this field ignore it, and a passing check is packed as they pack it.
+    `detail`: why it fails, if the reason is `REBOOTED`. Agents without these fields ignore them,
+    and a passing check is packed as they pack it.
     """
-    known = {"reason": reason} if reason else {}
+    known = {key: text for key, text in (("reason", reason), (DETAIL, detail)) if text}
     public = {name: value for name, value in check.packed().items() if name not in PRIVATE}
     return {**public, "state": state, "flapping": flapping, **known}
+
+
+def reason_of(held: Mapping[str, Any]) -> str:
+    """Return why a check does not pass, as users read it; empty if its map does not say."""
+    return ": ".join(str(held[key]) for key in ("reason", DETAIL) if held.get(key))
+
+
+def without_reason(held: Json) -> Json:
+    """Return the map of a check without the texts that explain its state."""
+    return {key: it for key, it in held.items() if key not in ("reason", DETAIL)}
 
 
 def predecessors(wanted: Sequence[Check], before: Sequence[Check]) -> list[int | None]:
@@ -426,14 +443,18 @@ def continued(check: Check, former: Json | None) -> Json:
             check, former["state"], flapping=former["flapping"], reason=former.get("reason")
         )
     if check.initial is None:
-        return held(check, reason=None if former is None else former.get("reason"))
+        known = former or {}
+        return held(check, reason=known.get("reason"), detail=known.get(DETAIL))
     return held(check, check.initial, reason=None if check.initial == PASSING else NO_RESULT)
 
 
 def after_reboot(stored: Json) -> Json:
     """Return the map of a check without the result that the agent found in an earlier boot."""
-    if stored["kind"] == "ttl" or stored["state"] == PENDING:
+    if stored["kind"] == "ttl":
         return stored
+    if stored["state"] == PENDING:
+        has_passed = stored.get("reason") == REBOOTED
+        return without_reason(stored) | ({"reason": REBOOTED} if has_passed else {})
     initial = stored.get("initial")
     state = PENDING if initial is None else worst([stored, {"state": initial}])
     if state == PASSING:

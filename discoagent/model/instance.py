@@ -510,13 +510,22 @@ def _reason(it: Body) -> str | None:
     if (mode := it.mode_in_effect) is not None:
         given = mode.reason
         return f"{it.state}: {given}" if given else _UNEXPLAINED.get(it.state, it.state)
-    for whose, checks in (("", it.checks), ("node check ", it.node.checks)):
-        for check in checks:
-            if check["state"] == it.state:
-                text = check.get("reason") or _UNEXPLAINED.get(it.state, "it fails")
-                flapping = ", flapping" if check.get("flapping") else ""
-                return f"{whose}{check.get('id', check['kind'])}: {text}{flapping}"
-    return None
+    from discoagent.model.check import REBOOTED, reason_of  # here, because few lists need it
+
+    deciding = [
+        (whose, check)
+        for whose, checks in (("", it.checks), ("node check ", it.node.checks))
+        for check in checks
+        if check["state"] == it.state
+    ]
+    if not deciding:
+        return None
+    # A check that only waits must not hide one that says why it fails.
+    explained = (each for each in deciding if reason_of(each[1]) not in ("", REBOOTED))
+    whose, check = next(explained, deciding[0])
+    text = reason_of(check) or _UNEXPLAINED.get(it.state, "it fails")
+    flapping = ", flapping" if check.get("flapping") else ""
+    return f"{whose}{check.get('id', check['kind'])}: {text}{flapping}"
 
 
 def health_shown(packed: bytes) -> Json:

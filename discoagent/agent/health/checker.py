@@ -1,6 +1,7 @@
 """The checker: runs the checks of this node's entries, a limited number at a time."""
 
 import asyncio
+import math
 import random
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -24,6 +25,7 @@ from discoagent.api.check_rules import split_host_port
 from discoagent.core.entry import Key, Kind
 from discoagent.model.check import (
     CRITICAL,
+    DETAIL,
     PASSING,
     PENDING,
     PORT,
@@ -100,8 +102,8 @@ class Checked:
 class Checker:
     """All health checks of this agent.
 
-    `changed` is called for each entry whose checks have changed their state; `states` has the new
-    states.
+    `changed` is called for each entry whose checks have changed their state or reason; `current`
+    returns them.
     """
 
     def __init__(
@@ -213,7 +215,8 @@ class Checker:
             return ()
         healths = [it.health for it in entry.checks]
         return tuple(
-            held(it.check, it.state, flapping=it.flapping, reason=it.reason) for it in healths
+            held(it.check, it.state, flapping=it.flapping, reason=it.reason, detail=it.detail)
+            for it in healths
         )
 
     def release(self, key: Key) -> None:
@@ -249,7 +252,7 @@ class Checker:
         self._lookups.clear()
 
     def report_ttl(self, key: Key, state: str, note: str, check: str | None = None) -> bool | None:
-        """Process an owner's report for a `ttl` check; return whether the state changed.
+        """Process an owner's report for a `ttl` check; return whether the entry must be updated.
 
         `check`: its id; None means the only one, or the one without an id. Returns None if the
         entry has no such check.
@@ -261,6 +264,7 @@ class Checker:
         if not found:
             return None
         self._words.grant(found[0], found[0].health.check.interval_ms / 1000)
+        found[0].health.end_grace()
         return self._record(found[0], CheckOutcome(state, note, f"its owner reported {state}"))
 
     def _new(
@@ -280,6 +284,7 @@ class Checker:
                 flapping=bool(before["flapping"]),
                 now=now,
                 reason=str(before.get("reason", "")),
+                detail=str(before.get(DETAIL, "")),
             ),
         )
         if former is not None:
@@ -478,6 +483,8 @@ class Checker:
             outcome = CheckOutcome(UNKNOWN, "the agent was paused during this check")
             one.slot.rest(now)  # a killed command needs a moment to end
         changed = self._record(one, outcome, took)
+        # An earlier failure cannot be the reason, because the service may have started since.
+        one.slot.extra_at = one.health.explain_at
         if outcome.state != UNKNOWN and one.health.found in (PASSING, WARNING):
             one.slot.keep_interval()
         if one.health.check.kind == PORT and outcome.state == PASSING:
@@ -503,6 +510,8 @@ class Checker:
             unsaid = CheckOutcome.failed(f"no report for {one.health.check.interval_ms / 1000:g} s")
             if self._record(one, unsaid):
                 self._changed(one.entry.key)
+            elif one.health.explain_at < math.inf:  # its ttl is shorter than the grace period
+                self._words.grant(one, one.health.explain_at - self._loop.time())
 
     def _record(self, one: ScheduledCheck, outcome: CheckOutcome, took: float = 0.0) -> bool:
         """Count an outcome; return whether the entry must be updated."""

@@ -47,6 +47,7 @@ class Slot(Generic[T]):
     __slots__ = (
         "dropped",
         "due",
+        "extra_at",
         "held_at",
         "interval",
         "lane",
@@ -66,6 +67,7 @@ class Slot(Generic[T]):
         self.interval = interval
         self.due = 0.0
         self.pause = math.inf  # before the next run; it counts while it is below the interval
+        self.extra_at = math.inf  # a pause that spans this time ends there
         self.spread = False  # it is out of step with the checks that started with it
         self.paced = False  # counted in the user's rate limit
         self.held_at = math.inf  # since when a limit keeps it from running
@@ -158,7 +160,10 @@ class Schedule(Generic[T]):
         self._running_of[slot.lane, slot.user] -= 1
         if not slot.dropped:
             # The pause counts from the start of the run, however long the check waited or took.
-            self._push(slot, max(now, slot.due + self._next_pause(slot)))
+            due = max(now, slot.due + self._next_pause(slot))
+            if now < slot.extra_at < due:
+                due, slot.spread = slot.extra_at, False  # others may run at that time too
+            self._push(slot, due)
         waiting = self._next(slot.lane)
         return [] if waiting is None else [self._begin(waiting, now)]
 

@@ -10,16 +10,21 @@ fails again and again causes a few events and then none.
 A check that is pending only because of a reboot has passed before, so a warning also ends that.
 Otherwise a nearly full disk would keep its host out of service.
 
+A pending check that still fails after `GRACE` gets the reason of that failure, and keeps it. So a
+service that starts in time causes no further event, and a reason that varies causes only one.
+
 A `ttl` check never flaps. Its interval is a deadline, which does not say when the next report could
-end a hold, so each report counts at once, as in Consul.
+end a hold, so after its first pass each report counts at once, as in Consul.
 """
 
+import math
 import os
 from errno import EAGAIN, EMFILE, ENFILE, ENOBUFS, ENOMEM
 from typing import NamedTuple
 
 from discoagent.model.check import CRITICAL, NO_RESULT, PASSING, PENDING, RANK, REBOOTED, Check
 
+GRACE = 10.0  # seconds; after the same time the dashboard calls a pending service down
 HOLD = 3.5
 RELEASE = 1.5
 UNKNOWN = "unknown"  # of an outcome: the check could not be made, which changes no state
@@ -90,7 +95,8 @@ class Health:
 
     `state` is what users see, `found` the state without flap detection. `reason` explains `state`
     since it last changed, and is empty if that is passing. `failures` counts the critical outcomes
-    in a row.
+    in a row. A pending check is explained by its first failure from `explain_at` on; that text
+    goes into `detail` if the reason must stay `REBOOTED`.
     """
 
     __slots__ = (
@@ -101,6 +107,8 @@ class Health:
         "_run_is_worse",
         "at",
         "check",
+        "detail",
+        "explain_at",
         "failures",
         "flapping",
         "found",
@@ -111,12 +119,23 @@ class Health:
     )
 
     def __init__(
-        self, check: Check, state: str, *, flapping: bool, now: float, reason: str = ""
+        self,
+        check: Check,
+        state: str,
+        *,
+        flapping: bool,
+        now: float,
+        reason: str = "",
+        detail: str = "",
     ) -> None:
         self.check = check
         self.state = self.found = state
         self.flapping = flapping
         self.reason = reason
+        self.detail = detail
+        # A stored reason may be that of a former port or target, but a report stays true.
+        has_report = check.kind == "ttl" and bool(reason)
+        self.explain_at = now + GRACE if state == PENDING and not has_report else math.inf
         self.output = ""
         self.at: float | None = None
         self.took = 0.0
@@ -135,10 +154,26 @@ class Health:
         self.failures = self.failures + 1 if outcome.state == CRITICAL else 0
         before = self.state
         worse = self._find(outcome.state)
-        is_reported = self.check.kind == "ttl"
+        if self.found == PENDING:
+            return now >= self.explain_at and self._explain_pending(outcome)
+        self.detail, self.explain_at = "", math.inf
         # Agents up to 0.4.0 have stored holds of `ttl` checks.
-        released = is_reported and self.flapping
-        if is_reported:
+        released = self.check.kind == "ttl" and self.flapping
+        self._detect_flapping(now, worse=worse)
+        if not self.flapping or RANK[self.found] > RANK[self.state]:
+            self.state = self.found
+        confirmed = self.reason in (NO_RESULT, REBOOTED) and outcome.state == before
+        if self.state == before and not (confirmed or released):
+            return False
+        self.reason = "" if self.state == PASSING else self._explain(outcome)
+        return True
+
+    def end_grace(self) -> None:
+        """Let the next outcome explain a pending check, even if it has a reason."""
+        self.explain_at = -math.inf
+
+    def _detect_flapping(self, now: float, *, worse: bool) -> None:
+        if self.check.kind == "ttl":
             self.flapping, self._penalty = False, 0.0
         elif worse:
             self._penalty = min(self.penalty(now) + 1, PENALTY_MAX)
@@ -147,13 +182,18 @@ class Health:
             self.flapping = False
         elif worse and self._penalty >= HOLD:
             self.flapping = True
-        if not self.flapping or RANK[self.found] > RANK[self.state]:
-            self.state = self.found
-        confirmed = self.reason in (NO_RESULT, REBOOTED) and outcome.state == before
-        if self.state == before and not (confirmed or released):
-            return False
-        self.reason = "" if self.state == PASSING else self._explain(outcome)
-        return True
+
+    def _explain_pending(self, outcome: CheckOutcome) -> bool:
+        """Keep the reason of a failure; return whether it is new.
+
+        It has no count of failures, so that a restarted agent finds the same text.
+        """
+        before, self.explain_at = (self.reason, self.detail), math.inf
+        if self.reason == REBOOTED:
+            self.detail = brief(outcome.reason)
+        else:
+            self.reason = brief(outcome.reason)
+        return (self.reason, self.detail) != before
 
     def _explain(self, outcome: CheckOutcome) -> str:
         times = f" ({self.failures}x)" if self.failures > 1 else ""

@@ -42,6 +42,7 @@ from discoagent.model.check import (
     of,
     private_of,
     whole,
+    without_reason,
 )
 from discoagent.model.instance import (
     DRAINING,
@@ -660,8 +661,7 @@ def fitted(body: Body) -> bytes:
     packed = body.pack()
     if len(packed) <= BODY_BYTES_MAX:
         return packed
-    checks = ({key: it for key, it in each.items() if key != "reason"} for each in body.checks)
-    return body._replace(checks=tuple(checks)).pack()
+    return body._replace(checks=tuple(map(without_reason, body.checks))).pack()
 
 
 def _extras(call: RegisterCall, held: JsonView) -> JsonView:

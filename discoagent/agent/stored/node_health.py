@@ -5,11 +5,11 @@ from typing import NamedTuple
 
 from discoagent.core.entry import Kind
 from discoagent.core.limits import BODY_BYTES_MAX
-from discoagent.model.check import Json, worst
+from discoagent.model.check import DETAIL, Json, worst
 from discoagent.model.instance import HEALTHY, MAINT, Body, Mode, NodeHealth
 
 NODE_KEY = (Kind.MEMBER, "node", "health")  # of its row in the store; no entry can have it
-COPIED = ("kind", "state", "flapping", "interval_ms", "id", "name", "notes", "reason")
+COPIED = ("kind", "state", "flapping", "interval_ms", "id", "name", "notes", "reason", DETAIL)
 NOTES_COPIED = 256  # characters: thousands of instances may have them
 _MARK = b"\xaanode_maint", b"\xabnode_checks"  # packed keys: a body without them has no copy
 

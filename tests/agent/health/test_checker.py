@@ -135,7 +135,7 @@ def test_a_check_that_has_never_passed() -> None:
 
         assert output(world, "command") == "exit code 1"
         assert usable == []
-        assert world.story() == [("added", "registered")] * 2
+        assert set(states(world)) == {"pending"}
         assert world.ask("ttl", id="owner", word="pass").state == "passing"
         assert world.ask("ttl", id="owner", word="warn").state == "warning"
 

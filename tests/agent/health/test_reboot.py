@@ -11,6 +11,7 @@ from discoagent.client import Disco
 from discoagent.model.check import Check, after_reboot, held
 from tests.agent.harness import DEADLINE, NO_DOORS, Cluster, wait_until
 from tests.agent.restarting import NO_CLIENT_AWAITED, Witness, mark
+from tests.cli.ctl import ctl
 
 RARELY = "1h"  # so that only the short pauses can repeat a check during a test
 
@@ -150,6 +151,43 @@ def test_a_warning_suffices_also_after_a_restart_and_another_reboot(host):
     host.register("new", host.check())
     host.exits_with(1)
     host.peer_sees(file="warning", plain="warning", new="pending")
+
+
+def test_a_peer_learns_why_a_check_fails_after_the_reboot(host):
+    host.ask("add-node-check", check=host.check(id="disk"))
+    host.register("static", host.check())
+    host.register("plain")
+    host.peer_sees(static="passing", plain="passing")
+    host.end()
+    host.exits_with(2)
+    (host.cluster.directory / "grace").write_text("0.2")
+    host.boot()
+
+    cause, peer = "not passed since the reboot: exit code 2", host.cluster["a"]
+    with peer.raw() as raw:
+        reasons = {f"exec: {cause}", f"node check disk: {cause}"}
+        wait_until(lambda: {it.reason for it in raw.list("db")} == reasons)
+    for command in ("list --all", "why static", "why b", "get plain"):
+        assert cause in ctl("--socket", peer.socket, *command.split()).out, command
+
+    with host.witness() as witness:
+        host.end("stop")
+        host.start()
+        host.register("static", host.check())
+        wait_until(lambda: host.ask("get", id="static")["checks"][0]["failures"] > 1)
+        assert host.states_told(witness) == []
+    host.exits_with(1)
+    host.peer_sees(static="warning", plain="warning")
+    with peer.raw() as raw:
+        assert "exec: exit code 1" in {it.reason for it in raw.list("db")}
+
+
+def test_a_reboot_voids_the_cause_of_a_pending_check():
+    check = Check.tcp()
+    rebooted = after_reboot(held(check, "passing"))
+
+    assert after_reboot(held(check, reason="connection refused")) == held(check)
+    assert after_reboot(rebooted | {"reason_detail": "connection refused"}) == rebooted
 
 
 def test_a_restart_within_one_boot_is_no_event(host):

@@ -209,3 +209,13 @@ def test_short_pauses_grow_to_the_interval() -> None:
     assert pauses[:4] == [1.0, 1.5, 2.25, 3.375]
     assert pauses[4] < 5.0  # a random one, which spreads the checks that started together
     assert set(pauses[5:]) == {5.0}
+
+
+def test_an_extra_run_does_not_leave_checks_in_step() -> None:
+    asked = Asked()
+    for number in range(20):
+        asked.add(str(number), 5.0).extra_at = 10.0
+    asked.run(15.0)
+
+    assert sum(when == 10.0 for when, _ in asked.asked) == 20
+    assert len({when for when, _ in asked.asked if when > 10.0}) == 20

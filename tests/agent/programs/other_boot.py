@@ -1,12 +1,19 @@
-"""An agent that takes the id of its host's boot from the file `boot` beside its socket."""
+"""An agent that takes the id of its host's boot from the file `boot` beside its socket.
+
+The file `grace` has the seconds after which it explains a pending check. Without that file it never
+does, so that a slow test sees no further event.
+"""
 
 import sys
 from pathlib import Path
 
 from discoagent.agent.command import main
+from discoagent.agent.health import state
 from discoagent.agent.host import credentials
 
 if __name__ == "__main__":
-    boot = Path(sys.argv[sys.argv.index("--socket") + 1]).with_name("boot").read_text()
+    directory = Path(sys.argv[sys.argv.index("--socket") + 1]).parent
+    boot, grace = (directory / "boot").read_text(), directory / "grace"
+    state.GRACE = float(grace.read_text() if grace.exists() else "inf")
     credentials.boot_id = lambda: boot
     main()

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from discoagent.consul.names import service_id, service_name, shown_name, summary_check_id
 from discoagent.doors.http.consul.shapes import CRITICAL, PASSING, WARNING
-from discoagent.model.check import worst
+from discoagent.model.check import reason_of, worst
 from discoagent.model.instance import DRAINING, Instance, Json, MaintenanceShown
 
 MAINTENANCE = "maintenance"  # the type of such a check, and the status of what has one
@@ -77,7 +77,7 @@ def _is_consuls(instance: Instance) -> bool:
 def _summary(instance: Instance, held: Sequence[Json], title: str) -> Json:
     state = worst(held)
     deciding = next((it for it in held if it["state"] == state), {})
-    reason = deciding.get("reason") and f"{deciding['kind']}: {deciding['reason']}"
+    reason = deciding.get("reason") and f"{deciding['kind']}: {reason_of(deciding)}"
     output = deciding.get("output") or reason or state
     return _check(instance.node, summary_check_id(instance), title, _status(state), Output=output)
 
@@ -89,7 +89,7 @@ def _named(node: str, held: Json, title: str) -> Json:
         held.get("name") or title,
         _status(held["state"]),
         Notes=held.get("notes") or "",
-        Output=held.get("output") or held.get("reason") or "",
+        Output=held.get("output") or reason_of(held),
         Type="script" if held["kind"] == "exec" else held["kind"],
     )
 
