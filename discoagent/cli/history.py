@@ -1,7 +1,7 @@
 """The commands that read the event log of this node's agent: `history at why`."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -19,7 +19,7 @@ from discoagent.cli.find import list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
 from discoagent.errors import NoInstance
-from discoagent.model.instance import Event, JsonView
+from discoagent.model.instance import DRAINING, MAINT, Event, JsonView
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -187,24 +187,38 @@ def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
     if printer.format in ("table", "wide"):
         last = events[-1]
         state = last.instance.state if last.instance else "removed"
-        printer.block(_because(last, printer.when), state)
+        printer.block(_because(events, printer.when), state)
     printer.events(events)
     _name_others(printer, disco, name)
     return finish(printer, disco)
 
 
-def _because(last: Event, when: When) -> Iterator[tuple[str, str]]:
-    """Yield the last event of an instance as (label, text)."""
+def _because(events: Sequence[Event], when: When) -> Iterator[tuple[str, str]]:
+    """Yield the state of an instance and its last event as (label, text)."""
+    last = events[-1]
     about = last.instance or last.before
     assert about is not None
     state = f"is {about.state} since" if last.instance else "ended" if not when.utc else "ended at"
-    yield "", f"{about.name} {state} {when.ago(last.at)}"
-    reason = views.why(about, when) if last.instance else "-"
-    yield "Because", f"{last.kind}, {last.cause}" if reason == "-" else reason
+    began = next(filter(_changes_state, reversed(events)), events[0])
+    yield "", f"{about.name} {state} {when.ago(began.at)}"
+    reason = views.why(about, when) if last.instance and about.reason else None
+    reasons = "; ".join(filter(None, (_ended_mode(last), reason)))
+    yield "Because", reasons or f"{last.kind}, {last.cause}"
     if last.actor:
         yield "By", owner(last.actor)
     if last.seen_at:
         yield "Seen here", when.ago(last.seen_at)
+
+
+def _changes_state(event: Event) -> bool:
+    return not (event.before and event.instance and event.before.state == event.instance.state)
+
+
+def _ended_mode(event: Event) -> str | None:
+    """Say whether an event ended a draining or a maintenance: both have the cause `maint`."""
+    if event.kind != "updated" or event.instance.state == MAINT or not _changes_state(event):
+        return None
+    return {DRAINING: "draining ended", MAINT: "maintenance ended"}.get(event.before.state)
 
 
 def _summary(it: JsonView, when: When) -> Iterator[tuple[str, str]]:

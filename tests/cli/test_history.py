@@ -53,6 +53,36 @@ def test_history_of_an_instance(there: str, ask: Ask) -> None:
     assert there in ask("history", "-o", "json").out
 
 
+def test_why_says_which_mode_has_ended(there: str, ask: Ask) -> None:
+    ask("register", "db", "--static")
+    for begin, end, text in (
+        ("drain", "drain --undo", "draining ended"),
+        ("drain", "maint off", "draining ended"),
+        ("maint on", "maint off", "maintenance ended"),
+    ):
+        ask(*begin.split(), "db")
+        assert "ended" not in ask("why", "db").out
+        ask(*end.split(), "db")
+        assert f"Because: {text}\n" in ask("why", "db").out
+        assert ask("why", "db", "-o", "json").json[-1]["cause"] == "maint"
+
+
+def test_why_a_check_is_still_pending(there: str, ask: Ask) -> None:
+    """The event with the reason does not begin the state."""
+    ask("register", "db", "--static", "--check", "ttl:1h")
+    added = ask("why", "db", "-o", "json").json[0]["at"][:19]
+    wait_until(lambda: rfc3339(time.time_ns() // 1_000_000)[:19] > added)
+    ask("ttl", "fail", "db")
+
+    first, because, *_, event = ask("why", "db", "--utc").out.splitlines()
+    assert f"is pending since {added}" in first
+    assert because.strip() == "Because: ttl: its owner reported critical"
+    assert event.endswith("still pending (ttl: its owner reported critical) cause=check")
+    ask("drain", "db")
+    ask("drain", "--undo", "db")
+    assert "Because: draining ended; ttl: its owner" in ask("why", "db").out
+
+
 def test_why_begins_with_the_latest_registration(there: str, ask: Ask) -> None:
     ask("register", "web", "--id", "1", "--port", "82", "--static")
 
