@@ -1,6 +1,7 @@
 """The page in a real browser, beside a real agent."""
 
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -13,8 +14,9 @@ import pytest
 
 from discoagent import Check, Disco
 from discoagent.doors import page as pages
+from discoagent.model.check import DETAIL, REBOOTED
 from discoagent.model.datacenter import Datacenter
-from tests.agent.harness import scratch_directory
+from tests.agent.harness import Cluster, scratch_directory
 from tests.agent.sites import Sites
 from tests.doors.door import Host, HttpDoor
 from tests.doors.tls_door import READ_TOKEN, TlsDoor
@@ -114,11 +116,52 @@ def test_names_are_text(host: Host, page: "Page") -> None:
     )
     page.locator("#services a.name", has_text="marked").click()
     page.locator("#detail a.name").click()
-    expect(page.locator("#detail .tag")).to_have_text(MARKUP)
+    expect(page.locator("#detail .facts .tag")).to_have_text(MARKUP)
     expect(page.locator("#detail")).to_contain_text(f"x={MARKUP}")
     expect(page.locator("#detail .by.mono")).to_have_text(MARKUP)  # the output of the check
     assert page.locator("img").count() == 0
     assert page.title() != "run"
+
+
+def test_the_end_of_a_draining(host: Host, page: "Page") -> None:
+    name = host.disco.register("resting", port=80, static=True).name
+    page.locator("#services a.name", has_text="resting").click()
+    latest = page.locator("#detail .story li").first
+    host.disco.register("resting", port=81, static=True)
+    host.disco.drain(name)
+    expect(page.locator("#detail .state")).to_have_text("1 of 2 instances are usable")
+    host.disco.drain(name, on=False)
+    expect(latest).to_contain_text("no longer draining")
+    host.disco.maint(name)
+    host.disco.maint(name, on=False)
+    expect(latest).to_contain_text("maintenance ended")
+
+
+def test_the_rows_of_a_service_have_addresses_and_tags(host: Host, page: "Page") -> None:
+    host.disco.register("rows", id="1", address="10.0.0.1", port=81, static=True)
+    host.disco.register("rows", id="2", address="::1", port=82, tags=["v2", MARKUP], static=True)
+    page.locator("#services a.name", has_text="rows").click()
+    rows = page.locator("#detail .row")
+    expect(rows.locator(".mono")).to_have_text(["10.0.0.1:81", "[::1]:82"])
+    expect(rows.last.locator(".tag")).to_have_text(list(host.disco.get("rows/2").tags))
+
+
+def test_why_a_check_of_another_host_is_pending(browser: "Browser") -> None:
+    with Cluster() as cluster, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        check = Check.tcp(f"127.0.0.1:{closed.getsockname()[1]}", "1h")
+        for node in "ab":
+            cluster.start(node)
+        with cluster["b"].raw() as raw:
+            raw.ask("register", service="db", checks=[check.packed()], lifetime=["static"])
+        with (
+            HttpDoor(cluster["a"].socket) as door,
+            opened(browser, f"http://127.0.0.1:{door.port}/ui") as page,
+        ):
+            expect(page.locator("#services .why")).to_contain_text("tcp: connection refused")
+            expect(page.locator("#events")).to_contain_text("still pending: tcp: connection")
+            page.locator("#services .cell").click()
+            expect(page.locator("#detail .story").first).to_contain_text("connection refused")
 
 
 def test_the_keyboard_reaches_all(host: Host, page: "Page") -> None:
@@ -257,6 +300,27 @@ def saved(host: Host, file: Path, datacenters: Sequence[Datacenter] = (), **othe
     }
     file.write_text(pages.saved(data), encoding="utf-8")
     return file.as_uri()
+
+
+@pytest.mark.parametrize("width", [1400, 800, 390])
+def test_long_names_are_whole(host: Host, browser: "Browser", tmp_path: Path, width: int) -> None:
+    usual, longest = "customer-notification-preferences-api-eu", "a" + "w" * 62
+    check = {"kind": "tcp", "state": "pending", "interval_ms": 5000, "reason": REBOOTED}
+    well = instance(host, "well")
+    crowd = [well | {"service": it} for it in (usual, *(f"service-{n}" for n in range(298)))]
+    names = dict.fromkeys(("service", "id", "node", "address"), longest)
+    crowd.append(well | names | {"tags": [longest], "checks": [check | {DETAIL: "timed out"}]})
+    address = saved(host, tmp_path / "crowd.html", instances=crowd, history=[])
+    cut_off = "all => all.filter(it => it.scrollWidth > it.clientWidth).map(it => it.textContent)"
+    with opened(browser, address, viewport={"width": width, "height": 800}) as page:
+        box = page.locator("#services a.name", has_text=usual).bounding_box()
+        assert box is not None
+        assert width < 1400 or box["height"] < 30, "there is room for it in one line"
+        page.locator("#services a.name", has_text=longest).click()
+        expect(page.locator("#detail a.name")).to_have_text(longest)
+        assert page.locator("html, main > *, .name").evaluate_all(cut_off) == []
+        page.locator("#detail a.name").click()
+        expect(page.locator("#detail .story")).to_contain_text(f"{REBOOTED}: timed out")
 
 
 def test_the_changes_are_drawn_at_once(host: Host, browser: "Browser", tmp_path: Path) -> None:
