@@ -18,8 +18,9 @@ from discoagent.cli.command import (
 from discoagent.cli.find import list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
-from discoagent.errors import NoInstance
+from discoagent.errors import DiscoError, NoInstance
 from discoagent.model.instance import DRAINING, MAINT, Event, JsonView
+from discoagent.system.hints import as_argument
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -155,11 +156,24 @@ def why(options: GlobalOptions, what: str) -> int:
         found = None if is_instance(what) else _node(disco, what)
         if found is None:
             return _why_instance(printer, disco, what)
-    printer.value(found, _summary(found, printer.when), found["state"])
-    if printer.format in ("table", "wide"):
-        for change in found["changes"]:
-            _print_change(printer, change)
+        printer.value(found, _summary(found, printer.when), found["state"])
+        if printer.format in ("table", "wide"):
+            for change in found["changes"]:
+                _print_change(printer, change)
+            _name_namesake(printer, disco, what)
     return 0
+
+
+def _name_namesake(printer: Printer, disco: "Disco", node: str) -> None:
+    """Name the instance that a node of the same name hides, such as `db` on the host `db`."""
+    try:
+        events = disco.why_instance(node)
+    except DiscoError as error:  # the answer about the node stands, even without an event log
+        if error.kind == "ambiguous":
+            printer.info(plain(str(error)))
+        return
+    if events and (about := events[-1].instance or events[-1].before):
+        printer.info(f"{node} is an instance too: see `discoctl why {as_argument(about.name)}`")
 
 
 def is_instance(what: str) -> bool:

@@ -54,3 +54,14 @@ def test_removing_a_check_without_an_id(disco: Disco, ask: Ask) -> None:
     assert ask("update", "--no-check", "db").code == 0
     assert not disco.get("db").checks
     assert "update" not in ask("check", "remove", "db", "ttl").err
+
+
+def test_a_service_with_the_name_of_a_node(disco: Disco, ask: Ask) -> None:
+    assert ask("why", "a").err == ""
+    disco.register("a", port=80, static=True).close()
+
+    of_node = ask("why", "a")
+    (advised,) = re.findall("`discoctl (.*?)`", of_node.err)
+
+    assert "a is alive" in of_node.out
+    assert "a/a-80@a ended" in ask(*shlex.split(advised)).out
