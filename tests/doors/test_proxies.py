@@ -373,6 +373,7 @@ def test_a_canary_gets_its_share(host: ProgramHost, example: str, unit: int) -> 
         register(FOUR[1], 1),
         register(FOUR[2], 9, check=Check.ttl("1h")) as idle,
     ):
+        idle.ttl("pass")  # or it would stay pending, and be left out for that
         idle.ttl("warn")
         with proxy(host, example) as port:
             wait_until(lambda: counted(host, port, 25).keys() == {stable, canary})

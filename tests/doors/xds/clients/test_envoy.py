@@ -31,7 +31,9 @@ def test_a_canary_gets_its_share_by_xds_and_by_rest(fleet, tmp_path):
     config.write_text(json.dumps(envoy_config(SECOND_PORT, door.port)))
     serve(fleet, "routed", "stable", weights={"passing": 19, "warning": 1})
     weights = {"passing": 9, "warning": 0}
-    serve(fleet, "routed", "idle", weights=weights, check=Check.ttl("1h")).ttl("warn")
+    idle = serve(fleet, "routed", "idle", weights=weights, check=Check.ttl("1h"))
+    idle.ttl("pass")  # or it would stay pending, and be left out for that
+    idle.ttl("warn")
     serve(fleet, "routed", "canary")
 
     with envoy(config, SECOND_PORT):
