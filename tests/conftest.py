@@ -1,9 +1,11 @@
-"""The seeds of a run, its environment, and the number of workers."""
+"""The seeds of a run, its environment, the number of workers, and the loop of `async def` tests."""
 
+import asyncio
 import compileall
 import contextlib
 import gc
 import importlib
+import inspect
 import os
 import re
 import signal
@@ -15,6 +17,7 @@ from hypothesis import HealthCheck, settings
 from tests.agent import preloaded
 from tests.agent.users import load_all_modules
 from tests.house.project import ROOT, module_name
+from tests.waiting import run_bounded
 
 pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm", "tests.tiers"]
 
@@ -82,6 +85,17 @@ def pytest_collection(session: pytest.Session) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run an `async def` test in a new event loop, within `DEADLINE` or its own mark `timeout`."""
+    if not inspect.iscoroutinefunction(pyfuncitem.obj):
+        return None
+    arguments = {name: pyfuncitem.funcargs[name] for name in pyfuncitem._fixtureinfo.argnames}
+    run = asyncio.run if pyfuncitem.get_closest_marker("timeout") else run_bounded
+    run(pyfuncitem.obj(**arguments))
+    return True
 
 
 def pytest_collection_finish() -> None:

@@ -13,8 +13,8 @@ import pytest
 import zmq
 
 from tests.agent import preloaded
-from tests.agent.harness import wait_until
 from tests.processes import command_line
+from tests.waiting import wait_until
 
 _DESCRIPTORS = pytest.StashKey[set[str]]()
 _FAILED = pytest.StashKey[bool]()

@@ -4,7 +4,10 @@ import asyncio
 
 
 async def skip(seconds: float) -> None:
-    """Advance the clock of the running loop, and run the timers that have become due."""
+    """Advance the clock of the running loop, and run the timers that have become due.
+
+    The time counts towards the deadline of an `async def` test. To skip more, use `asyncio.run`.
+    """
     loop = asyncio.get_running_loop()
     now = loop.time
     loop.time = lambda: now() + seconds

@@ -14,8 +14,8 @@ from typing import Self, cast
 
 from tests.agent import preloaded
 from tests.house.project import ROOT
+from tests.waiting import DEADLINE
 
-DEADLINE = 20.0  # seconds that anything may take before the test fails
 INTERNAL_ERROR = 7  # the exit code of our programs
 TRACEBACK = "Traceback (most recent call last)"
 

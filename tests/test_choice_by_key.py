@@ -12,9 +12,9 @@ import pytest
 from discoagent import Disco, InvalidRequest
 from discoagent.cli import main
 from tests.adapters.callers import CALLERS
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.doors.door import HttpDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 # For the weights below; computed with sha256sum and perl, from the formula in the reference.
 ORDERS = {

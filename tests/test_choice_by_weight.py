@@ -15,11 +15,11 @@ from discoagent import Disco, InvalidRequest
 from discoagent.cli import main
 from discoagent.cli.template import weighted
 from discoagent.client.choice import Shares, choose, in_order, shuffled
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.cli.ctl import started
 from tests.client.test_choice import WEB
 from tests.doors.door import HttpDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 
 def instances(*weights, state="warning"):

@@ -12,9 +12,10 @@ import pytest
 from discoagent import syscalls
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent
+from tests.agent.harness import scratch_directory, start_agent
 from tests.cli.ctl import ctl
 from tests.house.project import python_files, shown
+from tests.waiting import DEADLINE
 
 # Names that `os` and `signal` lack if Python was built for Linux 3.10 and glibc 2.17.
 OPTIONAL = (

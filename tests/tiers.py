@@ -215,6 +215,7 @@ DEAR = {
     "system/test_mounts.py": ("test_modes_and_owners_cause_no_refusal_and_no_warning",),
     "test_choice_by_key.py": ("test_every_way_gives_the_same_instance[b]",),
     "test_choice_by_weight.py": ("test_a_canary_gets_its_share_from_discoctl",),
+    "test_coroutines.py": (),
     "test_crashes.py": (),
     "test_tiers.py": ("test_the_table_names_tests_that_exist",),
     "test_typed_values.py": (),

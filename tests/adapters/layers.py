@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.adapters.channels import ChannelLayer
+from discoagent.adapters.channels import ChannelLayer, jobs
 from tests.agent.harness import Cluster
 from tests.processes import Running
+from tests.waiting import DEADLINE
 
 LAST = {"type": "last"}
 
@@ -36,8 +37,9 @@ def cluster():
 
 
 @pytest.fixture
-def layer_at():
+def layer_at(monkeypatch):
     """Return a function that makes a layer at an agent. All of a test have the same prefix."""
+    monkeypatch.setattr(jobs, "PROOF_SECONDS", 2 * DEADLINE)  # no send may wait for its end
     made, prefix = [], secrets.token_hex(4)
 
     def make(agent, **options):

@@ -32,8 +32,9 @@ from discoagent.client._sync import resolver
 from discoagent.system.troubles import Troubles
 from discoagent.testing import Agent
 from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_httpx, with_requests
-from tests.agent.harness import Raw, wait_until
+from tests.agent.harness import Raw
 from tests.processes import judge_logs
+from tests.waiting import wait_until
 
 PEM = str(Path(__file__).with_name("api.pem"))  # a key, and a self-signed certificate for API
 SECURE = API.replace("http", "https")

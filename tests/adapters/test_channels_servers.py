@@ -15,9 +15,10 @@ from typing import Any
 
 import pytest
 
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.leaks import leaving_no_child
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.doors
 

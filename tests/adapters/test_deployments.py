@@ -13,8 +13,9 @@ import pytest
 from discoagent import Disco
 from discoagent.testing import Agent
 from tests.adapters.callers import API, CALLERS, NO_ANSWER
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.processes import Running, free_port
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 

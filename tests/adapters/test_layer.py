@@ -23,14 +23,12 @@ from discoagent import Disco, InvalidRequest
 from discoagent.adapters.channels import ChannelLayer, mailboxes
 from discoagent.adapters.messaging.pieces import EVENT, split
 from tests.adapters.layers import a, b, cluster, layer_at, member, numbered, rest  # noqa: F401
-from tests.agent.harness import wait_until
-from tests.phoenix.sockets import in_loop, until
 from tests.soak import in_soak
+from tests.waiting import until, wait_until
 
 # ruff: noqa: F811 - fixtures
 
 
-@in_loop
 async def test_a_group_and_a_channel_across_hosts(a, b, cluster, layer_at):
     other = layer_at(cluster["b"], prefix="other")
     here, there, apart = await member(a), await member(b), await member(other)
@@ -45,7 +43,6 @@ async def test_a_group_and_a_channel_across_hosts(a, b, cluster, layer_at):
     assert await rest(b, outside, a) == await rest(other, apart) == []
 
 
-@in_loop
 async def test_a_channel_that_is_added_after_a_message_does_not_get_its_echo(a, b):
     channel = await a.new_channel()
     await a.group_send("room", {"type": "joined"})
@@ -54,7 +51,6 @@ async def test_a_channel_that_is_added_after_a_message_does_not_get_its_echo(a, 
     assert await rest(a, channel, b) == []
 
 
-@in_loop
 async def test_each_member_gets_its_own_copy(a):
     first, second = await member(a), await member(a)
     await a.group_send("room", {"type": "list", "items": []})
@@ -63,7 +59,6 @@ async def test_each_member_gets_its_own_copy(a):
     assert (await a.receive(second))["items"] == []
 
 
-@in_loop
 async def test_another_process_changes_the_groups_of_a_channel(a, b):
     channel = await b.new_channel()
     await a.group_add("room", channel)
@@ -76,7 +71,6 @@ async def test_another_process_changes_the_groups_of_a_channel(a, b):
     assert await rest(b, channel, a) == [numbered(1)]
 
 
-@in_loop
 async def test_a_cancelled_receive_loses_nothing(a):
     channel = await a.new_channel()
     for is_woken in (False, True):
@@ -92,7 +86,6 @@ async def test_a_cancelled_receive_loses_nothing(a):
     assert await rest(a, channel) == [numbered(1)]
 
 
-@in_loop
 async def test_a_cancelled_send_reaches_all_members_or_none(a, b):
     here, there = await member(a), await member(b)
     sending = [asyncio.create_task(a.group_send("room", numbered(it))) for it in range(20)]
@@ -134,7 +127,6 @@ def test_the_child_of_a_fork_begins_anew(a):
     assert async_to_sync(a.receive)(channel)["n"].split("!")[0] != channel.split("!")[0]
 
 
-@in_loop
 async def test_a_full_channel_drops_new_messages(cluster, layer_at, a, caplog, monkeypatch):
     b = layer_at(cluster["b"], capacity=2, channel_capacity={"wide.*": 3, re.compile("no"): 1})
     narrow, wide, marker = await member(b), await b.new_channel("wide"), await b.new_channel()
@@ -159,7 +151,6 @@ async def test_a_full_channel_drops_new_messages(cluster, layer_at, a, caplog, m
         await b.send(wide, numbered(6))
 
 
-@in_loop
 async def test_what_expires_and_what_does_not(cluster, layer_at):
     layer = layer_at(cluster["a"], expiry=0.2, group_expiry=1.0)
     waiting, ended, unread = [await member(layer) for _ in range(3)]
@@ -176,7 +167,6 @@ async def test_what_expires_and_what_does_not(cluster, layer_at):
     assert await rest(layer, ended) == await rest(layer, unread) == []
 
 
-@in_loop
 async def test_a_member_whose_message_expires_is_suspended_until_it_reads(
     cluster, layer_at, monkeypatch
 ):
@@ -247,7 +237,6 @@ def test_consumers_that_come_and_go_leave_nothing(cluster, layer_at, a, seconds,
     assert sizes[1] < sizes[0] + 1_000_000
 
 
-@in_loop
 async def test_flush_and_close_forget_only_this_process(a, b):
     here, there = await member(a), await member(b)
     await a.group_send("room", numbered(1))
@@ -277,7 +266,6 @@ class Bomb:
         return os._exit, (1,)
 
 
-@in_loop
 async def test_malformed_messages_are_skipped(a, b, cluster, caplog):
     channel, topic, numbers = await member(b), f"channels:{b.prefix}:all", itertools.count()
     bodies = [b"", b"\xc1", msgpack.packb([1]), b"\x81\x90\x01", pickle.dumps(Bomb())]
@@ -302,7 +290,6 @@ async def test_malformed_messages_are_skipped(a, b, cluster, caplog):
     assert "SECRET" not in caplog.text
 
 
-@in_loop
 async def test_bad_input(a, b):
     channel = await member(a)
     with pytest.raises(MessageTooLarge, match="4194304"):

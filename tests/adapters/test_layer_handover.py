@@ -13,8 +13,7 @@ from discoagent.adapters.channels.mailboxes import Limits, Mailboxes, Offer
 from discoagent.adapters.messaging.receiving import Receiver
 from discoagent.adapters.messaging.sending import Sender
 from tests.adapters.layers import Program, a, b, cluster, layer_at, numbered, rest  # noqa: F401
-from tests.phoenix.sockets import in_loop, until
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, until
 
 # ruff: noqa: F811 - fixtures
 
@@ -58,7 +57,6 @@ async def hold(layer, count, name="jobs"):
         await layer.send(name, numbered(number))
 
 
-@in_loop
 async def test_a_reader_gets_the_oldest_jobs_and_only_those_that_it_takes(a, cluster, layer_at):
     await hold(a, 10)
     passing = layer_at(cluster["b"], capacity=1)
@@ -66,7 +64,6 @@ async def test_a_reader_gets_the_oldest_jobs_and_only_those_that_it_takes(a, clu
     assert [(await a.receive("jobs"))["n"] for _ in range(3)] == [4, 5, 6]
 
 
-@in_loop
 async def test_more_names_than_one_offer_has(a, b, monkeypatch):
     monkeypatch.setattr(handover, "OFFER_NAMES_MAX", 1)
     for name in "xy":
@@ -98,7 +95,6 @@ def test_only_the_secret_of_an_offer_gets_a_job_and_then_all_is_quiet(a, cluster
         assert any(listener.poll(2 * handover.OFFER_SECONDS) is None for _ in range(2))
 
 
-@in_loop
 async def test_a_requested_job_finds_room_and_keeps_its_expiry():
     boxes, offer = Mailboxes(Limits(60, 60, lambda _: 1)), Offer("holder", "secret")
     taking = asyncio.create_task(boxes.take("jobs", print))
@@ -112,7 +108,6 @@ async def test_a_requested_job_finds_room_and_keeps_its_expiry():
     assert await taking == b"newer"
 
 
-@in_loop
 async def test_a_job_that_expires_at_its_reader_is_logged(cluster, layer_at, caplog):
     await hold(layer_at(cluster["a"], expiry=1), 1)
     await until(lambda: "a message for channel jobs has expired unread" in caplog.text)

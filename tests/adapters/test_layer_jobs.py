@@ -12,7 +12,7 @@ from discoagent.adapters.channels import ChannelLayer, jobs
 from tests.adapters.layers import a, b, cluster, layer_at, numbered  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
-from tests.phoenix.sockets import in_loop, until
+from tests.waiting import run_bounded, until
 
 # ruff: noqa: F811 - fixtures
 
@@ -40,7 +40,6 @@ def readers(agent, prefix):
         return [it.meta["process"] for it in disco.tracked(f"channels:{prefix}:readers")]
 
 
-@in_loop
 async def test_each_job_goes_to_one_reader(a, b, cluster, layer_at):
     third = layer_at(cluster["a"])
     async with (
@@ -56,7 +55,6 @@ async def test_each_job_goes_to_one_reader(a, b, cluster, layer_at):
         assert sorted(here + there + beside) == list(range(count))
 
 
-@in_loop
 async def test_a_job_has_left_when_send_returns(a, b, cluster):
     async with working(b, cluster["a"]) as done:
         await a.send("jobs", numbered(1))
@@ -64,7 +62,6 @@ async def test_a_job_has_left_when_send_returns(a, b, cluster):
         await until(lambda: done == [1])
 
 
-@in_loop
 async def test_jobs_wait_in_their_sender_for_a_reader(cluster, layer_at, b, caplog):
     a = layer_at(cluster["a"], capacity=2)
     for number in range(2):
@@ -78,7 +75,6 @@ async def test_jobs_wait_in_their_sender_for_a_reader(cluster, layer_at, b, capl
     assert [(await b.receive("jobs"))["n"] for _ in range(2)] == [0, 1]
 
 
-@in_loop
 async def test_a_job_without_a_reader_expires_and_so_does_an_idle_reader(cluster, layer_at, caplog):
     layer = layer_at(cluster["a"], expiry=0.2)
     await layer.send("jobs", numbered(1))
@@ -93,7 +89,6 @@ async def test_a_job_without_a_reader_expires_and_so_does_an_idle_reader(cluster
         await until(lambda: done == [3])
 
 
-@in_loop
 async def test_a_group_may_have_such_a_name(a, b, cluster):
     async with working(b, cluster["a"]) as done:
         await a.group_add("room", "jobs")
@@ -133,4 +128,4 @@ def test_a_refused_user_can_neither_read_nor_swallow_a_job(layer_at, reserved, m
         config.write_text(f'socket_mode = "0666"\n[policy]\n{rules}')
         os.chmod(directory, 0o755)
         with start_agent(directory, arguments=["--config", str(config)]) as agent:
-            in_loop(send_and_work)()
+            run_bounded(send_and_work())

@@ -12,7 +12,7 @@ from discoagent.adapters.messaging import sending
 from discoagent.core.timing import Timing
 from tests.adapters.layers import layer_at, member, numbered, rest  # noqa: F401
 from tests.agent.harness import Cluster
-from tests.phoenix.sockets import in_loop, until
+from tests.waiting import until
 
 # ruff: noqa: F811 - fixtures
 
@@ -30,7 +30,6 @@ async def restart(cluster, node, ending=signal.SIGTERM):
 
 
 @pytest.mark.parametrize("node", ["a", "b"], ids=["sending", "listening"])
-@in_loop
 async def test_a_clean_restart_loses_and_repeats_nothing(cluster, layer_at, node, caplog):
     a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
     channel = await member(b)
@@ -45,7 +44,6 @@ async def test_a_clean_restart_loses_and_repeats_nothing(cluster, layer_at, node
     assert caplog.text == ""
 
 
-@in_loop
 async def test_a_new_sender_waits_for_a_reader_whose_agent_restarts(cluster, layer_at):
     a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
     receiving = asyncio.create_task(b.receive("jobs"))
@@ -60,10 +58,12 @@ async def test_a_new_sender_waits_for_a_reader_whose_agent_restarts(cluster, lay
     await job
     await a.close()
     assert await receiving == numbered(1)
+
+
+def test_the_wait_for_a_reader_outlasts_a_restart():
     assert Timing().restart_grace < jobs.PROOF_SECONDS
 
 
-@in_loop
 async def test_a_crash_is_logged(cluster, layer_at, caplog):
     a, b = layer_at(cluster["a"]), layer_at(cluster["b"])
     channel = await member(b)
@@ -74,7 +74,6 @@ async def test_a_crash_is_logged(cluster, layer_at, caplog):
     assert await b.receive(channel) == numbered(1)
 
 
-@in_loop
 async def test_a_piece_that_a_hanging_agent_takes_twice_arrives_once(
     cluster, layer_at, monkeypatch
 ):
@@ -90,7 +89,6 @@ async def test_a_piece_that_a_hanging_agent_takes_twice_arrives_once(
     assert cluster["a"].status()["counters"]["broadcast.sent"] == 4
 
 
-@in_loop
 async def test_an_agent_that_stays_away_fails_all_calls_together(cluster, layer_at, monkeypatch):
     monkeypatch.setattr(sending, "PATIENCE", 0.5)
     a = layer_at(cluster["a"])
@@ -104,7 +102,6 @@ async def test_an_agent_that_stays_away_fails_all_calls_together(cluster, layer_
     assert await rest(a, await a.new_channel()) == []
 
 
-@in_loop
 async def test_a_listener_that_is_refused_later_ends_its_readers(cluster, layer_at, monkeypatch):
     b = layer_at(cluster["b"])
     receiving = asyncio.create_task(b.receive("jobs"))

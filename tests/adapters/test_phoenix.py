@@ -16,8 +16,8 @@ from discoagent.phoenix import frames, hub, outbox, session, turns
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.test_lost_messages import FAST
 from tests.loop_time import skip
-from tests.phoenix.sockets import OK, ClosedError, connected, error, in_loop, until
-from tests.processes import DEADLINE
+from tests.phoenix.sockets import OK, ClosedError, connected, error
+from tests.waiting import DEADLINE, until
 
 SECRET = "the password of the database"
 FAILURES = {"plain": ValueError, "ours": NoInstance, "cancelled": asyncio.CancelledError}
@@ -52,7 +52,6 @@ def app(agent, monkeypatch):
     return PresenceApp(authorize)
 
 
-@in_loop
 async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco, monkeypatch):
     monkeypatch.setattr(session, "LATE_SECONDS", DEADLINE)
     bob = disco.track("order", "bob", {"phx_ref": "forged", "n": 1})
@@ -71,7 +70,6 @@ async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco, monke
     ]
 
 
-@in_loop
 async def test_an_update_is_one_diff(app):
     async with connected(app) as watcher, connected(app) as client:
         await watcher.join("update")
@@ -85,7 +83,6 @@ async def test_an_update_is_one_diff(app):
     assert new["phx_ref_prev"] == old["phx_ref"] != new["phx_ref"]
 
 
-@in_loop
 async def test_an_update_may_change_the_key_or_only_watch_or_track_again(app, disco):
     async with connected(app) as client:
         await client.join("keys", key="a")
@@ -114,7 +111,6 @@ async def test_an_update_may_change_the_key_or_only_watch_or_track_again(app, di
         (["no object"], "payload: "),
     ],
 )
-@in_loop
 async def test_an_error_changes_nothing(app, disco, caplog, *, event, payload, reason):
     async with connected(app) as client:
         await client.join("errors", key="a")
@@ -129,7 +125,6 @@ async def test_an_error_changes_nothing(app, disco, caplog, *, event, payload, r
     assert (SECRET in caplog.text) == ("fail" in payload)
 
 
-@in_loop
 async def test_other_requests_are_errors(app, disco):
     async with connected(app) as client:
         assert await client.ask("other", "update") == error("topic: 'other' is not joined")
@@ -144,7 +139,6 @@ async def test_other_requests_are_errors(app, disco):
 
 
 @pytest.mark.parametrize("how", ["leave", "disconnect", "cancel"])
-@in_loop
 async def test_metas_end_with_the_channel_or_the_socket(app, how):
     async with connected(app) as watcher:
         await watcher.join(how)
@@ -160,7 +154,6 @@ async def test_metas_end_with_the_channel_or_the_socket(app, how):
         await watcher.sees(how, {})
 
 
-@in_loop
 async def test_a_second_join_replaces_the_first(app):
     async with connected(app) as client:
         await client.join("twice", key="first")
@@ -170,7 +163,6 @@ async def test_a_second_join_replaces_the_first(app):
         await client.sees("twice", {"second": [{}]})
 
 
-@in_loop
 async def test_sockets_share_a_watch_and_the_text_of_a_diff(app, disco, monkeypatch):
     encoded, push = [], frames.push
     monkeypatch.setattr(frames, "push", lambda *it: encoded.append(it[2]) or push(*it))
@@ -211,7 +203,6 @@ async def test_sockets_share_a_watch_and_the_text_of_a_diff(app, disco, monkeypa
     ],
     ids=lambda it: str(it)[:36],
 )
-@in_loop
 async def test_a_malformed_frame_costs_only_its_socket(app, message, code):
     async with connected(app) as watcher, connected(app) as client:
         await watcher.join("malformed", key="good")
@@ -224,7 +215,6 @@ async def test_a_malformed_frame_costs_only_its_socket(app, message, code):
 
 
 @pytest.mark.parametrize("limit", [("UNSENT_BYTES_MAX", 10_000), ("SEND_SECONDS_MAX", 0.2)])
-@in_loop
 async def test_a_socket_that_does_not_read_costs_only_itself(app, monkeypatch, limit):
     monkeypatch.setattr(outbox, "SEND_SECONDS_MAX", 1_000)
     monkeypatch.setattr(outbox, *limit)
@@ -238,7 +228,6 @@ async def test_a_socket_that_does_not_read_costs_only_itself(app, monkeypatch, l
         await deaf.close_code()
 
 
-@in_loop
 async def test_a_state_may_exceed_the_limit_of_unsent_frames(app, disco, monkeypatch):
     monkeypatch.setattr(outbox, "UNSENT_BYTES_MAX", 1_000)
     topics, meta = ["big:1", "big:2", "big:3"], {"text": "x" * 3_000}
@@ -253,7 +242,6 @@ async def test_a_state_may_exceed_the_limit_of_unsent_frames(app, disco, monkeyp
     assert [client.shown(it) for it in topics] == [{"a": [meta]}] * 3
 
 
-@in_loop
 async def test_a_silent_socket_is_closed(app, disco):
     async with connected(PresenceApp(authorize, idle=0.5)) as client:
         await client.join("idle", key="a")
@@ -265,7 +253,6 @@ async def test_a_silent_socket_is_closed(app, disco):
         await until(lambda: not disco.presence("idle"))
 
 
-@in_loop
 async def test_a_slow_authorize_delays_only_its_topic(app, monkeypatch):
     monkeypatch.setattr(session, "OPEN_REQUESTS_MAX", 2)
     monkeypatch.setattr(session, "STUCK_SECONDS", 0.01)
@@ -280,7 +267,6 @@ async def test_a_slow_authorize_delays_only_its_topic(app, monkeypatch):
     assert "slow" not in {it[2] for it in client.frames}
 
 
-@in_loop
 async def test_a_socket_that_the_server_does_not_read_is_not_silent(agent, monkeypatch):
     idle = DEADLINE / 5
     monkeypatch.setenv("DISCO_SOCKET", agent.socket)
@@ -297,14 +283,12 @@ async def test_a_socket_that_the_server_does_not_read_is_not_silent(agent, monke
         assert await client.reply(waiting) == error("too many requests are waiting")
 
 
-@in_loop
 async def test_an_authorize_that_hangs_is_an_error(app, monkeypatch):
     monkeypatch.setattr("discoagent.adapters.phoenix.AUTHORIZE_SECONDS_MAX", 0.01)
     async with connected(app) as client:
         assert await client.ask("hangs", "phx_join", {"hang": 1}) == error("internal error")
 
 
-@in_loop
 async def test_an_authorize_that_outlasts_its_socket_leaves_no_meta(agent):
     callers = asyncio.Queue()
 
@@ -323,7 +307,6 @@ async def test_an_authorize_that_outlasts_its_socket_leaves_no_meta(agent):
         assert await disco.presence("outlasts") == {}
 
 
-@in_loop
 async def test_a_burst_of_joins_waits_and_channels_are_limited(app, monkeypatch):
     monkeypatch.setattr(session, "OPEN_REQUESTS_MAX", 3)
     monkeypatch.setattr(session, "STUCK_SECONDS", 1_000)
@@ -351,7 +334,6 @@ async def test_a_burst_of_joins_waits_and_channels_are_limited(app, monkeypatch)
         ("", False),
     ],
 )
-@in_loop
 async def test_origins(origin, accepted):
     app = PresenceApp(authorize, origins=["https://App.example/"])
     headers = {"host": "Own.example:443"} | ({} if origin is None else {"origin": origin})
@@ -366,7 +348,6 @@ def test_invalid_options_are_refused(options):
         PresenceApp(authorize, **options)
 
 
-@in_loop
 async def test_the_subprotocol_of_an_auth_token_is_selected(app):
     offered = ["phoenix", "base64url.bearer.phx.Pz8+Pw"]
     async with connected(app, subprotocols=offered) as one, connected(app) as other:
@@ -377,7 +358,6 @@ async def test_the_subprotocol_of_an_auth_token_is_selected(app):
 
 @pytest.mark.parametrize("require", [True, False])
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
-@in_loop
 async def test_a_restart_of_the_agent_causes_no_diff_and_a_join_waits(ending, require):
     with scratch_directory() as directory, start_agent(directory) as agent, ExitStack() as later:
         async with AsyncDisco(agent.socket, require=require) as disco:
@@ -402,7 +382,6 @@ async def test_a_restart_of_the_agent_causes_no_diff_and_a_join_waits(ending, re
     ]
 
 
-@in_loop
 async def test_a_join_that_waits_too_long_leaves_no_meta(app, agent, disco, monkeypatch):
     async with connected(app) as watcher, connected(app) as client:
         await watcher.join("stalled")
@@ -416,7 +395,6 @@ async def test_a_join_that_waits_too_long_leaves_no_meta(app, agent, disco, monk
         await watcher.sees("stalled", {})
 
 
-@in_loop
 async def test_a_channel_whose_watch_has_ended_is_told(agent):
     disco = AsyncDisco(agent.socket)
     async with connected(PresenceApp(authorize, disco=disco)) as client:
@@ -426,7 +404,6 @@ async def test_a_channel_whose_watch_has_ended_is_told(agent):
         assert await client.read() == ["1", None, "ended", "phx_error", {}]
 
 
-@in_loop
 async def test_a_meta_returns_from_a_split_with_the_same_ref():
     with (
         Cluster("a", "b", "c", settings=FAST) as cluster,
@@ -455,7 +432,6 @@ async def test_a_meta_returns_from_a_split_with_the_same_ref():
         )
 
 
-@in_loop
 async def test_a_request_without_a_websocket_is_told_so():
     sent = asyncio.Queue()
     await PresenceApp(authorize)({"type": "http"}, asyncio.Queue().get, sent.put)
@@ -498,7 +474,6 @@ def requests(monkeypatch):
     return topics
 
 
-@in_loop
 async def test_a_join_that_was_left_costs_no_authorize_and_no_request(gate, requests):
     async with connected(PresenceApp(gate)) as client:
         await client.send("busy", "phx_join", {"name": "first"})
@@ -518,7 +493,6 @@ async def test_a_join_that_was_left_costs_no_authorize_and_no_request(gate, requ
     assert requests == ["busy", "busy", "left", "left"]
 
 
-@in_loop
 async def test_a_join_that_is_left_during_authorize_costs_no_request(gate, requests):
     async with connected(PresenceApp(gate)) as client:
         refs = []
@@ -533,7 +507,6 @@ async def test_a_join_that_is_left_during_authorize_costs_no_request(gate, reque
     assert (gate.calls, requests) == (["running"], [])
 
 
-@in_loop
 async def test_a_join_that_was_left_still_ends_the_earlier_channel(gate, disco):
     async with connected(PresenceApp(gate)) as client:
         gate.open.set()
@@ -547,7 +520,6 @@ async def test_a_join_that_was_left_still_ends_the_earlier_channel(gate, disco):
         await until(lambda: not disco.presence("earlier"))
 
 
-@in_loop
 async def test_the_diffs_of_a_late_join_have_its_ref(app, disco, monkeypatch):
     """By that ref, a client that has given the join up drops them."""
     monkeypatch.setattr(session, "LATE_SECONDS", 0)
@@ -558,7 +530,6 @@ async def test_the_diffs_of_a_late_join_have_its_ref(app, disco, monkeypatch):
         assert (await client.read())[:4] == ["1", None, "late", "presence_diff"]
 
 
-@in_loop
 async def test_a_socket_that_ends_gives_up_its_turns(gate):
     app = PresenceApp(gate)
     async with connected(app) as staying:
@@ -573,7 +544,6 @@ async def test_a_socket_that_ends_gives_up_its_turns(gate):
     assert gate.calls == ["running", "stays"]
 
 
-@in_loop
 async def test_a_crowd_joins_in_turns_and_topic_by_topic(gate):
     """All at once, the joins would wait for each other until they fail."""
     app = PresenceApp(gate)
@@ -595,7 +565,6 @@ async def test_a_crowd_joins_in_turns_and_topic_by_topic(gate):
     assert gate.calls[1::2] == gate.calls[2::2]
 
 
-@in_loop
 async def test_authorize_has_the_context_of_its_socket_after_a_wait(gate):
     user, seen = ContextVar("user"), []
 
@@ -620,7 +589,6 @@ async def test_authorize_has_the_context_of_its_socket_after_a_wait(gate):
     assert seen == [("a", "a"), ("b", "b")]
 
 
-@in_loop
 async def test_no_turn_is_kept_by_a_closed_socket_or_a_refused_join(gate):
     app = PresenceApp(gate)
     async with connected(app) as client:
@@ -636,7 +604,6 @@ async def test_no_turn_is_kept_by_a_closed_socket_or_a_refused_join(gate):
     assert gate.calls == ["first", "last"]
 
 
-@in_loop
 async def test_in_a_crowd_a_join_that_hangs_only_delays_the_next(app, monkeypatch):
     monkeypatch.setattr(turns, "TURNS_MAX", 1)
     monkeypatch.setattr(turns, "TURN_SECONDS_MAX", 0.01)

@@ -14,7 +14,8 @@ from discoagent.phoenix import frames, hub, outbox, relays
 from tests.adapters.test_phoenix import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
-from tests.phoenix.sockets import OK, connected, error, in_loop, until
+from tests.phoenix.sockets import OK, connected, error
+from tests.waiting import until
 
 # ruff: noqa: F811 - fixtures
 
@@ -54,7 +55,6 @@ def listeners(monkeypatch):
 # -- to browsers -----------------------------------------------------------------------------------
 
 
-@in_loop
 async def test_a_channel_gets_the_messages_of_its_topic(app, disco):
     async with connected(app) as client:
         disco.broadcast("news", "before")
@@ -64,7 +64,6 @@ async def test_a_channel_gets_the_messages_of_its_topic(app, disco):
         assert await client.read() == [None, None, "news", "said", {"text": "<b>é\n"}]
 
 
-@in_loop
 async def test_a_join_waits_for_its_listener(app, disco, monkeypatch):
     may_listen, follow = asyncio.Event(), relays.Relay._follow
 
@@ -86,7 +85,6 @@ async def test_a_join_waits_for_its_listener(app, disco, monkeypatch):
         assert await client.message() == ("at once", {})
 
 
-@in_loop
 async def test_a_join_that_waits_for_its_meta_gets_no_message_yet(app, disco, monkeypatch):
     asked, may_track, track = asyncio.Event(), asyncio.Event(), AsyncDisco.track
 
@@ -107,7 +105,6 @@ async def test_a_join_that_waits_for_its_meta_gets_no_message_yet(app, disco, mo
         assert [(await client.read())[3] for _ in range(2)] == ["phx_reply", "presence_state"]
 
 
-@in_loop
 async def test_channels_share_a_listener_and_the_text_of_a_message(
     app, disco, listeners, monkeypatch
 ):
@@ -132,7 +129,6 @@ async def test_channels_share_a_listener_and_the_text_of_a_message(
 
 
 @pytest.mark.usefixtures("app")
-@in_loop
 async def test_by_default_there_is_no_listener_and_on_push_only_sends(disco, listeners):
     async with connected(PresenceApp(authorize, on_push=on_push)) as client:
         await client.join("quiet")
@@ -144,7 +140,6 @@ async def test_by_default_there_is_no_listener_and_on_push_only_sends(disco, lis
     assert (listeners, client.messages()) == ([], [])
 
 
-@in_loop
 async def test_a_stuck_browser_loses_messages_but_not_its_socket(app, disco, monkeypatch, caplog):
     """One `missed` marks the gap. It loses no diff, and other sockets lose nothing."""
     text = "x" * 16_000
@@ -176,7 +171,6 @@ async def test_a_stuck_browser_loses_messages_but_not_its_socket(app, disco, mon
     assert caplog.text.count("reads too slowly: it loses messages of 'flood'") == 1
 
 
-@in_loop
 async def test_unsent_replies_still_end_a_socket_with_messages(app, disco, monkeypatch):
     async with connected(app, unread=1) as stuck:
         await stuck.join("replies", key="stuck")
@@ -190,7 +184,6 @@ async def test_unsent_replies_still_end_a_socket_with_messages(app, disco, monke
 
 
 @pytest.mark.parametrize("require", [True, False])
-@in_loop
 async def test_a_crash_of_the_agent_is_missed_and_requests_wait(require):
     with scratch_directory() as directory, start_agent(directory) as agent, ExitStack() as later:
         async with AsyncDisco(agent.socket, require=require) as disco:
@@ -227,7 +220,6 @@ async def test_a_crash_of_the_agent_is_missed_and_requests_wait(require):
     ],
     ids=lambda it: it.kind,
 )
-@in_loop
 async def test_a_refused_listener_refuses_the_join(app, disco, monkeypatch, caplog, refusal):
     """The browser learns only the kind, and the log the cause. A later join asks again."""
 
@@ -261,7 +253,6 @@ def test_the_policy_applies_to_the_user_of_the_server():
     assert found == [error("policy"), OK, error("policy")]
 
 
-@in_loop
 async def test_a_channel_whose_listener_ends_is_told_to_join_again(app, disco, listeners):
     async with connected(app) as client:
         await client.join("ends", key="a")
@@ -278,7 +269,6 @@ async def test_a_channel_whose_listener_ends_is_told_to_join_again(app, disco, l
 # -- from browsers ---------------------------------------------------------------------------------
 
 
-@in_loop
 async def test_on_push_gets_the_present_key_and_its_message_reaches_the_pusher_too(app):
     async with connected(app) as client, connected(app) as other:
         await other.join("push")
@@ -295,7 +285,6 @@ async def test_on_push_gets_the_present_key_and_its_message_reaches_the_pusher_t
     assert client.messages() == other.messages() == expected
 
 
-@in_loop
 async def test_the_pushes_of_a_channel_are_broadcast_in_their_order(app):
     async with connected(app) as client:
         await client.join("ordered")
@@ -326,7 +315,6 @@ async def test_the_pushes_of_a_channel_are_broadcast_in_their_order(app):
     ],
     ids=lambda it: ascii(it)[:40],
 )
-@in_loop
 async def test_other_verdicts_broadcast_nothing(app, caplog, payload, reason):
     async with connected(app) as client:
         await client.join("verdicts")
@@ -340,7 +328,6 @@ async def test_other_verdicts_broadcast_nothing(app, caplog, payload, reason):
     assert (SECRET in caplog.text) == ("fail" in payload)
 
 
-@in_loop
 async def test_an_on_push_that_hangs_is_an_error(app, monkeypatch, caplog):
     async with connected(app) as client:
         await client.join("hangs")
@@ -350,14 +337,12 @@ async def test_an_on_push_that_hangs_is_an_error(app, monkeypatch, caplog):
     assert "on_push must return within" in caplog.text
 
 
-@in_loop
 async def test_only_a_joined_channel_may_push(app):
     async with connected(app) as client:
         assert await client.ask("closed", "phx_join", {"verdict": None}) != OK
         assert await client.ask("closed", "say") == error("topic: 'closed' is not joined")
 
 
-@in_loop
 async def test_a_broadcast_whose_agent_went_away_is_not_repeated(app, monkeypatch):
     calls = []
 
@@ -373,7 +358,6 @@ async def test_a_broadcast_whose_agent_went_away_is_not_repeated(app, monkeypatc
     assert len(calls) == 1
 
 
-@in_loop
 async def test_a_join_without_an_agent_gives_up(tmp_path, monkeypatch, listeners):
     monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.05)
     async with (

@@ -14,7 +14,8 @@ from discoagent.errors import Refused
 from discoagent.phoenix import hub, outbox, session, topics
 from discoagent.system.troubles import LINES_AT_ONCE
 from tests.adapters.test_phoenix import agent, app, authorize, disco  # noqa: F401
-from tests.phoenix.sockets import OK, ClosedError, connected, error, in_loop, until
+from tests.phoenix.sockets import OK, ClosedError, connected, error
+from tests.waiting import until
 
 # ruff: noqa: F811 - fixtures
 
@@ -30,7 +31,6 @@ async def knock(app, origin):
             pytest.fail("it was accepted")
 
 
-@in_loop
 async def test_a_refused_origin_is_named_with_the_host_and_both_remedies(app, lines):
     for _ in range(3):
         await knock(app, "https://shop.example")
@@ -45,7 +45,6 @@ async def test_a_refused_origin_is_named_with_the_host_and_both_remedies(app, li
         assert part in line
 
 
-@in_loop
 async def test_pages_can_neither_flood_the_log_nor_forge_a_line(app, lines):
     for number in range(100):
         await knock(app, f"https://{number}.example\nerror: {'x' * 5_000}")
@@ -54,7 +53,6 @@ async def test_pages_can_neither_flood_the_log_nor_forge_a_line(app, lines):
     assert all(it.isprintable() and it.endswith("`origins=`") for it in lines())
 
 
-@in_loop
 async def test_a_request_without_a_websocket(app, lines):
     for _ in range(2):
         await app({"type": "http"}, asyncio.Queue().get, asyncio.Queue().put)
@@ -72,7 +70,6 @@ async def test_a_request_without_a_websocket(app, lines):
     ],
     ids=["version 1", "binary", "large"],
 )
-@in_loop
 async def test_a_socket_that_is_closed_for_a_frame(app, lines, frame, words):
     for _ in range(2):
         async with connected(app) as client:
@@ -83,7 +80,6 @@ async def test_a_socket_that_is_closed_for_a_frame(app, lines, frame, words):
     assert words in line
 
 
-@in_loop
 async def test_a_socket_that_does_not_read(app, lines, monkeypatch):
     monkeypatch.setattr(outbox, "SEND_SECONDS_MAX", 0.01)
     async with connected(app, unread=1) as client:
@@ -95,7 +91,6 @@ async def test_a_socket_that_does_not_read(app, lines, monkeypatch):
 
 
 @pytest.mark.parametrize("beats", [False, True])
-@in_loop
 async def test_silence_is_reported_only_if_no_heartbeat_ever_came(agent, lines, beats):
     async with connected(PresenceApp(authorize, idle=0.2)) as client:
         if beats:
@@ -112,7 +107,6 @@ async def test_silence_is_reported_only_if_no_heartbeat_ever_came(agent, lines, 
         ("two", {}, "a socket may join at most 1"),
     ],
 )
-@in_loop
 async def test_a_refused_join(app, lines, monkeypatch, *, topic, payload, words):
     monkeypatch.setattr(phoenix, "BROWSER_CHANNELS_MAX", 1)
     async with connected(app) as client:
@@ -124,7 +118,6 @@ async def test_a_refused_join(app, lines, monkeypatch, *, topic, payload, words)
     assert words in line
 
 
-@in_loop
 async def test_joins_without_an_agent(tmp_path, lines, monkeypatch):
     monkeypatch.setenv("DISCO_SOCKET", str(tmp_path / "none"))
     monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.01)
@@ -137,7 +130,6 @@ async def test_joins_without_an_agent(tmp_path, lines, monkeypatch):
     assert "the agent did not answer" in line
 
 
-@in_loop
 async def test_each_bug_of_authorize_has_one_traceback(app, caplog, monkeypatch):
     monkeypatch.setattr(phoenix, "AUTHORIZE_SECONDS_MAX", 0.01)
     async with connected(app) as client:
@@ -148,7 +140,6 @@ async def test_each_bug_of_authorize_has_one_traceback(app, caplog, monkeypatch)
     assert "authorize must return within 0.01 s" in caplog.text
 
 
-@in_loop
 async def test_requests_that_are_stuck(app, lines, monkeypatch):
     monkeypatch.setattr(session, "OPEN_REQUESTS_MAX", 1)
     monkeypatch.setattr(session, "STUCK_SECONDS", 0.01)
@@ -164,7 +155,6 @@ async def test_requests_that_are_stuck(app, lines, monkeypatch):
 @pytest.mark.parametrize(
     ("fault", "words"), [(Refused("no more"), "'ends': no more"), (KeyError(), "of 'ends' failed")]
 )
-@in_loop
 async def test_a_watch_that_ends(app, disco, lines, monkeypatch, *, fault, words):
     def fail(*_):
         raise fault
@@ -179,7 +169,6 @@ async def test_a_watch_that_ends(app, disco, lines, monkeypatch, *, fault, words
     assert words in line
 
 
-@in_loop
 async def test_a_meta_that_cannot_be_removed(app, lines, monkeypatch):
     async def refuse(_):
         raise Refused("not yours")
@@ -194,7 +183,6 @@ async def test_a_meta_that_cannot_be_removed(app, lines, monkeypatch):
     assert "cannot remove a meta whose channel has ended: not yours" in line
 
 
-@in_loop
 async def test_ordinary_events_are_quiet(agent, lines):
     async with AsyncDisco(agent.socket) as own:
         app = PresenceApp(authorize, disco=own)

@@ -24,10 +24,11 @@ from discoagent.adapters.messaging import sending
 from discoagent.adapters.messaging.pieces import MESSAGE_BYTES_MAX
 from discoagent.adapters.socketio import AsyncManager, Manager, link
 from discoagent.errors import InvalidRequest
-from tests.adapters.chats.sites import DEADLINE, URL, Client, LoopSite, ThreadSite
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.adapters.chats.sites import URL, Client, LoopSite, ThreadSite
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 CHANNELS = (f"shop-{it}" for it in itertools.count())
 NOW = datetime(2030, 1, 2, tzinfo=UTC)

@@ -22,9 +22,10 @@ from pathlib import Path
 import pytest
 
 from discoagent.adapters.messaging.sending import Sender
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.leaks import leaving_no_child
 from tests.processes import Running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 

@@ -21,7 +21,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import msgpack
 import zmq
@@ -31,15 +31,12 @@ from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, Instance, ServiceEvent
 from tests.house.project import ROOT
 from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
-DEADLINE = 30.0  # seconds: whatever takes longer than this does not happen
-LOOK_AGAIN = 0.02
 DAEMON = "discoagent.agent"
 FRESH = "discoagent.agent.__main__"  # the same program, never started by fork
 # `doctor` would examine whatever has the default ports, such as the doors of another test.
 NO_DOORS = {f"{door}.listen": "127.0.0.1:1" for door in ("http", "dns", "xds", "containers")}
-
-T = TypeVar("T")
 
 
 class Raw:
@@ -376,13 +373,3 @@ def own_loopback() -> str:
 def _sees(asker: Raw, nodes: set[str]) -> bool:
     """Does this agent see all these alive?"""
     return nodes <= {node for node, state in asker.states().items() if state == "alive"}
-
-
-def wait_until(holds: Callable[[], T], deadline: float = DEADLINE) -> T:
-    """Ask again and again until the answer is true, and return it; for what makes no event."""
-    until = time.monotonic() + deadline
-    while not (answer := holds()):
-        if time.monotonic() > until:
-            raise AssertionError(f"did not become true in {deadline:g} s")
-        time.sleep(LOOK_AGAIN)
-    return answer

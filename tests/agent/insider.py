@@ -25,8 +25,9 @@ from discoagent.mesh.curve import NodeKey, dial, serve
 from discoagent.mesh.sockets import HANDSHAKE_FAILED
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.codec import decode, encode, topic
-from tests.agent.harness import DEADLINE, AgentProcess
+from tests.agent.harness import AgentProcess
 from tests.mesh.peers import bind_pair
+from tests.waiting import DEADLINE
 
 WIRE = (1, 1)
 LOOK_MS = 5

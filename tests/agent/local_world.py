@@ -37,10 +37,10 @@ from discoagent.model.presence import Tracked
 from discoagent.store.rows import Identity, StoredIncarnation
 from discoagent.store.store import Store
 from tests.agent.virtual_clock import VirtualClock
+from tests.waiting import DEADLINE
 
 T = TypeVar("T")
 ME = ClientCredentials(os.getuid(), os.getgid(), os.getpid(), in_container=False)
-DEADLINE = 10.0
 STRANGER = ClientCredentials(4_001, 4_001, 0, in_container=True)
 ROOT = ClientCredentials(0, 0, 0, in_container=True)
 EXECUTABLE = os.path.realpath(sys.executable)

@@ -14,7 +14,8 @@ from typing import Self
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco, Spec
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, Cluster, Raw, wait_until
+from tests.agent.harness import Cluster, Raw
+from tests.waiting import DEADLINE, wait_until
 
 NODES = ("a", "b", "c")
 SIGNALS = (signal.SIGTERM, signal.SIGKILL)

@@ -19,7 +19,8 @@ from contextlib import ExitStack, suppress
 
 from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import ClusterKey
-from tests.agent.harness import NO_DOORS, Cluster, own_loopback, wait_until
+from tests.agent.harness import NO_DOORS, Cluster, own_loopback
+from tests.waiting import wait_until
 
 
 class Relay:

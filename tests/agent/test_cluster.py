@@ -12,14 +12,9 @@ import pytest
 from discoagent.errors import Conflict
 from discoagent.model.check import Check
 from discoagent.model.instance import Body
-from tests.agent.harness import (
-    DEADLINE,
-    Cluster,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.local_world import a_process
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture(scope="module")

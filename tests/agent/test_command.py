@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import wait_until
-from tests.processes import DEADLINE, Running, agent, clean_environment
+from tests.processes import Running, agent, clean_environment
+from tests.waiting import DEADLINE, wait_until
 
 READY = r"^ready node=(\S+) socket=(\S+) bind=(\S+)$"
 

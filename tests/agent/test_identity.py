@@ -2,7 +2,8 @@
 
 import shutil
 
-from tests.agent.harness import Cluster, scratch_directory, start_agent, wait_until
+from tests.agent.harness import Cluster, scratch_directory, start_agent
+from tests.waiting import wait_until
 
 STATIC = {"lifetime": ["static"]}
 

@@ -30,8 +30,9 @@ from discoagent.core.messages import (
 )
 from discoagent.core.removal import forget_request
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.insider import WIRE, Insider
+from tests.waiting import wait_until
 
 KEY = ClusterKey(b"k" * 32)
 LAST = 2**52

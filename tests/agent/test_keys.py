@@ -17,8 +17,9 @@ from discoagent.core.messages import DeltaMessage, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.sockets import routing_id
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.insider import Insider
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

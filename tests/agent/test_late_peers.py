@@ -5,8 +5,9 @@ import time
 from collections.abc import Iterator
 
 from discoagent.client import Disco
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
 from tests.agent.restarting import NODES, Witness, mark, told
+from tests.waiting import DEADLINE
 
 TIMING = {"heartbeat_interval": "200ms", "suspect_after": "500ms", "down_after": "1800ms"}
 PATIENCE = 4.0  # seconds for which an agent that starts waits for former peers that are silent

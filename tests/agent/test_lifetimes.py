@@ -13,7 +13,8 @@ from discoagent.agent import lifetimes as leasing
 from discoagent.agent.host import exit_status
 from discoagent.agent.lifetimes import Leases
 from discoagent.core.entry import Key, Kind
-from tests.agent.local_world import DEADLINE, ME, World, a_process, end, in_world, refusal, turn
+from tests.agent.local_world import ME, World, a_process, end, in_world, refusal, turn
+from tests.waiting import DEADLINE
 
 
 def key(number: int) -> Key:

@@ -12,14 +12,8 @@ import zmq
 
 from discoagent.agent.effect_log import REMEDIES
 from discoagent.client import Disco
-from tests.agent.harness import (
-    DAEMON,
-    AgentProcess,
-    Raw,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import DAEMON, AgentProcess, Raw, scratch_directory, start_agent
+from tests.waiting import wait_until
 
 SECRET = "only-for-friends"
 FRAMES = 1_500

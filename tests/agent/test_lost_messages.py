@@ -5,7 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agent.harness import Cluster, Raw, wait_until
+from tests.agent.harness import Cluster, Raw
+from tests.waiting import wait_until
 
 FAST = {
     "timing.heartbeat_interval": "200ms",

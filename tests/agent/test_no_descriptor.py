@@ -11,8 +11,9 @@ from threading import Thread
 from typing import Any
 
 from discoagent.model.check import Check
-from tests.agent.harness import AgentProcess, Raw, wait_until
+from tests.agent.harness import AgentProcess, Raw
 from tests.agent.local_world import a_process
+from tests.waiting import wait_until
 
 ROUND_MS = 1_100  # in which the agent does all that it does again and again
 SOON: dict[str, Any] = {"interval": 0.1, "timeout": 5, "fall": 1}

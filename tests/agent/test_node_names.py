@@ -7,7 +7,8 @@ import pytest
 
 from discoagent.errors import Conflict
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import Cluster, own_loopback, scratch_directory, start_agent, wait_until
+from tests.agent.harness import Cluster, own_loopback, scratch_directory, start_agent
+from tests.waiting import wait_until
 
 
 @pytest.fixture

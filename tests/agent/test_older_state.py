@@ -13,8 +13,9 @@ from discoagent.client import Disco
 from discoagent.core.chain import MEMBER_KEY
 from discoagent.store.rows import Identity
 from discoagent.store.store import Store
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
 from tests.agent.restarting import SIGNALS, Witness, established, mark, restarted, told
+from tests.waiting import DEADLINE
 
 WARNING = "is older than what b knew of this node"
 

@@ -14,9 +14,10 @@ from multiprocessing.synchronize import Event
 import pytest
 
 from discoagent.api import protocol, zmtp
-from tests.agent.harness import DEADLINE, AgentProcess, Raw, scratch_directory, start_agent
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.users import STRANGER
 from tests.benchmarks.kit import load
+from tests.waiting import DEADLINE
 
 ROUNDS = 200
 SLOWER_MAX = 20  # times: a request may wait for the turns of other users

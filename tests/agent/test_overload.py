@@ -14,10 +14,11 @@ from discoagent.client import prometheus
 from discoagent.core.effects import NodeState, ReportedDown, StateChanged
 from discoagent.core.entry import ReplicaId
 from discoagent.core.timing import TICK
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
 from tests.agent.virtual_clock import VirtualClock
 from tests.core import cluster as core
 from tests.core.vocabulary import record
+from tests.waiting import DEADLINE
 
 ALIVE, SUSPECT, DOWN = NodeState.ALIVE, NodeState.SUSPECT, NodeState.DOWN
 

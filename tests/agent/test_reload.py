@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import DEADLINE, Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.agent.restarting import Witness, mark, told
+from tests.waiting import DEADLINE, wait_until
 
 SERVICES = 100
 SIGNALS = 50

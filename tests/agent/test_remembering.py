@@ -16,8 +16,9 @@ import pytest
 from discoagent.api.protocol import PAGE_BYTES_MAX
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, Instance, ServiceEvent
-from tests.agent.harness import AgentProcess, Cluster, Raw, wait_until
+from tests.agent.harness import AgentProcess, Cluster, Raw
 from tests.agent.restarting import established
+from tests.waiting import wait_until
 
 NODES = ("a", "b", "c")
 

@@ -14,7 +14,7 @@ import pytest
 from discoagent.client import Disco, Registration
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, Cluster, Raw, wait_until
+from tests.agent.harness import Cluster, Raw
 from tests.agent.restarting import (
     NODES,
     SIGNALS,
@@ -26,6 +26,7 @@ from tests.agent.restarting import (
     told,
     witnesses,
 )
+from tests.waiting import DEADLINE, wait_until
 
 GRACE = 3.0
 QUICK = {

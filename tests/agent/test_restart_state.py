@@ -19,12 +19,9 @@ from discoagent.client import Disco
 from discoagent.core.entry import RANDOM_BELOW
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance
-from tests.agent.harness import (
-    DEADLINE,
-    Cluster,
-    wait_until,
-)
+from tests.agent.harness import Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED, NODES, SIGNALS, Witness, mark, restarted, told
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

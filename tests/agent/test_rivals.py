@@ -6,8 +6,9 @@ from discoagent.agent.supervisor import RIVALS_MAX
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import MemberReport, Notice, Standing
 from discoagent.mesh.sockets import routing_id
-from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.insider import Insider
+from tests.waiting import wait_until
 
 
 def report_rivals(agent: AgentProcess) -> None:

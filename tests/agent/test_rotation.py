@@ -20,9 +20,10 @@ from discoagent.aio import AsyncDisco
 from discoagent.config.config import Config
 from discoagent.core.messages import AHEAD_MS_MAX, KeyRing
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, start_agent, wait_until
+from tests.agent.harness import AgentProcess, Raw, start_agent
 from tests.agent.insider import Insider
 from tests.agent.keyed import KEY, KeyedCluster
+from tests.waiting import wait_until
 
 OLD, NEW = KEY, ClusterKey(b"n" * 32)
 

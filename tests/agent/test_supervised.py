@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import Cluster, scratch_directory, start_agent, wait_until
+from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.notified import Listener
+from tests.waiting import wait_until
 
 
 @pytest.fixture

@@ -13,9 +13,10 @@ from discoagent.api import protocol
 from discoagent.errors import AgentUnavailable, Refused
 from discoagent.model.check import Check
 from discoagent.store.files import LEDGER_NAME
-from tests.agent.harness import NO_DOORS, scratch_directory, start_agent, wait_until
+from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.agent.programs.small_limits import ENTRIES, SECRET
 from tests.agent.users import STRANGER, as_user, privileges
+from tests.waiting import wait_until
 
 PROGRAM = "tests.agent.programs.small_limits"
 NO_NAMES = "tests.agent.programs.no_names"

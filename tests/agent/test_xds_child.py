@@ -7,8 +7,9 @@ import pytest
 
 from discoagent.cli.dev_doors import DoorPort
 from discoagent.doors.xds.messages import ENDPOINTS
-from tests.agent.harness import NO_DOORS, scratch_directory, start_agent, wait_until
+from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.doors.xds.ads import Ads
+from tests.waiting import wait_until
 
 
 def findings(raw):

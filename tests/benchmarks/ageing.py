@@ -21,7 +21,7 @@ import dns.message
 import dns.query
 
 from discoagent.model.check import Check
-from tests.agent.harness import DAEMON, DEADLINE, AgentProcess, wait_until
+from tests.agent.harness import DAEMON, AgentProcess
 from tests.agent.keyed import KeyedCluster
 from tests.agent.users import as_user
 from tests.benchmarks.kit import namespace, small_tables
@@ -31,6 +31,7 @@ from tests.benchmarks.kit.processes import load_of, resident
 from tests.benchmarks.kit.programs import Program, program
 from tests.benchmarks.kit.report import Goal, at_most, row, title
 from tests.benchmarks.kit.swarm import SwarmProcess
+from tests.waiting import DEADLINE, wait_until
 
 SETTINGS = {"timing.restart_grace": "5s", "timing.forget_after": "10s", "socket_mode": "0666"}
 FIRST_UID = 61_184  # of systemd's dynamic users

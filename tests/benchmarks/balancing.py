@@ -28,10 +28,11 @@ from discoagent.adapters.httpx import AsyncTransport, Transport
 from discoagent.adapters.requests import Adapter
 from discoagent.client import Disco, Spec
 from discoagent.testing import Agent
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.benchmarks.kit.processes import ROOT
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.processes import Running, free_port
+from tests.waiting import wait_until
 
 SICKNESSES = ("dropped", "hangs", "503", "slow")
 AT_ONCE = (1, 6)

@@ -20,12 +20,13 @@ from typing import Any, NamedTuple
 
 from discoagent import Disco
 from discoagent.aio import AsyncDisco
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.benchmarks import flood
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import resident
 from tests.benchmarks.kit.report import Pair, Rounds, at_least, at_most, row, timed, times, title
 from tests.processes import Running, free_port
+from tests.waiting import wait_until
 
 TOPIC = "bench"
 QUIET = 0.01  # seconds before each message

@@ -23,7 +23,8 @@ from tests.agent.harness import Cluster
 from tests.benchmarks.kit.processes import ran, resident
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.npm import MODULES
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE
 
 PATIENCE = 1800.0  # seconds for each step
 AUTHORIZE = ("quick", "waiting", "blocking")  # the applications of `kit.rooms`

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from discoagent.client import Disco
 from discoagent.config.datacenters import RemoteSettings
 from discoagent.model.cluster_key import write_new
-from tests.agent.harness import AgentProcess, Cluster, wait_until
+from tests.agent.harness import AgentProcess, Cluster
 from tests.agent.keyed import KeyedCluster
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.askers import VIEWS_EACH, Tally, view
@@ -25,6 +25,7 @@ from tests.benchmarks.kit.processes import load_of, ran, resident
 from tests.benchmarks.kit.programs import Program, program
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.mesh.gateways import KEY as WAN_KEY
+from tests.waiting import wait_until
 
 CHANGE_EVERY = 600.0  # seconds, for each instance
 PATIENCE = 60.0

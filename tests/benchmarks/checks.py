@@ -17,11 +17,12 @@ from pathlib import Path
 from socket import create_server, socket
 
 from discoagent.model.check import Check
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import ROOT, load_of
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.processes import Running
+from tests.waiting import wait_until
 
 CHECKS = 1_000
 INTERVAL = 5.0

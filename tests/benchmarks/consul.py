@@ -17,12 +17,13 @@ from functools import partial
 from itertools import count
 from typing import NamedTuple
 
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.benchmarks import growth
 from tests.benchmarks.kit import hosts, load, namespace
 from tests.benchmarks.kit.hosts import System, definition
 from tests.benchmarks.kit.processes import alone, proportional, resident
 from tests.benchmarks.kit.report import at_least, at_most, row, title
+from tests.waiting import wait_until
 
 LEAD = 3  # times as fast as Consul
 SMALL = 20  # instances

@@ -13,13 +13,14 @@ from collections import defaultdict
 
 from discoagent.model.instance import Instance
 from discoagent.syscalls import pidfd_open
-from tests.agent.harness import Cluster, Raw, wait_until
+from tests.agent.harness import Cluster, Raw
 from tests.benchmarks.kit import load, processes
 from tests.benchmarks.kit.report import Pair, Rounds, at_most, row, times, title
 from tests.doors.containers.door import ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.lab import netlab, podman
 from tests.lab.engine import Beside
+from tests.waiting import wait_until
 
 WEB = ("-l", "SERVICE_NAME=web")
 HEALTH = ("--health-cmd", "/bin/busybox test ! -e /sick", "--health-retries", "1")

@@ -13,12 +13,13 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 
 from discoagent.model.cluster_key import write_new
-from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.keyed import KEY
 from tests.benchmarks.kit.bare_mesh import crowd
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of, resident
 from tests.benchmarks.kit.report import at_most, row, title
+from tests.waiting import wait_until
 
 AGENTS = 64
 SECONDS = 20.0

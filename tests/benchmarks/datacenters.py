@@ -13,12 +13,12 @@ from functools import partial
 from itertools import count
 
 from discoagent.client import Disco
-from tests.agent.harness import wait_until
 from tests.agent.sites import Sites
 from tests.benchmarks import cells
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.programs import Program, program
 from tests.benchmarks.kit.report import at_most, in_turns, row, timed, times, title
+from tests.waiting import wait_until
 
 ROUNDS = 5
 SAMPLES = 30

@@ -14,13 +14,14 @@ from itertools import count
 import dns.message
 import dns.query
 
-from tests.agent.harness import Raw, wait_until
+from tests.agent.harness import Raw
 from tests.benchmarks.kit import load, release
 from tests.benchmarks.kit.hosts import AGENTS, Client
 from tests.benchmarks.kit.processes import alone, resident
 from tests.benchmarks.kit.report import Goal, at_most, row, title
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
 from tests.releases.running import Code, Host, Site
+from tests.waiting import DEADLINE, wait_until
 
 EACH = 20  # instances of a service
 QUESTIONS = 500  # to each door, before its memory is read

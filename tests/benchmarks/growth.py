@@ -15,12 +15,12 @@ from typing import NamedTuple
 import dns.message
 import dns.query
 
-from tests.agent.harness import wait_until
 from tests.agent.keyed import KeyedCluster
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.hosts import PATIENCE, Client, Host, definition, doors_of
 from tests.benchmarks.kit.processes import ran, resident
 from tests.benchmarks.kit.report import Pair, at_most, in_turns, row, timed, title
+from tests.waiting import wait_until
 
 SIZES = (4_000, 40_000)
 EACH = 20  # instances of each other service

@@ -11,12 +11,12 @@ from collections.abc import Collection
 from math import inf
 from pathlib import Path
 
-from tests.agent.harness import wait_until
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of
 from tests.benchmarks.kit.release import codes
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.benchmarks.kit.shared_core import SharedCore, held, shared_core
+from tests.waiting import wait_until
 
 AGENTS = 60
 LOOPS_PER_AGENT = 4

@@ -27,10 +27,11 @@ from typing import Any
 
 import msgpack
 
-from tests.agent.harness import Cluster, scratch_directory, wait_until
+from tests.agent.harness import Cluster, scratch_directory
 from tests.benchmarks.kit.processes import resident
 from tests.benchmarks.kit.report import row, times, title
 from tests.benchmarks.propagation import Way, bare_chain, measured, through_agents
+from tests.waiting import wait_until
 
 ROUNDS = 5
 SAMPLES = 100

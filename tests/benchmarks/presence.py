@@ -18,9 +18,10 @@ from itertools import islice
 
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
-from tests.agent.harness import DEADLINE, Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.benchmarks.kit.processes import ran
 from tests.benchmarks.kit.report import at_most, row, title
+from tests.waiting import DEADLINE, wait_until
 
 TOGETHER = 500  # requests under way
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from discoagent.model.cluster_key import write_new
-from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.keyed import KEY
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import ROOT, load_of, ran, resident
@@ -28,6 +28,7 @@ from tests.benchmarks.kit.report import at_most, row, title
 from tests.benchmarks.kit.restart import TIMINGS
 from tests.benchmarks.kit.swarm import SwarmProcess, peers_possible, swarm
 from tests.releases.running import Code
+from tests.waiting import wait_until
 
 CLUSTER = "scale"
 HOST = "127.0.0.2"  # on 127.0.0.1 any connection could take the agent's port during its restart

@@ -4,11 +4,12 @@
 """
 
 from discoagent import Disco
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import ran
 from tests.benchmarks.kit.report import at_most, in_turns, row, times, title
 from tests.doors.door import HttpDoor
+from tests.waiting import wait_until
 
 PATH = "/metrics/cluster"
 SCRAPE_MS = 20

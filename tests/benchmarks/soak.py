@@ -22,9 +22,10 @@ from dataclasses import dataclass, field
 
 from discoagent.client import Disco, Registration
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.report import at_most, row, title
+from tests.waiting import DEADLINE, wait_until
 
 NODES = ("a", "b", "c", "d")
 UNTOUCHED = 10  # instances on each node

@@ -17,7 +17,7 @@ from tests.benchmarks.kit.processes import load_of, resident
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.doors.payloads import SHAPES
 from tests.doors.tls_door import TOKEN, TlsDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 MIB = 1024 * 1024
 REQUEST = f"GET /v1/listen?topic=a HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}"

@@ -14,13 +14,14 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import load_of, ran, resident
 from tests.benchmarks.kit.report import at_most, in_turns, row, times, title
 from tests.doors.dns_door import DnsDoor
 from tests.doors.xds.ads import Ads
 from tests.doors.xds.door import XdsDoor
+from tests.waiting import wait_until
 
 SIZES = (10, 1_000, 10_000)
 QUIET = 0.1  # seconds between changes, so that the door gathers none

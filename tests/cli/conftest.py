@@ -12,9 +12,10 @@ import pytest
 from discoagent.cli import main
 from discoagent.cli.command import GlobalOptions
 from discoagent.client import Disco
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.cli.agents import Agent, Pair, clear
 from tests.cli.ctl import ANSWER_SECONDS, Answer, Ask
+from tests.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)

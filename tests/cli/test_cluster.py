@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Any
 
 from discoagent.client import Disco
-from tests.agent.harness import wait_until
 from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults
 from tests.cli.ctl import ANSWER_SECONDS, Ask
 from tests.cli.stubs import unready
 from tests.client.stub import Reply, Stub
+from tests.waiting import wait_until
 
 
 def test_members(pair: Pair, disco: Disco, ask: Ask) -> None:

@@ -17,9 +17,10 @@ from discoagent.cli import completion, main
 from discoagent.cli.app import COMMANDS
 from discoagent.cli.command import COMPLETE_VARIABLE, GlobalOptions
 from discoagent.client import Disco
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.cli.agents import Agent
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, environment
+from tests.waiting import wait_until
 
 ROOT = str(Path(__file__).parents[2])
 START = {

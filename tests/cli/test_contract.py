@@ -14,10 +14,10 @@ from jsonschema import Draft202012Validator
 from discoagent.cli.app import COMMANDS
 from discoagent.cli.schema import ARRAY, LINES, ONE, OUTPUTS, page, schema_of
 from discoagent.client import Disco
-from tests.agent.harness import wait_until
 from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults, schemas
 from tests.cli.ctl import ANSWER_SECONDS, Answer, Ask, command, ctl, line, started
+from tests.waiting import wait_until
 
 WITHOUT_JSON = {
     "completion": "a script for a shell",

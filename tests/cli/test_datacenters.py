@@ -13,10 +13,10 @@ from discoagent.cli import completion, main
 from discoagent.cli.command import COMPLETE_VARIABLE, GlobalOptions
 from discoagent.cli.schema import schema_of
 from discoagent.client import Spec
-from tests.agent.harness import wait_until
 from tests.agent.sites import Sites
 from tests.cli.ctl import ANSWER_SECONDS, line, remark, started
 from tests.client.conftest import connect  # noqa: F401 - a fixture
+from tests.waiting import wait_until
 
 DB = "10.1.0.1:5432\n"
 TEMPLATE = "{% for it in service('NAME', dc='west') %}\n{{ it | hostport }}\n{% endfor %}\n"

@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import Cluster, scratch_directory, start_agent, wait_until
+from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.users import as_user
 from tests.cli.agents import Agent
 from tests.cli.ctl import Ask
+from tests.waiting import wait_until
 
 NOBODY = 65_534
 

@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.lab.engine import children, has_client
 from tests.processes import Running
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.root
 

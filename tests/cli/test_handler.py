@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from discoagent.cli import handler, output
-from tests.agent.harness import wait_until
 from tests.cli.ctl import ANSWER_SECONDS, ended, line, remark, started
+from tests.waiting import wait_until
 
 NOTING = """
 import json, os, sys

@@ -9,11 +9,11 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.model.instance import rfc3339
-from tests.agent.harness import wait_until
 from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults
 from tests.cli.ctl import Ask
 from tests.client.stub import GREETING, Reply, Stub
+from tests.waiting import wait_until
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import pytest
 
 from discoagent.cli import keys
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import wait_until
 from tests.agent.keyed import KEY, KeyedCluster
 from tests.cli.ctl import Answer, Ask
+from tests.waiting import wait_until
 
 OLD, NEW = KEY.fingerprint, ClusterKey(b"n" * 32)
 

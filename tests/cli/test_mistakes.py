@@ -19,9 +19,9 @@ import pytest
 from discoagent.agent.command import main as discoagent
 from discoagent.cli import main as discoctl
 from discoagent.client import Disco
-from tests.agent.harness import wait_until
 from tests.agent.users import as_user
 from tests.cli.agents import Pair, clear
+from tests.waiting import wait_until
 
 FILE = Path(__file__).with_name("mistakes.txt")
 NOBODY = 65_534

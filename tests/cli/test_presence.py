@@ -9,9 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import wait_until
 from tests.cli.agents import Pair, clear
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, line, remark, started
+from tests.waiting import wait_until
 
 ME = ("--pid", str(os.getpid()))
 SLEEPER = (sys.executable, "-c", "import signal\nwhile True: signal.pause()")

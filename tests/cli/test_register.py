@@ -12,9 +12,10 @@ import pytest
 
 from discoagent.api.rules import NAMES_MAX
 from discoagent.client import Disco, Spec
-from tests.agent.harness import start_agent, wait_until
+from tests.agent.harness import start_agent
 from tests.cli.agents import Pair
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("disco")
 

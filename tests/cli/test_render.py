@@ -15,11 +15,11 @@ import pytest
 from discoagent.cli.rendering import APART_SECONDS, RenderSchedule, RetrySchedule
 from discoagent.client import Disco
 from discoagent.system.proc import stat_of
-from tests.agent.harness import wait_until
 from tests.cli.agents import Agent
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, Ask, ended, environment, remark, started
 from tests.cli.stubs import STATUS
 from tests.client.stub import Reply, Stub, friendly
+from tests.waiting import wait_until
 
 WEB = "{% for it in service('web') %}\n{{ it | hostport }}\n{% endfor %}\n"
 NO_WEB = "discoctl: the template finds no instances of web"

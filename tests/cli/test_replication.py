@@ -11,16 +11,10 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from discoagent.client import Disco, Spec
-from tests.agent.harness import (
-    DEADLINE,
-    AgentProcess,
-    Cluster,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import AgentProcess, Cluster, scratch_directory, start_agent
 from tests.agent.restarting import NO_CLIENT_AWAITED
 from tests.cli.ctl import ANSWER_SECONDS, Ask, line, started
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture(scope="module")

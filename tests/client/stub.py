@@ -14,7 +14,6 @@ from discoagent.errors import DiscoError
 from tests.client.specimens import SYNCED, added, row
 
 SHORT = 0.2  # seconds; nothing that is expected to succeed depends on it
-DEADLINE = 10.0
 
 Reply = tuple[int, int, Any] | bytes  # number, status, body; or a frame as it is
 Handler = Callable[[str, int, dict[str, Any]], Iterable[Reply]]

@@ -8,9 +8,10 @@ import time
 import pytest
 
 from discoagent import AgentUnavailable, Disco, InvalidRequest, Message, TimeoutExpired
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.broadcast.test_codec import nested
 from tests.client.stub import GREETING, SHORT, Stub
+from tests.waiting import DEADLINE, wait_until
 
 
 def test_a_message_has_all_its_fields(agent, connect):

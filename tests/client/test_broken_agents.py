@@ -21,11 +21,9 @@ from discoagent.errors import (
     NoInstance,
     TimeoutExpired,
 )
-from tests.agent.harness import wait_until
 from tests.client.blocking import Connect
 from tests.client.specimens import row
 from tests.client.stub import (
-    DEADLINE,
     GREETING,
     SHORT,
     Handler,
@@ -36,6 +34,7 @@ from tests.client.stub import (
     in_thread,
     silent,
 )
+from tests.waiting import DEADLINE, wait_until
 
 PATIENCE = (SHORT, 2.0, DEADLINE)  # timeouts: one that a busy machine breaks is followed by another
 

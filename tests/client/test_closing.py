@@ -8,7 +8,7 @@ from discoagent.client import Disco
 from discoagent.client._sync.watch import WatchBase
 from discoagent.client.choice import WatchedInstances
 from discoagent.errors import DiscoError
-from tests.agent.harness import DEADLINE, wait_until
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.mark.parametrize("method", [Disco.watch, Disco.listen])

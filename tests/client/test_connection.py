@@ -8,7 +8,8 @@ from discoagent.client._sync.connection import Connection, Waker
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from tests.agent.harness import AgentProcess
 from tests.client.blocking import Connect
-from tests.client.stub import DEADLINE, SHORT, Stub, error_of, friendly, silent
+from tests.client.stub import SHORT, Stub, error_of, friendly, silent
+from tests.waiting import DEADLINE
 
 
 def test_the_last_answer_of_an_ended_agent_is_read(path: str) -> None:

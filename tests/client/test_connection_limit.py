@@ -9,7 +9,8 @@ import pytest
 from discoagent.aio import AsyncDisco
 from discoagent.api.zmtp import CLIENT_OPENING
 from discoagent.errors import AgentUnavailable
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent
+from tests.agent.harness import scratch_directory, start_agent
+from tests.waiting import DEADLINE
 
 LIMIT = "has 2 connections to this agent, the maximum for one user"
 CALLS = {

@@ -21,9 +21,10 @@ from discoagent.errors import (
 )
 from discoagent.model.check import Check
 from discoagent.model.instance import Event, Lifetime
-from tests.agent.harness import DEADLINE, AgentProcess, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.programs.small_batches import ROOM
 from tests.client.blocking import Connect
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

@@ -7,7 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from discoagent import AgentUnavailable, Disco, InvalidRequest, NoInstance, TimeoutExpired
-from tests.agent.harness import DEADLINE, start_agent, wait_until
+from tests.agent.harness import start_agent
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 
 from discoagent.checks import Check
 from discoagent.client.calls import Spec
-from tests.agent.harness import DEADLINE
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture

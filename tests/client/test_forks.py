@@ -7,7 +7,8 @@ from pathlib import Path
 
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
-from tests.agent.harness import DEADLINE, AgentProcess, start_agent, wait_until
+from tests.agent.harness import AgentProcess, start_agent
+from tests.waiting import DEADLINE, wait_until
 
 PRELUDE = """
 import asyncio, gc, multiprocessing, os, signal, sys, threading, warnings

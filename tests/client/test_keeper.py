@@ -8,7 +8,8 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.client._sync import keeper
-from tests.agent.harness import DEADLINE, AgentProcess, wait_until
+from tests.agent.harness import AgentProcess
+from tests.waiting import DEADLINE, wait_until
 
 
 def keepers() -> set[threading.Thread]:

@@ -13,8 +13,8 @@ from discoagent.aio import AsyncDisco
 from discoagent.client import answers
 from discoagent.client._async import resolver as async_resolver
 from discoagent.client._sync import resolver
-from tests.agent.harness import Cluster, wait_until
-from tests.processes import DEADLINE
+from tests.agent.harness import Cluster
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

@@ -11,7 +11,8 @@ from discoagent import Disco
 from discoagent.aio import AsyncDisco
 from discoagent.client import Spec, registrations
 from discoagent.errors import TimeoutExpired
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
+from tests.waiting import DEADLINE
 
 TIMEOUT = 0.3
 LATE = 0.2

@@ -9,8 +9,8 @@ from discoagent.api.token import Vector, write
 from discoagent.client import Disco
 from discoagent.client.view import WatchView
 from discoagent.model.presence import TopicEvent
-from tests.agent.harness import DEADLINE
 from tests.client.specimens import CAUGHT_UP, SYNCED, added, meta_row, reset
+from tests.waiting import DEADLINE
 
 
 def lines_to_remove(count):

@@ -12,7 +12,6 @@ from discoagent.client.view import ROOM_BATCHES, Progress
 from discoagent.errors import DiscoError
 from tests.client.specimens import SYNCED, added, row
 from tests.client.stub import Stub, friendly
-from tests.phoenix.sockets import in_loop
 
 ROWS = [[number, "x" * 100] for number in range(500)]
 
@@ -109,7 +108,6 @@ def test_a_malformed_part_ends_a_blocking_watch(path):
             next(watch)
 
 
-@in_loop
 async def test_after_a_malformed_part_an_asyncio_watch_connects_again(path):
     links = []
     with Stub(path, cutting_the_first_watch()):

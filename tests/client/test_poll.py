@@ -3,7 +3,7 @@
 import asyncio
 
 from discoagent.aio import AsyncDisco
-from tests.agent.harness import DEADLINE, wait_until
+from tests.waiting import DEADLINE, wait_until
 
 
 def test_poll_without_waiting(agent, connect):

@@ -14,7 +14,8 @@ import pytest
 from discoagent.client import Disco, PresenceWatch
 from discoagent.errors import InvalidRequest, NoInstance, Refused
 from discoagent.model.presence import PresenceEvent
-from tests.agent.harness import DEADLINE, Cluster, wait_until
+from tests.agent.harness import Cluster
+from tests.waiting import DEADLINE, wait_until
 
 NO_GRACE = {"timing.restart_grace": "0"}
 TRACKING = """

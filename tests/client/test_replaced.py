@@ -14,8 +14,9 @@ from discoagent.errors import Conflict, InvalidRequest, NoInstance
 from discoagent.model.check import Check
 from discoagent.model.instance import Body
 from discoagent.model.rows import BODY, OWNER
-from tests.agent.harness import DEADLINE, Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.client.relay import Relay
+from tests.waiting import DEADLINE, wait_until
 
 CHECK = Check.ttl("1h", initial="passing")
 CALLS = {

@@ -13,9 +13,10 @@ from discoagent.agent.stored.tombstones import TOMBSTONES_MAX
 from discoagent.client import Disco, Registration, Spec
 from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.agent.programs.small_batches import ROOM
 from tests.client.blocking import Connect
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

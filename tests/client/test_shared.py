@@ -14,9 +14,10 @@ import pytest
 from discoagent.client import Disco, Spec
 from discoagent.client.server import Server, find_server
 from discoagent.errors import AgentUnavailable, Conflict, InvalidRequest, Refused
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user, asked
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 # A master with one forked worker, which prints the server that it finds. Arguments: two scripts.
 FAMILY = """

@@ -5,7 +5,7 @@ from enum import Enum, IntEnum
 import pytest
 
 from discoagent import Check, Disco, InvalidRequest
-from tests.client.stub import DEADLINE
+from tests.waiting import DEADLINE
 
 
 class Word(str, Enum):  # noqa: UP042 - unlike a StrEnum, it is not formatted as its value

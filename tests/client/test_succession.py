@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from tests.agent.harness import DEADLINE
 from tests.client.relay import Relay
+from tests.waiting import DEADLINE
 
 LATE = 0.05  # seconds; enough for a `register` that does not wait for the deregistration
 

@@ -16,9 +16,10 @@ import pytest
 from discoagent.aio import AsyncDisco
 from discoagent.errors import DiscoError, TimeoutExpired
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, LOOK_AGAIN, AgentProcess, wait_until
+from tests.agent.harness import AgentProcess
 from tests.client.specimens import row
 from tests.client.stub import SHORT, Reply, Stub, friendly
+from tests.waiting import DEADLINE, until, wait_until
 
 T = TypeVar("T")
 Story = Callable[[AsyncDisco], Coroutine[Any, Any, T]]
@@ -51,13 +52,6 @@ async def error_of(asked: Awaitable[object]) -> DiscoError:
     with pytest.raises(DiscoError) as caught:
         await asked
     return caught.value
-
-
-async def until(holds: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """Ask again and again until the answer is true, and return it; for what makes no event."""
-    while not (answer := await holds()):
-        await asyncio.sleep(LOOK_AGAIN)
-    return answer
 
 
 # -- cancelled -------------------------------------------------------------------------------------

@@ -17,8 +17,9 @@ from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import PREFIX
 from discoagent.system import toml_files
 from tests.agent.harness import scratch_directory
-from tests.processes import DEADLINE, agent, clean_environment
+from tests.processes import agent, clean_environment
 from tests.soak import in_soak
+from tests.waiting import DEADLINE
 
 SERVICE = '[[service]]\nname = "web"\n'
 # Without the addresses, whose host names would be looked up.

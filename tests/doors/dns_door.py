@@ -7,7 +7,8 @@ import dns.message
 import dns.query
 import dns.rdatatype
 
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE
 
 
 class DnsDoor(Running):

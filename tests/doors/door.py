@@ -11,7 +11,8 @@ from typing import Any, NamedTuple, Self
 
 from discoagent.client import Disco
 from tests.agent.harness import AgentProcess, start_agent
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE
 
 
 class Answer(NamedTuple):

@@ -34,10 +34,10 @@ import dns.rcode
 
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, TimeoutExpired
-from tests.agent.harness import wait_until
 from tests.lab import netlab
 from tests.lab.netlab import NetLab
-from tests.processes import DEADLINE, clean_environment, judge_logs
+from tests.processes import clean_environment, judge_logs
+from tests.waiting import DEADLINE, wait_until
 
 CLONE_NEWNET = 0x4000_0000
 RESTARTING = 'until setpriv --pdeathsig KILL "$0" "$@"; do :; done'  # one child of the test

@@ -16,7 +16,7 @@ from discoagent.doors.http.secret_files import Tokens
 from discoagent.errors import Refused
 from tests.doors.test_load import request
 from tests.doors.tls_door import READ_TOKEN, TlsDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 UPGRADE = {
     "Connection": "Upgrade",

@@ -19,12 +19,13 @@ from urllib.parse import urlencode
 import pytest
 
 from discoagent import Check, Disco
-from tests.agent.harness import own_loopback, scratch_directory, start_agent, wait_until
+from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.agent.sites import Sites
 from tests.doors.programs import missing
 from tests.doors.tls_door import LOCALHOST, READ_TOKEN, TlsDoor, block
 from tests.examples.test_prometheus import ALERTS, CONFIG, RULES, shortened
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = [
     pytest.mark.doors,

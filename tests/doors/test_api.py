@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from discoagent.agent.events.watches import WATCHES_PER_USER_MAX
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.benchmarks.kit import load
 from tests.doors.door import Host, HttpDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 STREAM_TYPE = "text/event-stream; charset=utf-8"
 EVENT_SOURCE = {"Accept": "text/event-stream"}

@@ -12,14 +12,14 @@ import pytest
 
 from discoagent import Disco
 from discoagent.api.rules import PAYLOAD_BYTES_MAX
-from tests.agent.harness import NO_DOORS, scratch_directory, start_agent, wait_until
+from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.doors.door import HttpDoor
 from tests.doors.test_api import EVENT_SOURCE, STREAM_TYPE, Stream
 from tests.doors.test_load import asking
 from tests.doors.tls_door import TOKEN, TlsDoor
 from tests.doors.unprivileged import DOOR
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 SEND, LISTEN = "/v1/broadcast", "/v1/listen?topic="
 FLUSH = {"topic": "cache", "event": "flush"}

@@ -20,7 +20,8 @@ from tests.agent.harness import Cluster, scratch_directory
 from tests.agent.sites import Sites
 from tests.doors.door import Host, HttpDoor
 from tests.doors.tls_door import READ_TOKEN, TlsDoor
-from tests.processes import DEADLINE, clean_environment
+from tests.processes import clean_environment
+from tests.waiting import DEADLINE
 
 if TYPE_CHECKING:  # loaded when used: the tests without the mark run without it
     from playwright.sync_api import Browser, Locator, Page

@@ -19,10 +19,11 @@ from urllib.request import urlopen
 import pytest
 
 from discoagent.errors import AgentUnavailable, TimeoutExpired
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.doors.door import Host
 from tests.doors.programs import targets
-from tests.processes import DEADLINE, Running, free_port
+from tests.processes import Running, free_port
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.doors
 

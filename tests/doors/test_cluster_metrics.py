@@ -4,8 +4,9 @@ import socket
 
 import pytest
 
-from tests.agent.harness import Cluster, own_loopback, start_agent, wait_until
+from tests.agent.harness import Cluster, own_loopback, start_agent
 from tests.doors.door import HttpDoor
+from tests.waiting import wait_until
 
 PATH = "/metrics/cluster"
 

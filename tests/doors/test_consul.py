@@ -8,9 +8,8 @@ import pytest
 
 from discoagent import Check
 from discoagent.consul import names
-from tests.agent.harness import wait_until
 from tests.doors.door import Answer, Host
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 REGISTER = "/v1/agent/service/register"
 

@@ -13,12 +13,13 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.cli.ctl import ctl
 from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
 from tests.processes import Running, clean_environment
+from tests.waiting import wait_until
 
 SAMPLES = Path(__file__).with_name("consul.d")
 

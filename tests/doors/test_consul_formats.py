@@ -6,11 +6,12 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.consul.test_filters import AS_IN_CONSUL
 from tests.doors.door import ask
 from tests.doors.programs import ProgramHost, missing
 from tests.doors.test_consul_files import CHECKS, SAMPLES, SERVICES, checks_at, services_at
+from tests.waiting import wait_until
 
 LACKS = missing("consul")
 pytestmark = [pytest.mark.doors, pytest.mark.skipif(bool(LACKS), reason=f"missing: {LACKS}")]

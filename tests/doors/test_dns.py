@@ -13,10 +13,10 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.doors.dns.server import CONNECTIONS_MAX
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_program import ran
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 FIXED = "tests.doors.fixed_names"  # for instances whose address is a host name
 WITHOUT_DNSPYTHON = (

@@ -9,10 +9,10 @@ import pytest
 from discoagent.client import Disco
 from discoagent.consul.names import service_name
 from discoagent.model.check import Check
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_dns_answers import asked, instance, responder, summary, zone_of
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ import dns.rcode
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.findings import warnings_of
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 STRANGER = "127.0.0.66"  # for the door of this test it is another host
 

@@ -10,7 +10,7 @@ import pytest
 from discoagent.doors.dns import resolver
 from discoagent.doors.dns.aliases import Resolved
 from discoagent.doors.dns.resolver import FRESH_SECONDS, OUTAGE_SECONDS, STALE_SECONDS, HostResolver
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 ONE, TWO = (bytes([10, 0, 0, 1]),), (bytes([10, 0, 0, 2]),)
 FAILURE = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -67,20 +67,17 @@ def host(monkeypatch):
     return Host()
 
 
-def test_queries_share_a_lookup_and_its_result_until_it_expires(host):
-    async def scenario():
-        assert host.resolver.cached("db") == UNKNOWN
-        (first,), (second,) = host.resolver.start(["db"]), host.resolver.start(["db"])
-        await host.finish(ONE)
-        assert (first.done(), second.done(), host.asked.qsize()) == (True, True, 1)
-        assert host.asked.get() == "db"
-        assert host.resolver.cached("db") == Resolved(ONE)
-        host.now += FRESH_SECONDS
-        assert host.resolver.cached("db").due
-        assert await host.resolve(TWO) == Resolved(TWO)
-        assert await host.resolve(()) == Resolved(())
-
-    asyncio.run(scenario())
+async def test_queries_share_a_lookup_and_its_result_until_it_expires(host):
+    assert host.resolver.cached("db") == UNKNOWN
+    (first,), (second,) = host.resolver.start(["db"]), host.resolver.start(["db"])
+    await host.finish(ONE)
+    assert (first.done(), second.done(), host.asked.qsize()) == (True, True, 1)
+    assert host.asked.get() == "db"
+    assert host.resolver.cached("db") == Resolved(ONE)
+    host.now += FRESH_SECONDS
+    assert host.resolver.cached("db").due
+    assert await host.resolve(TWO) == Resolved(TWO)
+    assert await host.resolve(()) == Resolved(())
 
 
 def test_the_last_addresses_outlast_a_failure_for_a_while(host, caplog):
@@ -97,55 +94,45 @@ def test_the_last_addresses_outlast_a_failure_for_a_while(host, caplog):
     assert line.startswith(f"cannot resolve db, the address of an instance: {FAILURE.strerror}; ")
 
 
-def test_no_query_waits_for_a_name_that_has_just_timed_out(host, monkeypatch):
+async def test_no_query_waits_for_a_name_that_has_just_timed_out(host, monkeypatch):
     monkeypatch.setattr(resolver, "WAIT_SECONDS", 0.001)
 
-    async def scenario():
-        assert await host.time_out(FAILURE) == UNKNOWN
-        host.now += FRESH_SECONDS
-        assert host.resolver.start(["db"]) == []
-        assert host.asked.get(timeout=DEADLINE) == "db"
-        host.now += 2
-        await host.finish(FAILURE)
-        host.now += OUTAGE_SECONDS
-        assert host.resolver.start(["db"]) != []
-        await host.finish(ONE)
-        assert host.resolver.cached("db") == Resolved(ONE)
-
-    asyncio.run(scenario())
+    assert await host.time_out(FAILURE) == UNKNOWN
+    host.now += FRESH_SECONDS
+    assert host.resolver.start(["db"]) == []
+    assert host.asked.get(timeout=DEADLINE) == "db"
+    host.now += 2
+    await host.finish(FAILURE)
+    host.now += OUTAGE_SECONDS
+    assert host.resolver.start(["db"]) != []
+    await host.finish(ONE)
+    assert host.resolver.cached("db") == Resolved(ONE)
 
 
-def test_a_loop_does_not_keep_old_addresses_alive(host, monkeypatch):
+async def test_a_loop_does_not_keep_old_addresses_alive(host, monkeypatch):
     """The host's resolver asks this door, and returns what the door gave out at the deadline."""
-
-    async def scenario():
-        await host.resolve(ONE)
-        monkeypatch.setattr(resolver, "WAIT_SECONDS", 0.001)
-        host.now += STALE_SECONDS - 10
-        assert (await host.time_out(ONE)).addresses == ONE
-        host.now += 10
-        assert await host.time_out(()) == UNKNOWN
-
-    asyncio.run(scenario())
+    await host.resolve(ONE)
+    monkeypatch.setattr(resolver, "WAIT_SECONDS", 0.001)
+    host.now += STALE_SECONDS - 10
+    assert (await host.time_out(ONE)).addresses == ONE
+    host.now += 10
+    assert await host.time_out(()) == UNKNOWN
 
 
-def test_threads_lookups_and_cache_are_bounded(host, monkeypatch):
+async def test_threads_lookups_and_cache_are_bounded(host, monkeypatch):
     for limit, value in {"THREADS_MAX": 2, "LOOKUPS_MAX": 4, "CACHED_MAX": 3}.items():
         monkeypatch.setattr(resolver, limit, value)
 
-    async def scenario():
-        before = set(threading.enumerate())
-        assert len(host.resolver.start("abcdef")) == 4
-        assert len(set(threading.enumerate()) - before) == 2
-        await host.finish(*[ONE] * 4)
-        assert sum(host.resolver.cached(name) == Resolved(ONE) for name in "abcdef") == 4
+    before = set(threading.enumerate())
+    assert len(host.resolver.start("abcdef")) == 4
+    assert len(set(threading.enumerate()) - before) == 2
+    await host.finish(*[ONE] * 4)
+    assert sum(host.resolver.cached(name) == Resolved(ONE) for name in "abcdef") == 4
 
-        host.now += FRESH_SECONDS
-        host.resolver.start("g")
-        await host.finish(ONE)
-        assert sum(host.resolver.cached(name).addresses == ONE for name in "abcdefg") == 3
-
-    asyncio.run(scenario())
+    host.now += FRESH_SECONDS
+    host.resolver.start("g")
+    await host.finish(ONE)
+    assert sum(host.resolver.cached(name).addresses == ONE for name in "abcdefg") == 3
 
 
 def test_the_results_of_getaddrinfo(monkeypatch):

@@ -10,15 +10,9 @@ from discoagent.aio import AsyncDisco
 from discoagent.doors import follower as module
 from discoagent.doors.follower import Follower
 from discoagent.model.instance import Event
-from tests.agent.harness import (
-    DEADLINE,
-    AgentProcess,
-    Cluster,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import AgentProcess, Cluster, scratch_directory, start_agent
 from tests.doors.door import HttpDoor
+from tests.waiting import DEADLINE, until, wait_until
 
 Scenario = Callable[[Follower, AsyncDisco], Awaitable[None]]
 
@@ -37,19 +31,13 @@ def follow(socket: str, scenario: Scenario) -> None:
         async with AsyncDisco(socket) as disco, asyncio.timeout(DEADLINE):
             follower = Follower(disco, max_stale=300)
             running = asyncio.create_task(follower.run())
-            await until(lambda: follower.current and bool(follower.members), follower)
+            await until(lambda: follower.current and bool(follower.members))
             await scenario(follower, disco)
             running.cancel()
             with suppress(asyncio.CancelledError):
                 await running
 
     asyncio.run(run())
-
-
-async def until(holds: Callable[[], bool], follower: Follower) -> None:
-    """Wait for something that the follower comes to show."""
-    while not holds():
-        await follower.wait_change(None, follower.index, 0.05)
 
 
 def test_indexes(agent: AgentProcess) -> None:
@@ -60,7 +48,7 @@ def test_indexes(agent: AgentProcess) -> None:
         one = await disco.register("one", port=1)
         added = await follower.wait_change("one", begin, DEADLINE)
         await disco.register("two", port=2)
-        await until(lambda: bool(follower.instances("two")), follower)
+        await until(lambda: bool(follower.instances("two")))
         assert begin < added == follower.service_index("one") < follower.index
         assert [it.name for it in follower.instances()] == ["one/one-1@a", "two/two-2@a"]
 
@@ -85,7 +73,7 @@ def test_a_change_wakes_its_own_waiters(agent: AgentProcess) -> None:
         ]
         for port in range(1, 4):
             await disco.register("other", port=port)
-        await until(lambda: len(events) == 3, follower)
+        await until(lambda: len(events) == 3)
         end()
         assert not any(it.done() for it in waiting)
 
@@ -113,9 +101,9 @@ def test_memory_of_services_that_are_gone(
         seen = {}
         for name in ("s1", "s2", "s3", "s4"):
             made = await disco.register(name, port=1)
-            await until(lambda name=name: bool(follower.instances(name)), follower)  # type: ignore[misc]
+            await until(lambda name=name: bool(follower.instances(name)))  # type: ignore[misc]
             await made.close()
-            await until(lambda name=name: not follower.instances(name), follower)  # type: ignore[misc]
+            await until(lambda name=name: not follower.instances(name))  # type: ignore[misc]
             seen[name] = follower.service_index(name)
         assert len(follower._gone) == 2
         assert all(follower.service_index(name) >= index for name, index in seen.items())
@@ -128,10 +116,10 @@ def test_the_state_of_a_node(tmp_path: object) -> None:
     with Cluster("a", "b") as cluster:
 
         async def scenario(follower: Follower, _: AsyncDisco) -> None:
-            await until(lambda: len(follower.instances()) == 1, follower)
+            await until(lambda: len(follower.instances()) == 1)
             index = follower.service_index("web")
             assert cluster["b"].stop() == 0
-            await until(lambda: follower.instances()[0].state == "restarting", follower)
+            await until(lambda: follower.instances()[0].state == "restarting")
             assert follower.instances()[0].usable
             assert follower.services()[0]["states"] == {"restarting": 1}
             assert follower.service_index("web") == index
@@ -148,7 +136,7 @@ def test_an_agent_that_stays_away() -> None:
         async def scenario(follower: Follower, _: AsyncDisco) -> None:
             assert follower.stale_ms == 0
             assert agent.stop() == 0
-            await until(lambda: follower.stale_ms > 0, follower)
+            await until(lambda: follower.stale_ms > 0)
             assert follower.current
 
         follow(agent.socket, scenario)
@@ -172,7 +160,7 @@ def test_the_instances_of_a_node() -> None:
 
         async def scenario(follower: Follower, disco: AsyncDisco) -> None:
             await disco.register("Web", port=2)
-            await until(lambda: len(follower.instances()) == 2, follower)
+            await until(lambda: len(follower.instances()) == 2)
             assert [it.service for it in follower.own()] == ["Web"]
             assert [it.service for it in follower.of_node("b")] == ["web"]
             assert follower.spellings("WEB") == ["Web", "web"]

@@ -18,7 +18,8 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
 from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, write_secret
-from tests.processes import DEADLINE, ROOT
+from tests.processes import ROOT
+from tests.waiting import DEADLINE
 
 HTTP, DNS = "discoagent.doors.http.__main__", "discoagent.doors.dns.__main__"
 UNNEEDED = ("/_ssl.", "/_hashlib.", "/libcrypto.", "/_bz2.", "/_lzma.", "/_uuid.")

@@ -16,10 +16,10 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.doors.http.streams import STREAMS_MAX
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.door import Host, HttpDoor
 from tests.doors.test_api import told_to_reconnect
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 
 def request(line: str, body: str = "", host: str = "a", **headers: str) -> bytes:

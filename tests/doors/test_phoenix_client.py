@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.doors.door import HttpDoor
 from tests.house.project import PACKAGE
 from tests.processes import Running, free_port
 from tests.soak import in_turn
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 

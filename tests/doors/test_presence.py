@@ -11,7 +11,8 @@ import pytest
 from discoagent.model.check import CHECK_HEADER
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host, HttpDoor
-from tests.phoenix.sockets import OK, Client, ClosedError, error, in_loop, until
+from tests.phoenix.sockets import OK, Client, ClosedError, error
+from tests.waiting import until
 
 
 @asynccontextmanager
@@ -48,7 +49,6 @@ def test_queries(host):
         assert host.door.ask(f"/v1/{path}").json["error"]["kind"] == "invalid"
 
 
-@in_loop
 async def test_a_server_tracks_replaces_and_untracks_by_id(host):
     async with connected(host.door) as client, connected(host.door) as other:
         await client.join("ids", key="ignored")
@@ -78,7 +78,6 @@ async def test_a_server_tracks_replaces_and_untracks_by_id(host):
         ("update", {}, "event: "),
     ],
 )
-@in_loop
 async def test_an_invalid_request_changes_nothing(host, event, payload, reason):
     async with connected(host.door) as client:
         await client.join("invalid")
@@ -93,7 +92,6 @@ async def test_an_invalid_request_changes_nothing(host, event, payload, reason):
 
 
 @pytest.mark.parametrize(("text", "code"), [("[", 1007), ("x" * 70_000, 1009)], ids=["bad", "big"])
-@in_loop
 async def test_a_bad_frame_costs_only_its_socket(host, text, code):
     async with connected(host.door) as client, connected(host.door) as other:
         for each, key in ((client, "bad"), (other, "good")):
@@ -106,7 +104,6 @@ async def test_a_bad_frame_costs_only_its_socket(host, text, code):
         await other.sees(f"frame:{code}", {"good": [{}]})
 
 
-@in_loop
 async def test_a_frame_that_aiohttp_refuses_is_logged(host):
     with HttpDoor(host.agent.socket) as door:
         async with connected(door) as client:
@@ -115,7 +112,6 @@ async def test_a_frame_that_aiohttp_refuses_is_logged(host):
         door.line("closed a presence socket .* 70000 ")
 
 
-@in_loop
 async def test_metas_end_with_a_connection_that_breaks_amid_requests(host):
     async with connected(host.door) as other:
         await other.join("broken")
@@ -131,7 +127,6 @@ async def test_metas_end_with_a_connection_that_breaks_amid_requests(host):
         await other.sees("broken", {})
 
 
-@in_loop
 async def test_limits_of_a_socket(host):
     with HttpDoor(host.agent.socket, module="tests.doors.low_limits") as door:
         async with connected(door) as deaf, connected(door) as reader:
@@ -152,14 +147,12 @@ async def test_limits_of_a_socket(host):
         door.line("that does not read its presence socket")
 
 
-@in_loop
 async def test_a_foreign_origin_is_refused(host):
     with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
         async with connected(host.door, origin="https://other.example"):
             pass
 
 
-@in_loop
 async def test_the_token_is_a_header_or_the_auth_token(host, tmp_path):
     def offered(token):
         encoded = base64.b64encode(token).decode().rstrip("=")
@@ -178,7 +171,6 @@ async def test_the_token_is_a_header_or_the_auth_token(host, tmp_path):
             assert client.subprotocol == "phoenix"
 
 
-@in_loop
 async def test_a_read_only_door_and_a_health_check_only_watch(host, tmp_path):
     with configured(host, tmp_path, "write = false") as read_only:
         for door, headers, reason in [
@@ -191,7 +183,6 @@ async def test_a_read_only_door_and_a_health_check_only_watch(host, tmp_path):
                 assert host.disco.presence("refused") == {}
 
 
-@in_loop
 async def test_only_a_channel_that_asks_for_broadcasts_gets_them(host):
     async with connected(host.door) as plain, connected(host.door) as client:
         await plain.join("news")
@@ -205,7 +196,6 @@ async def test_only_a_channel_that_asks_for_broadcasts_gets_them(host):
         assert plain.messages() == []
 
 
-@in_loop
 async def test_a_privileged_door_listens_only_for_those_who_may_write(host):
     """Also if another socket has opened the listener."""
     async with (
@@ -220,7 +210,6 @@ async def test_a_privileged_door_listens_only_for_those_who_may_write(host):
 
 
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
-@in_loop
 async def test_metas_end_with_the_door(host, ending):
     with HttpDoor(host.agent.socket) as door:
         async with connected(door) as client:
@@ -233,7 +222,6 @@ async def test_metas_end_with_the_door(host, ending):
         assert door.code() == (0 if ending == signal.SIGTERM else -ending)
 
 
-@in_loop
 async def test_a_restart_of_the_agent_causes_no_diff():
     with scratch_directory() as directory, Host(directory) as host:
         async with connected(host.door) as client:

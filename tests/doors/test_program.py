@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.door import Host, HttpDoor, ask
-from tests.processes import DEADLINE, Running, agent
+from tests.processes import Running, agent
+from tests.waiting import DEADLINE, wait_until
 
 WITHOUT_AIOHTTP = (
     "import sys; sys.modules['aiohttp'] = None\n"

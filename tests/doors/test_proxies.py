@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 from discoagent import Check, Disco
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.doors.programs import ProgramHost, get, missing
 from tests.house.project import ROOT
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = [
     pytest.mark.doors,

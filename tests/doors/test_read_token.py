@@ -11,8 +11,7 @@ import pytest
 from discoagent.doors.http.access import OPEN
 from tests.doors.test_presence import connected
 from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, trusting
-from tests.phoenix.sockets import in_loop
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH")
 SOCKET, LISTEN, ENVOY = "/v1/socket/websocket", "/v1/listen", "/v3/discovery:endpoints"
@@ -123,7 +122,6 @@ def test_the_rights_end_with_the_request(door):
                 assert response.status == status
 
 
-@in_loop
 async def test_it_opens_no_presence_socket(door):
     offered = {"protocols": ["phoenix", "base64url.bearer.phx.b25seS10by1yZWFk"]}
     for options in ({"headers": {"X-Consul-Token": READ_TOKEN}}, offered):

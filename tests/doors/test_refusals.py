@@ -9,12 +9,12 @@ import pytest
 
 from discoagent.errors import AgentUnavailable, InvalidRequest
 from discoagent.model.check import USER_AGENT
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.client.specimens import SYNCED
 from tests.client.stub import GREETING, Stub
 from tests.doors.door import HttpDoor
 from tests.doors.findings import warnings_of
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 TOKEN = "t0ken-of-the-door"
 SECRET = "s3cret"

@@ -16,11 +16,11 @@ from discoagent.client import Disco
 from discoagent.doors.http.socket_owner import uid_of_peer
 from discoagent.model.check import Check
 from discoagent.system import network
-from tests.agent.harness import AgentProcess, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.doors.door import Answer, Host, HttpDoor, ask
 from tests.doors.tls_door import TOKEN, TlsDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 LEASE = {"ttl": "30s", "port": 80, "tags": ["v2"], "meta": {"zone": "a"}}
 

@@ -9,7 +9,7 @@ from discoagent.doors import follower, remote
 from discoagent.doors.follower import Follower
 from discoagent.doors.remote import Remotes
 from discoagent.errors import AgentUnavailable
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.benchmarks.kit import load
 from tests.doors.programs import SOCKET, ProgramHost, missing, rcode, targets
 from tests.house.project import ROOT
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = [
     pytest.mark.doors,

@@ -15,7 +15,7 @@ from discoagent.doors.http import tls_listener
 from discoagent.doors.http.certificate import Certificate
 from discoagent.doors.http.connections import Connections
 from discoagent.doors.http.tls_listener import TLS_CONNECTIONS_MAX, TLS_HANDSHAKES_MAX, TlsListener
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.agent.health.servers import SHOP
 from tests.doors.door import Host
 from tests.doors.findings import warnings_of
@@ -32,8 +32,8 @@ from tests.doors.tls_door import (
     write_secret,
 )
 from tests.loop_time import skip
-from tests.phoenix.sockets import in_loop
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture
@@ -93,7 +93,6 @@ def test_the_end_of_a_connection(door):
         assert is_closed(client.unwrap())
 
 
-@in_loop
 async def test_changes_and_the_presence_socket(host, tmp_path):
     """The other token is enough for TLS. The body has many records."""
     settings = {"token_file": "token", "read_token_file": ""}
@@ -272,7 +271,6 @@ def test_a_client_without_a_token_holds_no_place(host, tmp_path):
         assert len(b"".join(iter(unread.recv, b""))) < 29 * len(door.ask("/ui").body)
 
 
-@in_loop
 async def test_a_handshake_has_a_deadline(monkeypatch):
     monkeypatch.setattr(tls_listener, "TLS_HANDSHAKE_SECONDS", 0.01)
     certificate = Certificate(str(LOCALHOST), str(LOCALHOST))
@@ -283,7 +281,6 @@ async def test_a_handshake_has_a_deadline(monkeypatch):
             assert await asyncio.wait_for(reader.read(), DEADLINE) == b""
 
 
-@in_loop
 async def test_an_established_connection_outlives_that_deadline():
     async def echo(reader, writer):
         with closing(writer):

@@ -18,8 +18,7 @@ from discoagent.doors.http import server
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.payloads import NESTED_LISTS, SHAPES, filled
 from tests.doors.small_buffers import listen_with_small_buffers
-from tests.phoenix.sockets import in_loop, until
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, until
 
 STREAM_BYTES_MAX = 4 * MIB
 QUICK = ("nested lists", "short floats", "escaped text")
@@ -134,7 +133,6 @@ def test_a_blocking_listener(disco):
     assert most <= MIB
 
 
-@in_loop
 async def test_a_watch_of_large_instances(agent, disco):
     meta = {str(key): "x" * 1_000 for key in range(15)}
     for number in range(400):
@@ -150,7 +148,6 @@ async def test_a_watch_of_large_instances(agent, disco):
     assert MIB < most <= STREAM_BYTES_MAX
 
 
-@in_loop
 async def test_a_watch_of_presence(agent, disco):
     meta = filled(NESTED_LISTS, 4_096)
     for key in range(50):

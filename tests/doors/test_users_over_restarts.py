@@ -10,12 +10,12 @@ import aiohttp
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER
 from tests.doors.door import HttpDoor
 from tests.doors.unprivileged import DOOR
-from tests.phoenix.sockets import OK, Client, in_loop
-from tests.processes import DEADLINE
+from tests.phoenix.sockets import OK, Client
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.root
 
@@ -123,7 +123,6 @@ def test_a_door_that_the_next_agent_makes_privileged():
 
 
 @pytest.mark.parametrize("privileged", [False, True])
-@in_loop
 async def test_a_presence_socket(privileged):
     with Site() as site:
         url = f"http://127.0.0.1:{site.door.port}/v1/socket/websocket?vsn=2.0.0"

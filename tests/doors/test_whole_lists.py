@@ -25,9 +25,10 @@ from discoagent.model.instance import (
     Owner,
     pack_owner,
 )
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.doors.door import Host
 from tests.loop_time import skip
+from tests.waiting import wait_until
 
 OWNER = pack_owner(Owner(0), None, ())
 BODY = Body("127.0.0.1", 1, ("t",), {}, "passing", Lifetime("static"), 0, 0, (1, 1))
@@ -158,18 +159,15 @@ def test_kept_texts_equal_new_ones_under_random_changes(room, monkeypatch):
 
 
 @pytest.mark.parametrize("asked", SELECTIONS)
-def test_a_selection_is_not_answered_with_the_whole_list(asked):
+async def test_a_selection_is_not_answered_with_the_whole_list(asked):
     door = Door()
     door.put(("db", "1", "a"), tags=())
     door.put(("web", "1", "b"), port=2)
 
-    async def run():
-        assert await door.get(asked.partition("?")[0]) != await door.get(asked)
-
-    asyncio.run(run())
+    assert await door.get(asked.partition("?")[0]) != await door.get(asked)
 
 
-def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
+async def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
     monkeypatch.setattr(answers, "TURN_SECONDS", -1)
     door, made = Door(), []
     listed = WholeList(door.lists, lambda it: made.append(it.name) or b"1")
@@ -181,15 +179,12 @@ def test_only_what_has_changed_is_encoded_and_only_once(monkeypatch):
         await asyncio.gather(listed.array(), listed.array())
         return made
 
-    async def run():
-        assert await encoded() == ["db/1@a", "web/1@a", "web/2@b"]
-        assert await encoded() == []
-        door.put(("web", "1", "a"), port=2)
-        assert await encoded() == ["web/1@a"]
-        door.follower._held.overlay({"b": "suspect"})
-        assert await encoded() == ["web/2@b"]
-
-    asyncio.run(run())
+    assert await encoded() == ["db/1@a", "web/1@a", "web/2@b"]
+    assert await encoded() == []
+    door.put(("web", "1", "a"), port=2)
+    assert await encoded() == ["web/1@a"]
+    door.follower._held.overlay({"b": "suspect"})
+    assert await encoded() == ["web/2@b"]
 
 
 @pytest.mark.parametrize("asked", ["instances", "instances?all", "health/state/any"])

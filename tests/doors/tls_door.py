@@ -16,7 +16,7 @@ from functools import cache
 
 from tests.agent.health.servers import TRUSTED_BY_NOBODY as LOCALHOST
 from tests.doors.door import Answer, HttpDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 READ_TOKEN, TOKEN = "only-to-read", "also-to-write"
 

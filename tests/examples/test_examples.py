@@ -15,11 +15,11 @@ import pytest
 from discoagent import Disco, Event
 from discoagent.cli.app import COMMANDS
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import wait_until
 from tests.house.project import ROOT
 from tests.manual.documents import DOCUMENTS, MANUAL
 from tests.npm import environment_with
-from tests.processes import DEADLINE, Running, agent, clean_environment, free_port
+from tests.processes import Running, agent, clean_environment, free_port
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import pytest
 
 from discoagent import Disco
-from tests.agent.harness import Cluster, scratch_directory, wait_until
+from tests.agent.harness import Cluster, scratch_directory
 from tests.doors import test_browser
 from tests.doors.door import HttpDoor
 from tests.doors.test_browser import MARKUP, expect, opened
@@ -24,6 +24,7 @@ from tests.lab.hosts import SOCKET
 from tests.lab.waiting import SLACK
 from tests.manual.documents import BLOCK, MANUAL
 from tests.processes import Running, command_line
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 browser = test_browser.browser  # the fixture

@@ -19,17 +19,11 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from discoagent import Disco
-from tests.agent.harness import (
-    NO_DOORS,
-    AgentProcess,
-    own_loopback,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import NO_DOORS, AgentProcess, own_loopback, scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
 from tests.house.project import ROOT
+from tests.waiting import wait_until
 
 SOURCE = Path(__file__).with_name("sick_source.c")
 REMOTE, TEAM = 4321, 4322  # the user that only this source knows, and its second group

@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.processes import load_of
 from tests.benchmarks.kit.shared_core import held, shared_core
 from tests.lab.waiting import DEADLINE
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.lab
 

@@ -7,9 +7,9 @@ import pytest
 
 from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import wait_until
 from tests.house.project import ROOT
 from tests.lab.sickness import frozen, loop_device, sick_pair
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.lab
 

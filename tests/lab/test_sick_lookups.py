@@ -11,10 +11,11 @@ import pytest
 from discoagent import Check
 from discoagent.agent.health.host_names import THREADS_MAX
 from discoagent.errors import Refused
-from tests.agent.harness import AgentProcess, start_agent, wait_until
+from tests.agent.harness import AgentProcess, start_agent
 from tests.agent.users import asked
 from tests.lab.sickness import ANSWER_SECONDS, REMOTE, SICK_SECONDS, TEAM, TIMING, sick_pair
 from tests.processes import command_line
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.lab
 

@@ -6,8 +6,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.agent.keyed import KeyedCluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.lab
 

@@ -10,10 +10,10 @@ import msgpack
 from discoagent.model.check import Check
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.presence import Tracked
-from tests.agent.harness import wait_until
 from tests.agent.keyed import KEY
 from tests.agent.users import codes
 from tests.processes import Running, free_port
+from tests.waiting import wait_until
 
 NOBODY = 65_534
 STATIC = ["static"]

@@ -21,7 +21,6 @@ import dns.rrset
 
 from discoagent.doors.xds import limits
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
-from tests.agent.harness import wait_until
 from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.dns_door import DnsDoor
@@ -29,8 +28,9 @@ from tests.doors.test_presence import connected
 from tests.doors.tls_door import TOKEN, TlsDoor, write_secret
 from tests.doors.xds.ads import Ads, framed, request
 from tests.loops.host import ADDRESS
-from tests.phoenix.sockets import OK, in_loop
-from tests.processes import DEADLINE, Running
+from tests.phoenix.sockets import OK
+from tests.processes import Running
+from tests.waiting import DEADLINE, run_bounded, wait_until
 
 NAMES = {"service": "kept", "name": "kept", "node": "a", "word": "pass", "state": "any"}
 SOCKET = "/v1/socket/websocket"
@@ -106,7 +106,7 @@ def _every_route(door):
             assert status_of(door, "PUT", "/v1/instances/kept/one") == 200
         needs_instance = method not in ("GET", "HEAD")
         if path == SOCKET:
-            _use_socket(door)
+            run_bounded(_use_socket(door))
         elif path.startswith("/v1/kv/"):
             assert status_of(door, method, path) == 404
         else:
@@ -132,7 +132,6 @@ def _further_requests(host, door):
     assert door.ask_tls("/v1/instances/kept/one", "PUT", INSTANCE, TOKEN).status == 200
 
 
-@in_loop
 async def _use_socket(door):
     async with connected(door, headers={"X-Consul-Token": TOKEN}, compress=15) as client:
         await client.join("hall")

@@ -8,14 +8,15 @@ import dns.rcode
 import pytest
 
 from discoagent.errors import AgentUnavailable
-from tests.agent.harness import FRESH, wait_until
+from tests.agent.harness import FRESH
 from tests.agent.notified import Listener
 from tests.doors.test_presence import connected
 from tests.doors.tls_door import TOKEN
 from tests.loops import agent_work, door_work
 from tests.loops.host import Host
-from tests.phoenix.sockets import ClosedError, in_loop
-from tests.processes import DEADLINE, Running
+from tests.phoenix.sockets import ClosedError
+from tests.processes import Running
+from tests.waiting import DEADLINE, run_bounded, wait_until
 
 pytestmark = pytest.mark.root  # for a network of its own
 TWO_IMPORTS = """
@@ -46,7 +47,6 @@ class HungHost(Host):
         return "tests.loops.hung_code"
 
 
-@in_loop
 async def open_socket(door):
     async with connected(door, headers={"X-Consul-Token": TOKEN}) as client:
         with suppress(ClosedError):
@@ -119,7 +119,7 @@ def test_the_doors_go_on(monkeypatch):
             door_work.status_of(web, method, path)
         for path in door_work.FURTHER:
             web.ask_tls(path)
-        open_socket(web)
+        run_bounded(open_socket(web))
         host.raw.register("alias", port=1, address="localhost", lifetime=["static"])
         for question in door_work.QUESTIONS:
             names.ask(*question)

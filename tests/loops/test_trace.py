@@ -13,13 +13,13 @@ import pytest
 
 from discoagent.agent.local_api.operations import OPERATIONS
 from discoagent.config import settings
-from tests.agent.harness import wait_until
 from tests.agent.notified import Listener
 from tests.loops import agent_work
 from tests.loops.door_work import DOORS, xds_removal
 from tests.loops.host import Host
 from tests.loops.trace import Diary, Trace, may_wait, report
 from tests.processes import Running, agent, command_line, free_port, judge_logs
+from tests.waiting import wait_until
 
 pytestmark = [
     pytest.mark.root,  # to trace a process that is no child, and to be another user

@@ -30,7 +30,8 @@ from typing import NamedTuple, Self
 
 from discoagent.cli.manual_pages import CONFIGURATION, OUTPUTS, PAGES
 from tests.house.project import ROOT
-from tests.processes import DEADLINE, Running, clean_environment, judge_logs
+from tests.processes import Running, clean_environment, judge_logs
+from tests.waiting import DEADLINE
 
 MANUAL = ROOT / "discoagent" / "manual"
 README = ROOT / "README.md"

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.mesh import peers
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture(autouse=True)
@@ -16,6 +17,12 @@ def no_descriptor_is_left() -> Iterator[None]:
     for peer in list(peers.OPEN):  # of a test that failed before it could close them
         peer.close()
     assert len(os.listdir("/proc/self/fd")) <= before
+
+
+@pytest.fixture(autouse=True)
+def silent_askers_stay(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the idle timeout from closing a connection that a test expects another rule to close."""
+    monkeypatch.setattr("discoagent.mesh.wan_port.SILENT_ASKER_SECONDS", 2 * DEADLINE)
 
 
 @pytest.fixture

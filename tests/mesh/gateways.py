@@ -11,7 +11,8 @@ from discoagent.mesh import curve
 from discoagent.mesh.wan import WanSockets
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.fields import WireError
-from tests.mesh.peers import raw, until
+from tests.mesh.peers import raw
+from tests.waiting import until
 
 KEY, OTHER_KEY = ClusterKey(b"1" * 32), ClusterKey(b"2" * 32)
 

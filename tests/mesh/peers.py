@@ -2,11 +2,10 @@
 
 import asyncio
 import contextlib
-import functools
 import resource
 import socket
 import struct
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 import zmq
@@ -17,8 +16,8 @@ from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.mesh.transport import Transport
 from discoagent.wire.codec import SUFFIXES
 from discoagent.wire.fields import WireError
+from tests.waiting import DEADLINE
 
-DEADLINE = 20.0  # seconds; what is waited for comes within milliseconds
 GREETING = (b"\xff" + bytes(8) + b"\x7f\3\1NULL").ljust(64, b"\0")
 
 
@@ -154,23 +153,6 @@ class Peer:
         for message, via in heard:
             self.hear(Envelope(message, None, via=via))
         return len(heard)
-
-
-def run(story: Callable[..., Coroutine[None, None, None]]) -> Callable[..., None]:
-    """Make a test of a coroutine function."""
-
-    @functools.wraps(story)
-    def test(**arguments: object) -> None:
-        asyncio.run(story(**arguments))
-
-    return test
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    """Let the event loop turn until this holds, of which no report tells."""
-    async with asyncio.timeout(DEADLINE):
-        while not holds():
-            await asyncio.sleep(0.001)
 
 
 @contextlib.contextmanager

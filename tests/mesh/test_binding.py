@@ -1,6 +1,5 @@
 """Ports are taken in pairs; what cannot be had is an error that names it."""
 
-import asyncio
 import errno
 import os
 import re
@@ -17,23 +16,19 @@ from discoagent.mesh.listeners import BindError, bind_error
 from tests.mesh.peers import Peer, needs_ipv6, peers
 
 
-def test_port_0_is_tried_until_there_is_a_pair(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_port_0_is_tried_until_there_is_a_pair(monkeypatch: pytest.MonkeyPatch) -> None:
     """The system hands out single ports, of which some will not do."""
-
-    async def story() -> None:
-        with peers(Peer("a")) as (a,):
-            limit = a.transport.bound.port
-            monkeypatch.setattr("discoagent.mesh.listeners.PORT_MAX", max(limit, 40_000))
-            monkeypatch.setattr("discoagent.mesh.listeners.PAIR_ATTEMPTS", 1_000)
-            with peers(Peer("b")) as (b,):
-                assert b.transport.bound.port <= max(limit, 40_000)
-                await a.until_linked(b)
-            monkeypatch.setattr("discoagent.mesh.listeners.PORT_MAX", 0)
-            monkeypatch.setattr("discoagent.mesh.listeners.PAIR_ATTEMPTS", 3)
-            with pytest.raises(BindError, match="no two free ports in a row in 3 attempts"):
-                Peer("c")
-
-    asyncio.run(story())
+    with peers(Peer("a")) as (a,):
+        limit = a.transport.bound.port
+        monkeypatch.setattr("discoagent.mesh.listeners.PORT_MAX", max(limit, 40_000))
+        monkeypatch.setattr("discoagent.mesh.listeners.PAIR_ATTEMPTS", 1_000)
+        with peers(Peer("b")) as (b,):
+            assert b.transport.bound.port <= max(limit, 40_000)
+            await a.until_linked(b)
+        monkeypatch.setattr("discoagent.mesh.listeners.PORT_MAX", 0)
+        monkeypatch.setattr("discoagent.mesh.listeners.PAIR_ATTEMPTS", 3)
+        with pytest.raises(BindError, match="no two free ports in a row in 3 attempts"):
+            Peer("c")
 
 
 NO_PAIR = """
@@ -59,23 +54,19 @@ def test_port_0_beside_thousands_of_connections() -> None:
 
 
 @pytest.mark.parametrize(("taken", "role"), [(0, "ROUTER"), (1, "PUB")])
-def test_a_taken_port_is_an_error_that_names_it(taken: int, role: str) -> None:
+async def test_a_taken_port_is_an_error_that_names_it(taken: int, role: str) -> None:
     """Either port of the pair; nothing is left of the attempt."""
+    with peers(Peer("a")) as (a,):
+        port = a.transport.bound.port
+    with socket.create_server(("127.0.0.1", port + taken)):
+        before = len(os.listdir("/proc/self/fd"))
+        with pytest.raises(BindError) as caught:
+            Peer("b", bind=f"127.0.0.1:{port}")
 
-    async def story() -> None:
-        with peers(Peer("a")) as (a,):
-            port = a.transport.bound.port
-        with socket.create_server(("127.0.0.1", port + taken)):
-            before = len(os.listdir("/proc/self/fd"))
-            with pytest.raises(BindError) as caught:
-                Peer("b", bind=f"127.0.0.1:{port}")
-
-            assert f"127.0.0.1:{port + taken} ({role}): Address already in use" in str(caught.value)
-            assert isinstance(caught.value, Conflict)
-            assert (caught.value.code, caught.value.kind, caught.value.field) == (6, "port", "bind")
-            assert len(os.listdir("/proc/self/fd")) == before
-
-    asyncio.run(story())
+        assert f"127.0.0.1:{port + taken} ({role}): Address already in use" in str(caught.value)
+        assert isinstance(caught.value, Conflict)
+        assert (caught.value.code, caught.value.kind, caught.value.field) == (6, "port", "bind")
+        assert len(os.listdir("/proc/self/fd")) == before
 
 
 @pytest.mark.parametrize(
@@ -86,15 +77,11 @@ def test_a_taken_port_is_an_error_that_names_it(taken: int, role: str) -> None:
         "nobody.invalid:7800",
     ],
 )
-def test_an_address_of_another_host_cannot_be_bound(bind: str) -> None:
+async def test_an_address_of_another_host_cannot_be_bound(bind: str) -> None:
     """It is a mistake of the configuration; the error names the field and the address."""
-
-    async def story() -> None:
-        with pytest.raises(InvalidRequest, match=re.escape(f"listen on {bind}")) as caught:
-            Peer("a", bind=bind)
-        assert caught.value.field == "bind"
-
-    asyncio.run(story())
+    with pytest.raises(InvalidRequest, match=re.escape(f"listen on {bind}")) as caught:
+        Peer("a", bind=bind)
+    assert caught.value.field == "bind"
 
 
 def test_a_port_that_only_root_may_have() -> None:
@@ -107,11 +94,7 @@ def test_a_port_that_only_root_may_have() -> None:
 
 
 @pytest.mark.parametrize("bind", ["127.0.0.1", "127.0.0.1:65535", "*:7800", "", ":7800"])
-def test_a_bind_that_cannot_be_read_is_refused(bind: str) -> None:
+async def test_a_bind_that_cannot_be_read_is_refused(bind: str) -> None:
     """The sentence begins with the field."""
-
-    async def story() -> None:
-        with pytest.raises(ValueError, match=r"^bind "):
-            Peer("a", bind=bind)
-
-    asyncio.run(story())
+    with pytest.raises(ValueError, match=r"^bind "):
+        Peer("a", bind=bind)

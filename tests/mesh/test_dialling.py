@@ -13,7 +13,7 @@ from discoagent.core.effects import DialOutcome
 from discoagent.core.timing import CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint
 from discoagent.mesh.dialling import dial
-from tests.mesh.peers import Peer, peers, run
+from tests.mesh.peers import Peer, peers
 
 
 async def at_a_listener(said: Callable[[asyncio.StreamWriter], None]) -> DialOutcome:
@@ -29,14 +29,12 @@ async def at_a_listener(said: Callable[[asyncio.StreamWriter], None]) -> DialOut
         return await dial(f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
 
 
-@run
 async def test_an_agent() -> None:
     """An agent sends its greeting first."""
     with peers(Peer("a")) as (a,):
         assert await dial(a.endpoint) is DialOutcome.OPEN
 
 
-@run
 async def test_a_pause_of_this_process_is_no_silence() -> None:
     """The agent has answered, and this process was too busy to see it."""
     with peers(Peer("a")) as (a,):
@@ -47,7 +45,6 @@ async def test_a_pause_of_this_process_is_no_silence() -> None:
         assert await dialled is DialOutcome.OPEN
 
 
-@run
 async def test_a_closed_port() -> None:
     """The host refuses."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -56,21 +53,18 @@ async def test_a_closed_port() -> None:
     assert await dial(f"127.0.0.1:{port}") is DialOutcome.REFUSED
 
 
-@run
 async def test_a_process_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     """It accepts, or its kernel does, and sends nothing."""
     monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", 0.05)
     assert await at_a_listener(lambda _: None) is DialOutcome.MUTE
 
 
-@run
 async def test_a_process_that_ends_just_now() -> None:
     """The connection ends before the first byte."""
     assert await at_a_listener(lambda writer: writer.close()) is DialOutcome.REFUSED
     assert await at_a_listener(lambda writer: writer.transport.abort()) is DialOutcome.REFUSED
 
 
-@run
 async def test_an_unknown_name() -> None:
     """Without an address, no host has answered or refused."""
     assert await dial("nobody.invalid:7800") is DialOutcome.SILENT
@@ -89,31 +83,27 @@ async def test_an_unknown_name() -> None:
         ("", DialOutcome.SILENT),
     ],
 )
-def test_a_name_with_several_addresses(
+async def test_a_name_with_several_addresses(
     monkeypatch: pytest.MonkeyPatch, found: str, outcome: DialOutcome
 ) -> None:
     """An agent may listen at any address that does not refuse."""
+    with (
+        peers(Peer("a", bind="127.0.0.1:0")) as (a,),
+        socket.create_server(("127.0.0.2", a.transport.bound.port)),
+    ):
+        port = a.transport.bound.port
+        hosts = {"answers": "127.0.0.1", "mute": "127.0.0.2", "refuses": "127.0.0.3"}
+        hosts |= {"silent": "silent", "unroutable": "unroutable"}
 
-    async def story() -> None:
-        with (
-            peers(Peer("a", bind="127.0.0.1:0")) as (a,),
-            socket.create_server(("127.0.0.2", a.transport.bound.port)),
-        ):
-            port = a.transport.bound.port
-            hosts = {"answers": "127.0.0.1", "mute": "127.0.0.2", "refuses": "127.0.0.3"}
-            hosts |= {"silent": "silent", "unroutable": "unroutable"}
+        async def resolved(_: Endpoint) -> list[Endpoint]:
+            return [Endpoint(hosts[it], port) for it in found.split()]
 
-            async def resolved(_: Endpoint) -> list[Endpoint]:
-                return [Endpoint(hosts[it], port) for it in found.split()]
+        monkeypatch.setattr("discoagent.mesh.dialling.resolve", resolved)
+        monkeypatch.setattr(asyncio.SelectorEventLoop, "sock_connect", connect)
+        if "mute" in found:
+            monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", 0.05)
 
-            monkeypatch.setattr("discoagent.mesh.dialling.resolve", resolved)
-            monkeypatch.setattr(asyncio.SelectorEventLoop, "sock_connect", connect)
-            if "mute" in found:
-                monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", 0.05)
-
-            assert await dial(f"several.invalid:{port}") is outcome
-
-    asyncio.run(story())
+        assert await dial(f"several.invalid:{port}") is outcome
 
 
 async def connect(loop, end, address, *, real=asyncio.SelectorEventLoop.sock_connect):

@@ -8,10 +8,10 @@ import zmq
 from discoagent.core.entry import ReplicaId
 from discoagent.mesh.sockets import routing_id
 from discoagent.wire.codec import encode
-from tests.mesh.peers import DEADLINE, Peer, bind_pair, hello, peers, raw, run
+from tests.mesh.peers import Peer, bind_pair, hello, peers, raw
+from tests.waiting import DEADLINE
 
 
-@run
 async def test_a_full_queue_hides_no_answer() -> None:
     """A message that finds no room is dropped; the answer that arrived meanwhile is read."""
     with raw(zmq.ROUTER) as router, raw(zmq.PUB) as publisher, peers(Peer("a")) as (a,):

@@ -17,7 +17,7 @@ from discoagent.endpoints import (
     parse,
     resolve,
 )
-from tests.agent.harness import wait_until
+from tests.waiting import wait_until
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from discoagent.mesh.dialling import dial
-from tests.mesh.peers import Peer, peers, run, until
+from tests.mesh.peers import Peer, peers
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -18,7 +19,6 @@ def without_collector() -> Iterator[None]:
     gc.enable()
 
 
-@run
 async def test_a_closed_link_is_freed() -> None:
     with peers(Peer("a"), Peer("b")) as (a, b):
         a.transport.connect(b.endpoint)
@@ -30,7 +30,6 @@ async def test_a_closed_link_is_freed() -> None:
         await until(lambda: link() is None)
 
 
-@run
 async def test_the_task_of_a_dial_is_freed() -> None:
     with peers(Peer("a")) as (a,):
         dialling = asyncio.create_task(dial(a.endpoint))

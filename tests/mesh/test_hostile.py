@@ -15,8 +15,9 @@ from discoagent.core.messages import Delta, SyncChunk
 from discoagent.mesh.transport import routing_id
 from discoagent.wire.codec import encode
 from tests.core.vocabulary import REGISTERED, entry
-from tests.mesh.peers import Peer, greet, hello, no_descriptor_left, peers, read, run
-from tests.processes import DEADLINE, Running
+from tests.mesh.peers import Peer, greet, hello, no_descriptor_left, peers, read
+from tests.processes import Running
+from tests.waiting import DEADLINE
 
 # Prints where it listens, connects, and reads now and then, as an agent does that has much to do.
 BUSY = """
@@ -95,38 +96,35 @@ def test_a_ping_behind_a_full_queue(pair: tuple[socket.socket, socket.socket], r
 
 @pytest.mark.parametrize("files", [nullcontext, no_descriptor_left])
 @pytest.mark.parametrize("role", ["router", "dealer", "sub"])
-def test_a_flood(pair, monkeypatch, role, files) -> None:
+async def test_a_flood(pair, monkeypatch, role, files) -> None:
     """A connection that sends faster than the agent reads is closed."""
     monkeypatch.setattr("discoagent.mesh.transport.FLOOD_MAX", 1_000)
 
-    async def story() -> None:
-        loop = asyncio.get_running_loop()
-        with peers(Peer("a"), Peer("b")) as (a, b), contextlib.ExitStack() as stack:
-            await b.until_linked(a)
-            a.transport.connect("{}:{}".format(*pair[0].getsockname()))
-            match role:
-                case "router":
-                    end = socket.create_connection(a.transport.bound)
-                case "dealer":
-                    end, _ = await loop.run_in_executor(None, pair[0].accept)
-                case _:
-                    end, _ = await loop.run_in_executor(None, pair[1].accept)
-            stack.enter_context(end)
-            kind = {"router": b"DEALER", "dealer": b"ROUTER", "sub": b"PUB"}[role]
-            await loop.run_in_executor(None, greet, end, kind)
-            with files():
-                flood = loop.run_in_executor(None, send_until_cut_off, end)
-                async with asyncio.timeout(DEADLINE):
-                    while not flood.done():
-                        a.drain_heartbeats()
-                        await asyncio.sleep(0)
-            await flood
-            b.transport.send([a.endpoint], hello())
-            await a.until(lambda: hello() in a.messages)
+    loop = asyncio.get_running_loop()
+    with peers(Peer("a"), Peer("b")) as (a, b), contextlib.ExitStack() as stack:
+        await b.until_linked(a)
+        a.transport.connect("{}:{}".format(*pair[0].getsockname()))
+        match role:
+            case "router":
+                end = socket.create_connection(a.transport.bound)
+            case "dealer":
+                end, _ = await loop.run_in_executor(None, pair[0].accept)
+            case _:
+                end, _ = await loop.run_in_executor(None, pair[1].accept)
+        stack.enter_context(end)
+        kind = {"router": b"DEALER", "dealer": b"ROUTER", "sub": b"PUB"}[role]
+        await loop.run_in_executor(None, greet, end, kind)
+        with files():
+            flood = loop.run_in_executor(None, send_until_cut_off, end)
+            async with asyncio.timeout(DEADLINE):
+                while not flood.done():
+                    a.drain_heartbeats()
+                    await asyncio.sleep(0)
+        await flood
+        b.transport.send([a.endpoint], hello())
+        await a.until(lambda: hello() in a.messages)
 
-            assert a.counters[role, "flood"] >= 1
-
-    asyncio.run(story())
+        assert a.counters[role, "flood"] >= 1
 
 
 def is_cut_off(end: socket.socket, greeting: bytes) -> bool:
@@ -149,21 +147,16 @@ def is_cut_off(end: socket.socket, greeting: bytes) -> bool:
 @pytest.mark.parametrize(
     "greeting", [b"\1\0", b"\xff" + bytes(8) + b"\x7f\1\5\0\0"], ids=["ZMTP 1", "ZMTP 2"]
 )
-def test_an_old_protocol(role: str, greeting: bytes) -> None:
+async def test_an_old_protocol(role: str, greeting: bytes) -> None:
     """libzmq does not report on which connection such messages arrive: a flood would not end."""
-
-    async def story() -> None:
-        loop = asyncio.get_running_loop()
-        with peers(Peer("a")) as (a,):
-            host, port = a.transport.bound
-            with socket.create_connection((host, port + (role == "pub"))) as end:
-                assert await loop.run_in_executor(None, is_cut_off, end, greeting)
-            assert a.heard == []
-
-    asyncio.run(story())
+    loop = asyncio.get_running_loop()
+    with peers(Peer("a")) as (a,):
+        host, port = a.transport.bound
+        with socket.create_connection((host, port + (role == "pub"))) as end:
+            assert await loop.run_in_executor(None, is_cut_off, end, greeting)
+        assert a.heard == []
 
 
-@run
 async def test_a_peer_that_connects_again() -> None:
     """Its former connection is closed: libzmq would never close it."""
     loop = asyncio.get_running_loop()
@@ -184,7 +177,6 @@ async def test_a_peer_that_connects_again() -> None:
         await a.until(lambda: len(a.heard) == 3)
 
 
-@run
 async def test_a_peer_that_connects_again_and_again() -> None:
     """Each former connection is closed, even if it had the descriptor of an earlier one."""
     loop = asyncio.get_running_loop()
@@ -210,7 +202,6 @@ async def test_a_peer_that_connects_again_and_again() -> None:
 
 
 @pytest.mark.parametrize("files", [nullcontext, no_descriptor_left])
-@run
 async def test_a_peer_that_does_not_read_its_answers(files) -> None:
     """A few wait for it, and further ones are dropped until it reads. Other hosts get theirs."""
     loop = asyncio.get_running_loop()

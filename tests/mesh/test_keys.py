@@ -9,7 +9,8 @@ import zmq
 
 from discoagent.mesh.curve import Keys, NodeKey, dial
 from discoagent.model.cluster_key import ClusterKey
-from tests.mesh.peers import DEADLINE, Peer, hello, peers, raw, run
+from tests.mesh.peers import Peer, hello, peers, raw
+from tests.waiting import DEADLINE
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 Ring = tuple[ClusterKey | None, ...]
@@ -31,7 +32,6 @@ async def converse(a: Peer, b: Peer, number: int) -> None:
     await b.subscribed_to(a, beat=number)
 
 
-@run
 async def test_two_agents_with_one_key() -> None:
     """They exchange messages in both directions."""
     with peers(Peer("a", keys=holding(OLD)), Peer("b", keys=holding(OLD))) as (a, b):
@@ -42,22 +42,18 @@ async def test_two_agents_with_one_key() -> None:
 
 
 @pytest.mark.parametrize("key", [None, OLD])
-def test_an_agent_that_is_busy(key: ClusterKey | None) -> None:
+async def test_an_agent_that_is_busy(key: ClusterKey | None) -> None:
     """Its peers are connected nevertheless; to connect again would make all of them busier."""
-
-    async def story() -> None:  # without an `await`: the event loop does nothing meanwhile
-        with peers(Peer("a", keys=holding(key))) as (a,):
-            host, port = a.transport.bound
-            for kind, at in ((zmq.DEALER, port), (zmq.SUB, port + 1)):
-                with raw(kind) as socket:
-                    monitor = socket.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED)
-                    with monitor:
-                        dial(socket, key, NodeKey.new())
-                        socket.connect(f"tcp://{host}:{at}")
-                        assert monitor.poll(int(DEADLINE * 1000))
-                        socket.disable_monitor()
-
-    asyncio.run(story())
+    with peers(Peer("a", keys=holding(key))) as (a,):
+        host, port = a.transport.bound
+        for kind, at in ((zmq.DEALER, port), (zmq.SUB, port + 1)):
+            with raw(kind) as socket:
+                monitor = socket.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED)
+                with monitor:
+                    dial(socket, key, NodeKey.new())
+                    socket.connect(f"tcp://{host}:{at}")
+                    assert monitor.poll(int(DEADLINE * 1000))
+                    socket.disable_monitor()
 
 
 @asynccontextmanager
@@ -100,47 +96,39 @@ async def relay_to(peer: Peer, late: str) -> AsyncIterator[str]:
         (OLD, None, "it has a cluster key, and this agent has none", "runs without a cluster key"),
     ],
 )  # fmt: skip
-def test_two_agents_with_different_keys(
+async def test_two_agents_with_different_keys(
     here: ClusterKey | None, there: ClusterKey | None, refused: str, reason: str, late: str
 ) -> None:
     """Neither gets a message to the other, and both ends report why."""
+    with peers(Peer("a", keys=holding(here)), Peer("b", keys=holding(there))) as (a, b):
+        async with relay_to(b, late) as endpoint:
+            a.transport.connect(endpoint)
+            a.transport.send([endpoint], hello())
+            await a.until(lambda: bool(a.key_refusals))
+            await b.until(lambda: f"127.0.0.1 was refused: {refused}" in b.key_refusals)
 
-    async def story() -> None:
-        with peers(Peer("a", keys=holding(here)), Peer("b", keys=holding(there))) as (a, b):
-            async with relay_to(b, late) as endpoint:
-                a.transport.connect(endpoint)
-                a.transport.send([endpoint], hello())
-                await a.until(lambda: bool(a.key_refusals))
-                await b.until(lambda: f"127.0.0.1 was refused: {refused}" in b.key_refusals)
-
-            assert set(a.key_refusals) == {f"{endpoint} {reason}"}
-            assert b.heard == []
-            assert not a.transport.linked(endpoint)
-
-    asyncio.run(story())
+        assert set(a.key_refusals) == {f"{endpoint} {reason}"}
+        assert b.heard == []
+        assert not a.transport.linked(endpoint)
 
 
 @pytest.mark.parametrize("first", [OLD, None], ids=["a former key", "no key"])
-def test_a_change_of_keys(first: ClusterKey | None) -> None:
+async def test_a_change_of_keys(first: ClusterKey | None) -> None:
     """Each agent gets the new key, then listens with it, then drops the former one."""
+    keys = {name: holding(first) for name in "ab"}
+    made = [Peer(name, keys=keys[name]) for name in "ab"]
+    stranger = Peer("x", keys=holding(first))
+    stages: tuple[Ring, ...] = ((first, NEW), (NEW, first), (NEW,))
+    with peers(*made, stranger) as (a, b, x):
+        number = 0
+        for stage in stages:
+            for peer in (a, b):
+                number += 1
+                peer.transport.use_keys(keys[peer.id.node]._replace(cluster=stage))
+                await converse(a, b, 2 * number)
+                await converse(b, a, 2 * number + 1)
+        x.transport.connect(a.endpoint)
+        a.key_refusals.clear()  # those of `b`, which has offered its keys in turn
+        await a.until(lambda: any("127.0.0.1 was refused: " in it for it in a.key_refusals))
 
-    async def story() -> None:
-        keys = {name: holding(first) for name in "ab"}
-        made = [Peer(name, keys=keys[name]) for name in "ab"]
-        stranger = Peer("x", keys=holding(first))
-        stages: tuple[Ring, ...] = ((first, NEW), (NEW, first), (NEW,))
-        with peers(*made, stranger) as (a, b, x):
-            number = 0
-            for stage in stages:
-                for peer in (a, b):
-                    number += 1
-                    peer.transport.use_keys(keys[peer.id.node]._replace(cluster=stage))
-                    await converse(a, b, 2 * number)
-                    await converse(b, a, 2 * number + 1)
-            x.transport.connect(a.endpoint)
-            a.key_refusals.clear()  # those of `b`, which has offered its keys in turn
-            await a.until(lambda: any("127.0.0.1 was refused: " in it for it in a.key_refusals))
-
-            assert not x.transport.linked(a.endpoint)
-
-    asyncio.run(story())
+        assert not x.transport.linked(a.endpoint)

@@ -20,7 +20,8 @@ from discoagent.mesh import sockets
 from discoagent.mesh.curve import Keys, NodeKey
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.codec import decode, encode
-from tests.mesh.peers import DEADLINE, Peer, bind_pair, hello, needs_ipv6, peers, raw, run, until
+from tests.mesh.peers import Peer, bind_pair, hello, needs_ipv6, peers, raw
+from tests.waiting import DEADLINE, until
 
 # A peer in its own process: prints its endpoint, then answers each message.
 CHILD = """
@@ -58,7 +59,6 @@ class Child:
         self.process.communicate()
 
 
-@run
 async def test_a_killed_peer_returns_on_its_port() -> None:
     """The link goes down at once and comes up by itself; messages that were sent meanwhile
     arrive.
@@ -83,7 +83,6 @@ async def test_a_killed_peer_returns_on_its_port() -> None:
         assert a.links[:3] == [(first.endpoint, up) for up in (True, False, True)]
 
 
-@run
 async def test_a_restarted_peer_is_connected_at_its_hello() -> None:
     """The link does not wait for libzmq's next attempt."""
     with pytest.MonkeyPatch.context() as patched, peers(Peer("a")) as (a,):
@@ -99,7 +98,6 @@ async def test_a_restarted_peer_is_connected_at_its_hello() -> None:
         assert a.links == [(b.endpoint, up) for up in (True, False, True)]
 
 
-@run
 async def test_the_round_trip_of_a_link() -> None:
     """It is known as soon as there is a connection, also before the peer gets heartbeats."""
     child = Child("127.0.0.1:0", 1)
@@ -131,26 +129,21 @@ async def test_the_round_trip_of_a_link() -> None:
         pytest.param("[::]:0", marks=needs_ipv6),
     ],
 )
-def test_every_kind_of_address(bind: str) -> None:
+async def test_every_kind_of_address(bind: str) -> None:
     """IPv4, IPv6, names and wildcards: messages and heartbeats arrive, and the port is shown."""
+    with peers(Peer("a"), Peer("b", bind=bind)) as (a, b):
+        host, port = b.transport.bound
+        target = {"0.0.0.0": "127.0.0.1", "::": "[::1]", "::1": "[::1]"}.get(host, host)
+        endpoint = f"{target}:{port}"
+        a.transport.connect(endpoint)
+        a.transport.send([endpoint], hello())
+        await b.until(lambda: bool(b.heard))
+        await a.subscribed_to(b)
 
-    async def story() -> None:
-        with peers(Peer("a"), Peer("b", bind=bind)) as (a, b):
-            host, port = b.transport.bound
-            target = {"0.0.0.0": "127.0.0.1", "::": "[::1]", "::1": "[::1]"}.get(host, host)
-            endpoint = f"{target}:{port}"
-            a.transport.connect(endpoint)
-            a.transport.send([endpoint], hello())
-            await b.until(lambda: bool(b.heard))
-            await a.subscribed_to(b)
-
-            assert 0 < port < 65_535
-
-    asyncio.run(story())
+        assert 0 < port < 65_535
 
 
 @needs_ipv6
-@run
 async def test_one_sub_socket_receives_both_families() -> None:
     """IPv4 and IPv6 peers at once, in any order."""
     with peers(Peer("a"), Peer("b"), Peer("c", bind="[::1]:0"), Peer("d")) as (a, b, c, d):
@@ -160,7 +153,6 @@ async def test_one_sub_socket_receives_both_families() -> None:
 
 
 @needs_ipv6
-@run
 async def test_all_addresses_of_ipv6_take_ipv4_too() -> None:
     """A bind on [::] serves both."""
     with peers(Peer("a"), Peer("b", bind="[::]:0")) as (a, b):
@@ -170,7 +162,6 @@ async def test_all_addresses_of_ipv6_take_ipv4_too() -> None:
         await b.until(lambda: bool(b.heard))
 
 
-@run
 async def test_a_name_is_dialled_until_it_is_there() -> None:
     """Messages wait for the name; the peer that starts later gets them."""
     with peers(Peer("b")) as (b,):
@@ -190,39 +181,34 @@ async def test_a_name_is_dialled_until_it_is_there() -> None:
         await a.until(lambda: a.links[-1] == (endpoint, False))
 
 
-def test_a_name_s_addresses_are_tried_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_name_s_addresses_are_tried_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next address is tried if the first does not answer, and the first one again once that
     peer is gone.
     """
+    with peers(Peer("a")) as (a,):
+        with peers(Peer("b")) as (b,):
+            port = b.transport.bound.port
 
-    async def story() -> None:
-        with peers(Peer("a")) as (a,):
-            with peers(Peer("b")) as (b,):
-                port = b.transport.bound.port
+            async def found(_: Endpoint) -> list[Endpoint]:
+                return [Endpoint(host, port) for host in ("127.0.0.2", "127.0.0.1")]
 
-                async def found(_: Endpoint) -> list[Endpoint]:
-                    return [Endpoint(host, port) for host in ("127.0.0.2", "127.0.0.1")]
+            monkeypatch.setattr("discoagent.mesh.links.resolve", found)
+            monkeypatch.setattr("discoagent.mesh.links.LOOKUP_INTERVAL", 0.1)
+            name = f"two.invalid:{port}"
+            a.transport.connect(name)
+            a.transport.send([name], hello(1))
+            await b.until(lambda: bool(b.heard))
+            await a.until(lambda: a.links == [(name, True)])
+            await a.subscribed_to(b)
+        await a.until(lambda: not a.transport.linked(name))
+        with peers(Peer("c", bind=f"127.0.0.2:{port}")) as (c,):
+            a.transport.send([name], hello(2))
+            await c.until(lambda: bool(c.heard))
+            await a.subscribed_to(c)
 
-                monkeypatch.setattr("discoagent.mesh.links.resolve", found)
-                monkeypatch.setattr("discoagent.mesh.links.LOOKUP_INTERVAL", 0.1)
-                name = f"two.invalid:{port}"
-                a.transport.connect(name)
-                a.transport.send([name], hello(1))
-                await b.until(lambda: bool(b.heard))
-                await a.until(lambda: a.links == [(name, True)])
-                await a.subscribed_to(b)
-            await a.until(lambda: not a.transport.linked(name))
-            with peers(Peer("c", bind=f"127.0.0.2:{port}")) as (c,):
-                a.transport.send([name], hello(2))
-                await c.until(lambda: bool(c.heard))
-                await a.subscribed_to(c)
-
-                assert c.messages == [hello(2)]
-
-    asyncio.run(story())
+            assert c.messages == [hello(2)]
 
 
-@run
 async def test_an_unknown_name_is_counted() -> None:
     """And is looked up again later, while the rest goes on."""
     with peers(Peer("a"), Peer("b")) as (a, b):
@@ -236,7 +222,6 @@ async def test_an_unknown_name_is_counted() -> None:
         assert not a.transport.linked("nobody.invalid:7800")
 
 
-@run
 async def test_redial_replaces_the_link() -> None:
     """Both connections of this peer, and of no other; the ROUTER takes the new for the old."""
     with peers(Peer("a"), Peer("b"), Peer("c")) as (a, b, c):
@@ -255,7 +240,6 @@ async def test_redial_replaces_the_link() -> None:
         assert (c.endpoint, False) not in a.links
 
 
-@run
 async def test_connect_twice_and_disconnect_twice_are_once() -> None:
     """One message comes once, and after the end none."""
     with peers(Peer("a"), Peer("b"), Peer("c")) as (a, b, c):
@@ -272,7 +256,6 @@ async def test_connect_twice_and_disconnect_twice_are_once() -> None:
         assert a.counters == {("dealer", "no-link"): 1}
 
 
-@run
 async def test_two_endpoints_of_one_peer() -> None:
     """Its heartbeats arrive until both are closed: a seed's name leads to an address."""
     with peers(Peer("a"), Peer("b")) as (a, b):
@@ -287,7 +270,6 @@ async def test_two_endpoints_of_one_peer() -> None:
         assert a.via[-1] == (b.endpoint,)
 
 
-@run
 async def test_a_link_may_end_while_it_is_read() -> None:
     """A message's handler may close the connection from which the message came."""
     with peers(Peer("a"), Peer("b")) as (a, b):
@@ -307,7 +289,6 @@ async def test_a_link_may_end_while_it_is_read() -> None:
         assert a.messages == [hello(1)]
 
 
-@run
 async def test_close_gives_back_every_descriptor() -> None:
     """Links that are up, links that never were, and names that are being looked up."""
     with peers(Peer("b")) as (b,):
@@ -351,17 +332,13 @@ def test_a_thousand_links() -> None:
 
 
 @pytest.mark.parametrize("room", [0, 1, 2])
-def test_a_link_without_a_descriptor_is_counted(room: int) -> None:
+async def test_a_link_without_a_descriptor_is_counted(room: int) -> None:
     """The other links stay, and this one is made once descriptors are free again."""
-
-    async def story() -> None:
-        with peers(Peer("a"), Peer("b")) as (a, b):
-            with descriptors_left(room):
-                a.transport.connect(b.endpoint)
-            assert a.counters == {("dealer", "descriptors"): 1}
-            await a.until_linked(b)
-
-    asyncio.run(story())
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        with descriptors_left(room):
+            a.transport.connect(b.endpoint)
+        assert a.counters == {("dealer", "descriptors"): 1}
+        await a.until_linked(b)
 
 
 @contextlib.contextmanager
@@ -385,7 +362,6 @@ def descriptors_left(room: int) -> Iterator[None]:
             os.close(descriptor)
 
 
-@run
 async def test_a_peer_of_an_unknown_release_gets_the_name_of_the_sender() -> None:
     """The first release drops what arrives under any other name."""
     with raw(zmq.ROUTER) as router, raw(zmq.XPUB) as publisher, peers(Peer("a")) as (a,):
@@ -399,7 +375,6 @@ async def test_a_peer_of_an_unknown_release_gets_the_name_of_the_sender() -> Non
             assert router.recv_multipart()[0] == sockets.routing_id(a.id)
 
 
-@run
 async def test_with_a_key_each_connection_has_a_name_of_its_own() -> None:
     """A ROUTER never closes a former connection of the same name on which data arrives late."""
     keys = [Keys((ClusterKey(b"k" * 32),), NodeKey.new()) for _ in "ab"]
@@ -415,7 +390,6 @@ async def test_with_a_key_each_connection_has_a_name_of_its_own() -> None:
         assert len(names) == 3
 
 
-@run
 async def test_a_second_endpoint_of_a_peer_does_not_leave_the_first_one_deaf() -> None:
     """Without a key both connections have one name, and the ROUTER reads only the later one."""
     with raw(zmq.ROUTER) as router, raw(zmq.XPUB) as publisher, peers(Peer("a")) as (a,):
@@ -438,7 +412,6 @@ async def test_a_second_endpoint_of_a_peer_does_not_leave_the_first_one_deaf() -
         assert decode(router.recv_multipart()[1]).message == hello(2)
 
 
-@run
 async def test_a_former_connection_that_arrives_late_does_not_replace_the_new_one():
     """libzmq goes on dialling under the former name until this thread next calls the socket."""
     with peers(Peer("a"), Peer("b")) as (a, b), raw(zmq.DEALER) as former:
@@ -461,7 +434,6 @@ async def test_a_former_connection_that_arrives_late_does_not_replace_the_new_on
         assert b.transport._routes[a.id][0] != former.get(zmq.ROUTING_ID)
 
 
-@run
 async def test_a_peer_that_went_back_to_the_first_release_gets_the_bare_name_again():
     with peers(Peer("a"), Peer("b")) as (a, b), raw(zmq.DEALER) as first_release:
         await a.until_linked(b)

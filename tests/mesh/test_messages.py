@@ -1,7 +1,5 @@
 """Messages between transports, on each kind of socket."""
 
-import asyncio
-
 import pytest
 
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord, ReplicaId
@@ -27,7 +25,7 @@ from discoagent.core.messages import (
     Want,
     Welcome,
 )
-from tests.mesh.peers import Peer, heartbeat, hello, peers, run
+from tests.mesh.peers import Peer, heartbeat, hello, peers
 
 B = ReplicaId("b", 9)
 RECORD = MemberRecord("127.0.0.1:7800", "0.1.0")
@@ -57,25 +55,20 @@ KINDS: tuple[Message, ...] = (
 
 
 @pytest.mark.parametrize("message", KINDS, ids=lambda message: type(message).__name__)
-def test_every_kind_goes_there_and_back(message: Message) -> None:
+async def test_every_kind_goes_there_and_back(message: Message) -> None:
     """From the DEALER to the ROUTER, and as an answer the other way; both know the sender."""
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        a.transport.connect(b.endpoint)
+        a.transport.send([b.endpoint], message)
+        await b.until(lambda: bool(b.heard))
+        b.transport.answer(a.id, message)
+        await a.until(lambda: bool(a.heard))
 
-    async def story() -> None:
-        with peers(Peer("a"), Peer("b")) as (a, b):
-            a.transport.connect(b.endpoint)
-            a.transport.send([b.endpoint], message)
-            await b.until(lambda: bool(b.heard))
-            b.transport.answer(a.id, message)
-            await a.until(lambda: bool(a.heard))
-
-            assert b.heard == [Envelope(message, a.id)]
-            assert a.heard == [Envelope(message, b.id)]
-            assert a.counters == b.counters == {}
-
-    asyncio.run(story())
+        assert b.heard == [Envelope(message, a.id)]
+        assert a.heard == [Envelope(message, b.id)]
+        assert a.counters == b.counters == {}
 
 
-@run
 async def test_three_peers_exchange_messages() -> None:
     """One message to two peers, and an answer of each, while all are linked to all."""
     with peers(Peer("a"), Peer("b"), Peer("c")) as (a, b, c):
@@ -91,7 +84,6 @@ async def test_three_peers_exchange_messages() -> None:
         assert {envelope.sender for envelope in a.heard} == {b.id, c.id}
 
 
-@run
 async def test_a_large_message_is_shared_by_the_queues() -> None:
     """Two peers read the same bytes."""
     entries = {
@@ -107,7 +99,6 @@ async def test_a_large_message_is_shared_by_the_queues() -> None:
         assert b.messages == c.messages == [page]
 
 
-@run
 async def test_messages_of_a_peer_arrive_in_order() -> None:
     """As the protocol counts on, also when they come faster than one turn reads them."""
     with peers(Peer("a"), Peer("b")) as (a, b):
@@ -119,7 +110,6 @@ async def test_messages_of_a_peer_arrive_in_order() -> None:
         assert b.messages == [hello(number) for number in range(400)]
 
 
-@run
 async def test_heartbeats_wait_for_the_drain() -> None:
     """They do not wake the loop, and are all there when asked for."""
     with peers(Peer("a"), Peer("b"), Peer("c")) as (a, b, c):
@@ -145,7 +135,6 @@ async def test_heartbeats_wait_for_the_drain() -> None:
         assert a.drain_heartbeats() == 0
 
 
-@run
 async def test_another_cluster_s_heartbeats_are_filtered() -> None:
     """The topic's prefix filters them, though the connection stands."""
     with peers(Peer("a"), Peer("b", cluster="other"), Peer("c"), Peer("d", cluster="other")) as (
@@ -165,7 +154,6 @@ async def test_another_cluster_s_heartbeats_are_filtered() -> None:
         assert a.counters == {}
 
 
-@run
 async def test_an_answer_goes_to_the_incarnation_that_asked() -> None:
     """Two incarnations of one node may be connected for a while."""
     with peers(Peer("a", incarnation=1), Peer("a", incarnation=2), Peer("b")) as (old, new, b):
@@ -181,7 +169,6 @@ async def test_an_answer_goes_to_the_incarnation_that_asked() -> None:
         assert (old.messages, new.messages) == ([hello(1)], [hello(2)])
 
 
-@run
 async def test_undeliverable_messages_are_counted() -> None:
     """An answer to a stranger, a message to an endpoint without a link, one too large to send."""
     with peers(Peer("a"), Peer("b")) as (a, b):
@@ -205,7 +192,6 @@ async def test_undeliverable_messages_are_counted() -> None:
         }
 
 
-@run
 async def test_last_messages_are_sent_before_the_end() -> None:
     """Messages that are sent right before `close` or `disconnect` arrive."""
     with peers(Peer("b")) as (b,):

@@ -5,10 +5,10 @@ import asyncio
 import zmq
 
 from discoagent.mesh.sockets import LINK_DOWN, LINK_UP, Monitor, new_context, new_dealer
-from tests.mesh.peers import DEADLINE, Peer, peers, run
+from tests.mesh.peers import Peer, peers
+from tests.waiting import DEADLINE
 
 
-@run
 async def test_events_after_the_monitor_was_closed() -> None:
     """The I/O thread, which all connections share, does not wait for a reader of the event."""
     with new_context() as context, context.socket(zmq.ROUTER) as router:
@@ -24,7 +24,6 @@ async def test_events_after_the_monitor_was_closed() -> None:
             assert router.recv_multipart() == [b"d1", b"still there"]
 
 
-@run
 async def test_an_established_link_needs_no_monitor_of_its_own() -> None:
     """It still notices the end of its peer, and its return."""
     with peers(Peer("a")) as (a,):

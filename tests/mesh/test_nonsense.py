@@ -15,7 +15,8 @@ from discoagent.core.limits import MESSAGE_BYTES_MAX
 from discoagent.core.messages import Envelope
 from discoagent.mesh.transport import routing_id
 from discoagent.wire.codec import encode, topic
-from tests.mesh.peers import DEADLINE, Peer, bind_pair, heartbeat, hello, peers, raw, run, until
+from tests.mesh.peers import Peer, bind_pair, heartbeat, hello, peers, raw
+from tests.waiting import DEADLINE, until
 
 X = ReplicaId("x", 1)
 GOOD = encode(hello(), X)
@@ -32,27 +33,22 @@ GARBAGE: tuple[tuple[list[bytes], str], ...] = (
 
 
 @pytest.mark.parametrize(("frames", "reason"), GARBAGE)
-def test_garbage_at_the_router(frames: list[bytes], reason: str) -> None:
+async def test_garbage_at_the_router(frames: list[bytes], reason: str) -> None:
     """It is counted, its sender named, and the next message of the same connection is read."""
+    with peers(Peer("a")) as (a,), raw(zmq.DEALER, routing_id(X)) as dealer:
+        dealer.connect(f"tcp://{a.endpoint}")
+        dealer.send_multipart(frames)
+        dealer.send(GOOD)
+        await a.until(lambda: bool(a.heard))
 
-    async def story() -> None:
-        with peers(Peer("a")) as (a,), raw(zmq.DEALER, routing_id(X)) as dealer:
-            dealer.connect(f"tcp://{a.endpoint}")
-            dealer.send_multipart(frames)
-            dealer.send(GOOD)
-            await a.until(lambda: bool(a.heard))
-
-            assert a.heard == [Envelope(hello(), X)]
-            assert len(a.refused) == 1
-            assert a.refused[0][:2] == ("router", "127.0.0.1")
-            assert a.counters == {("router", a.refused[0][2]): 1}
-            assert a.refused[0][2] == reason
-            assert a.transport.nonsense == {"127.0.0.1": 1}
-
-    asyncio.run(story())
+        assert a.heard == [Envelope(hello(), X)]
+        assert len(a.refused) == 1
+        assert a.refused[0][:2] == ("router", "127.0.0.1")
+        assert a.counters == {("router", a.refused[0][2]): 1}
+        assert a.refused[0][2] == reason
+        assert a.transport.nonsense == {"127.0.0.1": 1}
 
 
-@run
 async def test_a_heartbeat_at_the_router_is_refused() -> None:
     """Heartbeats arrive by the PUB socket only."""
     with peers(Peer("a")) as (a,), raw(zmq.DEALER, routing_id(X)) as dealer:
@@ -75,7 +71,6 @@ def raw_peer() -> Iterator[tuple[str, "zmq.Socket[bytes]", "zmq.Socket[bytes]"]]
         )
 
 
-@run
 async def test_garbage_of_a_publisher() -> None:
     """Everything with the cluster's prefix is looked at, and only whole heartbeats are taken."""
     prefix = topic("c")
@@ -102,7 +97,6 @@ async def test_garbage_of_a_publisher() -> None:
         assert sum(a.counters.values()) == len(a.refused)
 
 
-@run
 async def test_garbage_in_answer() -> None:
     """A peer that answers nonsense is named by the endpoint that was dialled."""
     with peers(Peer("a")) as (a,), raw_peer() as (endpoint, router, _):
@@ -121,7 +115,6 @@ async def test_garbage_in_answer() -> None:
         assert [refusal[2] for refusal in a.refused][1:] == ["frames", "misplaced"]
 
 
-@run
 async def test_an_oversize_frame_ends_its_connection() -> None:
     """It is never in memory whole; the sender may connect again, and other peers are not
     affected.
@@ -148,49 +141,40 @@ PORTS = pytest.mark.parametrize(("port", "role"), [(0, "router"), (1, "pub")])
 
 
 @PORTS
-def test_a_peer_that_breaks_the_handshake_is_cut_off(port: int, role: str) -> None:
+async def test_a_peer_that_breaks_the_handshake_is_cut_off(port: int, role: str) -> None:
     """It begins like a peer and goes on like none: one connection, one count."""
-
-    async def story() -> None:
-        with peers(Peer("a")) as (a,):
-            host, at = a.transport.bound
-            reader, writer = await asyncio.open_connection(host, at + port)
-            with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
-                writer.write(b"\xff\0\0\0\0\0\0\0\1\x7f\3\0NONSENSE".ljust(64, b"\0"))
-                async with asyncio.timeout(DEADLINE):
-                    while await reader.read(1000):
-                        pass
-            await until(lambda: a.counters == {(role, "handshake"): 1})
-
-    asyncio.run(story())
+    with peers(Peer("a")) as (a,):
+        host, at = a.transport.bound
+        reader, writer = await asyncio.open_connection(host, at + port)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+            writer.write(b"\xff\0\0\0\0\0\0\0\1\x7f\3\0NONSENSE".ljust(64, b"\0"))
+            async with asyncio.timeout(DEADLINE):
+                while await reader.read(1000):
+                    pass
+        await until(lambda: a.counters == {(role, "handshake"): 1})
 
 
 @pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("port", [0, 1], ids=["router", "pub"])
-def test_a_browser_does_no_harm(port: int) -> None:
+async def test_a_browser_does_no_harm(port: int) -> None:
     """libzmq takes it for a peer with ZMTP 1, and closes the connection."""
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        host, at = a.transport.bound
+        reader, writer = await asyncio.open_connection(host, at + port)
+        with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+            writer.write(b"GET / HTTP/1.1\r\nHost: here\r\n\r\n" * 200)
+            async with asyncio.timeout(DEADLINE):
+                while await reader.read(1000):
+                    pass
+        b.transport.connect(a.endpoint)
+        b.transport.send([a.endpoint], hello())
+        await b.subscribed_to(a)
+        await a.until(lambda: bool(a.heard))
 
-    async def story() -> None:
-        with peers(Peer("a"), Peer("b")) as (a, b):
-            host, at = a.transport.bound
-            reader, writer = await asyncio.open_connection(host, at + port)
-            with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
-                writer.write(b"GET / HTTP/1.1\r\nHost: here\r\n\r\n" * 200)
-                async with asyncio.timeout(DEADLINE):
-                    while await reader.read(1000):
-                        pass
-            b.transport.connect(a.endpoint)
-            b.transport.send([a.endpoint], hello())
-            await b.subscribed_to(a)
-            await a.until(lambda: bool(a.heard))
-
-            assert a.messages == [hello()]
-            assert a.refused == []
-
-    asyncio.run(story())
+        assert a.messages == [hello()]
+        assert a.refused == []
 
 
-@run
 async def test_an_endpoint_that_cannot_be_read_is_no_link() -> None:
     """A peer may report any endpoint."""
     with peers(Peer("a")) as (a,):
@@ -203,7 +187,6 @@ async def test_an_endpoint_that_cannot_be_read_is_no_link() -> None:
         assert a.counters == {("dealer", "endpoint"): len(strange)}
 
 
-@run
 async def test_a_flooding_peer_does_not_block_the_loop() -> None:
     """A flood is read in shares; in between the loop turns and other peers are read."""
     turns: list[int] = []  # how many messages had come at each turn
@@ -226,7 +209,6 @@ async def test_a_flooding_peer_does_not_block_the_loop() -> None:
         assert max(later - sooner for sooner, later in itertools.pairwise(turns)) <= 256
 
 
-@run
 async def test_a_failure_in_the_core_loses_nothing_more() -> None:
     """The loop gets the exception, only that message is lost, and the following ones are
     handled.
@@ -252,7 +234,6 @@ async def test_a_failure_in_the_core_loses_nothing_more() -> None:
         assert [str(error) for error in told] == ["an invariant"]
 
 
-@run
 async def test_a_silent_listener_takes_no_more_than_the_queue() -> None:
     """Messages that do not fit are dropped and counted, and no call waits."""
     with peers(Peer("a")) as (a,), socket.create_server(("127.0.0.1", 0)) as mute:
@@ -264,7 +245,6 @@ async def test_a_silent_listener_takes_no_more_than_the_queue() -> None:
         assert a.counters == {("dealer", "full"): 1_000 - 512}
 
 
-@run
 async def test_unread_answers_are_dropped() -> None:
     """An asker that never reads fills its own queue only."""
     answer = hello(1, "c" * 100)

@@ -12,10 +12,10 @@ from discoagent.mesh import links
 from discoagent.mesh.lag import LagGauge
 from discoagent.mesh.listeners import Listeners
 from tests.agent.harness import own_loopback
-from tests.mesh.peers import DEADLINE, Peer, hello, peers, run, until
+from tests.mesh.peers import Peer, hello, peers
+from tests.waiting import DEADLINE, until
 
 
-@run
 async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
     with peers(Peer("a"), Peer("b", bind=f"{own_loopback()}:0")) as (a, b):
         await a.until_linked(b)
@@ -30,7 +30,6 @@ async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
             await again.until(lambda: again.messages == [hello()])
 
 
-@run
 async def test_a_hello_wakes_a_link_that_was_never_connected():
     with peers(Peer("a"), Peer("b", bind=f"{own_loopback()}:0")) as (a, b):
         b.close()
@@ -43,7 +42,6 @@ async def test_a_hello_wakes_a_link_that_was_never_connected():
             await a.until(lambda: a.transport.linked(b.endpoint))
 
 
-@run
 async def test_a_slow_handshake_is_neither_dialled_nor_begun_again():
     slow = Listeners(Endpoint("127.0.0.1", 0))
     endpoint, loop = str(slow.bound), asyncio.get_running_loop()
@@ -63,7 +61,6 @@ async def test_a_slow_handshake_is_neither_dialled_nor_begun_again():
         slow.close()
 
 
-@run
 async def test_an_acknowledged_message_stands_in_for_a_dial(monkeypatch):
     dials = []
 
@@ -87,7 +84,6 @@ async def test_an_acknowledged_message_stands_in_for_a_dial(monkeypatch):
                 await a.transport.dial(b.endpoint)
 
 
-@run
 async def test_a_dial_replaces_a_connection_only_if_it_is_stuck(monkeypatch):
     with peers(Peer("a"), Peer("b")) as (a, b):
         await a.until_linked(b)
@@ -102,7 +98,6 @@ async def test_a_dial_replaces_a_connection_only_if_it_is_stuck(monkeypatch):
         assert [up for _, up in a.links[:3]] == [True, False, True]
 
 
-@run
 async def test_the_gauge_shows_an_io_thread_that_is_stuck():
     """It is stuck while it reports an event to a monitor that has no reader."""
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:

@@ -11,15 +11,8 @@ import zmq
 from discoagent.mesh.curve import Keys, NodeKey, dial
 from discoagent.mesh.publisher import SUBSCRIBER_BYTES_MAX
 from discoagent.model.cluster_key import ClusterKey
-from tests.mesh.peers import (
-    DEADLINE,
-    Peer,
-    greet,
-    heartbeat,
-    peers,
-    run,
-    until,
-)
+from tests.mesh.peers import Peer, greet, heartbeat, peers
+from tests.waiting import DEADLINE, until
 
 KEY = ClusterKey(b"k" * 32)
 KEYED = pytest.mark.parametrize("key", [None, KEY], ids=["insecure", "keyed"])
@@ -53,7 +46,6 @@ async def hear(peer, end):
     assert heard.result()
 
 
-@run
 async def test_a_subscriber_that_has_sent_too_much():
     """It is served up to the limit, and sees the end of its connection with the next message."""
     with peers(Peer("a")) as (a,), connect(a) as end:
@@ -69,7 +61,6 @@ async def test_a_subscriber_that_has_sent_too_much():
 
 
 @KEYED
-@run
 async def test_subscribers_leave_no_descriptor(key):
     """Whether they leave before the handshake, within it, or after it."""
     keys = Keys((key,), NodeKey.new())
@@ -93,7 +84,6 @@ OLD_GREETINGS = (b"\1\0", b"\xff" + bytes(8) + b"\x7f\1\2\0\0")  # ZMTP 1, and a
 @pytest.mark.parametrize(
     "before", [KEY, None, OTHER], ids=["always keyed", "began insecure", "a removed key"]
 )
-@run
 async def test_only_a_subscriber_with_the_key_gets_heartbeats(before):
     node = NodeKey.new()
     with (
@@ -137,7 +127,6 @@ async def test_only_a_subscriber_with_the_key_gets_heartbeats(before):
 
 
 @pytest.mark.usefixtures("impatient")
-@run
 async def test_a_connection_without_a_handshake_is_closed():
     with peers(Peer("a")) as (a,), connect(a) as end:
         await asyncio.to_thread(read_to_the_end, end)

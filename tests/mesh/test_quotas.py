@@ -10,13 +10,13 @@ from discoagent.api.zmtp import OPENING
 from discoagent.mesh import quotas
 from discoagent.mesh.quotas import network
 from discoagent.system import troubles
-from tests.mesh.peers import DEADLINE, Peer, hello, peers, run, until
+from tests.mesh.peers import Peer, hello, peers
+from tests.waiting import DEADLINE, until
 
 STRANGER = "127.0.0.9"
 
 
 @pytest.mark.parametrize(("offset", "role"), [(0, "router"), (1, "pub")])
-@run
 async def test_an_address_over_its_quota(offset, role) -> None:
     """It loses its newest connections. Other hosts are not affected, and what ended is free."""
     with pytest.MonkeyPatch.context() as patched:
@@ -55,7 +55,6 @@ async def test_an_address_over_its_quota(offset, role) -> None:
         assert refused() == 2
 
 
-@run
 async def test_idle_connections_make_room() -> None:
     """A peer gets in although many hosts connect and send nothing; those of other peers stay."""
     with pytest.MonkeyPatch.context() as patched:

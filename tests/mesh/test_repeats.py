@@ -11,7 +11,8 @@ from discoagent.mesh import transport
 from discoagent.mesh.repeats import PAUSE, PAUSE_MAX
 from discoagent.mesh.sockets import TcpConnection
 from discoagent.mesh.traffic import ARRIVING_BYTES, ArrivalGauge
-from tests.mesh.peers import Peer, hello, peers, read, run, until
+from tests.mesh.peers import Peer, hello, peers, read
+from tests.waiting import until
 
 
 def request(number, node="x"):
@@ -46,7 +47,6 @@ async def arrive(a, b, *questions):
 
 
 @pytest.mark.parametrize("question", ANSWERS)
-@run
 async def test_few_repetitions_pass_until_the_answer(question, clock):
     with peers(Peer("a"), Peer("b")) as (a, b):
         await a.until_linked(b)
@@ -63,7 +63,6 @@ async def test_few_repetitions_pass_until_the_answer(question, clock):
         assert await arrive(a, b, question(7)) == [7]
 
 
-@run
 async def test_a_question_that_waits_for_the_handshake_gets_its_time_afterwards(clock):
     with peers(Peer("a"), Peer("b")) as (a, b):
         a.transport.connect(b.endpoint)
@@ -75,7 +74,6 @@ async def test_a_question_that_waits_for_the_handshake_gets_its_time_afterwards(
         assert await arrive(a, b, request(4)) == [4]
 
 
-@run
 async def test_other_chains_and_the_hellos_of_a_newcomer_always_pass():
     with peers(Peer("a"), Peer("b")) as (a, b):
         await a.until_linked(b)
@@ -85,7 +83,6 @@ async def test_other_chains_and_the_hellos_of_a_newcomer_always_pass():
 
 
 @pytest.mark.parametrize("how", ["redial", "reset"])
-@run
 async def test_the_next_question_passes_after_the_connection_has_ended(how):
     """That also holds if libzmq has replaced the connection without a report."""
     with peers(Peer("a"), Peer("b")) as (a, b):

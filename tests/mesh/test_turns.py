@@ -5,7 +5,6 @@ import time
 
 from discoagent.mesh import turns
 from discoagent.mesh.turns import Turns
-from tests.mesh.peers import run
 
 
 def turns_with(delivered):
@@ -18,7 +17,6 @@ def turns_with(delivered):
     return Turns(deliver)
 
 
-@run
 async def test_only_the_newest_question_of_a_costly_host_waits():
     delivered = asyncio.Queue()
     it = turns_with(delivered)
@@ -37,7 +35,6 @@ async def test_only_the_newest_question_of_a_costly_host_waits():
     ]
 
 
-@run
 async def test_waiting_questions_are_bounded_and_delay_no_other_host(monkeypatch):
     monkeypatch.setattr(turns, "WAITING_BYTES_MAX", 10)
     it = turns_with(asyncio.Queue())

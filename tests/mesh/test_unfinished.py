@@ -19,17 +19,8 @@ from discoagent.mesh.listeners import Listeners
 from discoagent.mesh.sockets import TcpConnection
 from discoagent.model.cluster_key import ClusterKey
 from tests.core.vocabulary import REGISTERED, entry
-from tests.mesh.peers import (
-    DEADLINE,
-    Peer,
-    greet,
-    heartbeat,
-    hello,
-    part,
-    peers,
-    run,
-    until,
-)
+from tests.mesh.peers import Peer, greet, heartbeat, hello, part, peers
+from tests.waiting import DEADLINE, until
 
 MIB = 2**20
 LONG = "h" * 60 + "." + "h" * 60 + ":7800"  # some greetings need the long header of ZMTP
@@ -67,7 +58,6 @@ def block_until_taken(peer, role, size):
 
 
 @pytest.mark.parametrize("key", [None, ClusterKey(b"k" * 32)], ids=["insecure", "keyed"])
-@run
 async def test_messages_that_wait_for_a_busy_agent_all_arrive(key):
     added = {dot: (entry(str(dot), bytes(15_000)), REGISTERED) for dot in range(1, 34)}
     large = SyncChunk(1, last=True, parts=(Delta(ReplicaId("x", 1), 0, 33, added, {}),))
@@ -94,7 +84,6 @@ async def test_messages_that_wait_for_a_busy_agent_all_arrive(key):
 
 
 @pytest.mark.parametrize("key", [None, ClusterKey(b"k" * 32)], ids=["insecure", "keyed"])
-@run
 async def test_small_messages_are_counted_exactly(key):
     """An error in each would add up in a connection that lasts for months."""
     with peers(*(Peer(it, keys=Keys((key,), NodeKey.new())) for it in "ab")) as (a, b):
@@ -118,7 +107,6 @@ async def test_small_messages_are_counted_exactly(key):
         assert seen == seen[:1] * 3
 
 
-@run
 async def test_the_largest_frame_may_arrive_slowly():
     frame = part(bytes(MESSAGE_BYTES_MAX))
     with peers(Peer("a")) as (a,), contextlib.ExitStack() as stack:
@@ -132,7 +120,6 @@ async def test_the_largest_frame_may_arrive_slowly():
         assert not a.counters["router", "unfinished"]
 
 
-@run
 async def test_many_connections_share_a_limit(monkeypatch):
     monkeypatch.setattr(unfinished, "BACKLOGS_BYTES_MAX", 4 * MIB)
     with peers(Peer("a")) as (a,), contextlib.ExitStack() as stack:
@@ -145,7 +132,6 @@ async def test_many_connections_share_a_limit(monkeypatch):
             ends[1].recv(1)
 
 
-@run
 async def test_a_socket_that_never_runs_empty_is_no_cover(monkeypatch):
     with peers(Peer("a")) as (a,), contextlib.ExitStack() as stack:
         monkeypatch.setattr(a.transport._unfinished, "emptied", lambda _: None)
@@ -158,7 +144,6 @@ async def test_a_socket_that_never_runs_empty_is_no_cover(monkeypatch):
         await until(lambda: a.counters["router", "unfinished"] == 1)
 
 
-@run
 async def test_a_connection_that_libzmq_has_replaced_unseen():
     loop = asyncio.get_running_loop()
     with peers(Peer("a")) as (a,), contextlib.ExitStack() as stack:
@@ -182,7 +167,6 @@ async def test_a_connection_that_libzmq_has_replaced_unseen():
         await until_counted(a, ("dealer", "unfinished"))
 
 
-@run
 async def test_a_complete_message_of_many_parts_ends_its_connection():
     with peers(Peer("a")) as (a,), contextlib.ExitStack() as stack:
         end = await asker(stack, a, part(b"", more=True) * 100 + part(b""))
@@ -193,7 +177,6 @@ async def test_a_complete_message_of_many_parts_ends_its_connection():
             end.recv(1)
 
 
-@run
 async def test_the_kernel_is_not_asked_while_the_memory_stays(monkeypatch):
     asked, memory = [], [100 * MIB]
     monkeypatch.setattr(unfinished, "_memory", lambda: memory[0])

@@ -14,7 +14,8 @@ from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
 from discoagent.mesh.wan_faults import remedy_for
 from tests.mesh.gateways import KEY, OTHER_KEY, Gateway, Relay
-from tests.mesh.peers import Peer, needs_ipv6, no_descriptor_left, peers, run, until
+from tests.mesh.peers import Peer, needs_ipv6, no_descriptor_left, peers
+from tests.waiting import until
 
 
 def warnings(caplog):
@@ -22,7 +23,6 @@ def warnings(caplog):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", pytest.param("::1", marks=needs_ipv6)])
-@run
 async def test_a_question_and_its_answer_of_the_largest_size(host):
     with Gateway() as east, Gateway(host=host) as west:
         address = str(Endpoint(host, west.bound.port))
@@ -33,7 +33,6 @@ async def test_a_question_and_its_answer_of_the_largest_size(host):
         assert (east.linked, east.error("west", address)) == ([("west", address)], "")
 
 
-@run
 async def test_frames_that_cannot_be_sent_are_counted():
     with Gateway() as east:
         east.read(east.address)
@@ -53,13 +52,11 @@ async def test_frames_that_cannot_be_sent_are_counted():
         }
 
 
-@run
 async def test_a_port_in_use():
     with Gateway() as first, pytest.raises(Conflict, match=r"gateway\.listen: .* already in use"):
         Gateway(port=first.bound.port)
 
 
-@run
 async def test_links_are_added_and_removed():
     with Gateway() as east, Gateway() as one, Gateway() as two, Gateway() as three:
         east.read(one.address, two.address)
@@ -71,7 +68,6 @@ async def test_links_are_added_and_removed():
         assert len(east.linked) == 3
 
 
-@run
 async def test_each_failure_has_its_reason_and_is_logged_once(caplog):
     with (
         Gateway() as east,
@@ -104,7 +100,6 @@ async def test_each_failure_has_its_reason_and_is_logged_once(caplog):
             assert stranger.asked == []
 
 
-@run
 async def test_a_name_is_looked_up_until_it_leads_to_a_gateway(monkeypatch):
     """A resolver that hangs delays no other link, and a dead address not the name's others."""
     hosts, released = [], threading.Event()
@@ -135,7 +130,6 @@ async def test_a_name_is_looked_up_until_it_leads_to_a_gateway(monkeypatch):
 
 
 @pytest.mark.parametrize("delay", [0.0, 0.15])
-@run
 async def test_a_silent_cut(delay):
     """The old connection and the attempts during the cut never answer, as behind NAT."""
     with Gateway() as east, Gateway() as west:
@@ -152,7 +146,6 @@ async def test_a_silent_cut(delay):
             assert east.counters["wan-dealer", "silent"] == 1
 
 
-@run
 async def test_handshakes_without_answers_name_the_mtu(monkeypatch, caplog):
     monkeypatch.setattr("discoagent.mesh.wan_link.SILENCE_SECONDS", 0.2)
     monkeypatch.setattr("discoagent.mesh.wan_link.PAUSE_MAX", 0.0)
@@ -172,7 +165,6 @@ async def test_handshakes_without_answers_name_the_mtu(monkeypatch, caplog):
         assert caplog.messages[2:] == [f"datacenter west: {west.address} answers"]
 
 
-@run
 async def test_an_own_pause_is_no_silence_of_the_peer(monkeypatch):
     monkeypatch.setattr("discoagent.mesh.wan_link.SILENCE_SECONDS", 0.5)
     with Gateway() as east, Gateway() as west:
@@ -190,7 +182,6 @@ async def test_an_own_pause_is_no_silence_of_the_peer(monkeypatch):
         assert len(east.linked) == 1
 
 
-@run
 async def test_the_key_is_rotated_on_one_gateway_after_another(caplog):
     with Gateway() as east, Gateway() as west:
         pairs = [(east, west), (west, east)]
@@ -208,7 +199,6 @@ async def test_the_key_is_rotated_on_one_gateway_after_another(caplog):
 
 
 @pytest.mark.parametrize("side", ["listener", "link"])
-@run
 async def test_a_removed_key_ends_its_connections(side):
     with Gateway() as east, Gateway() as west:
         east.read(west.address)
@@ -224,7 +214,6 @@ async def test_a_removed_key_ends_its_connections(side):
         assert not east.error("west", west.address)
 
 
-@run
 async def test_a_link_outlasts_a_lack_of_descriptors():
     with Gateway() as east, Gateway() as west:
         east.read(west.address)

@@ -12,8 +12,9 @@ from discoagent import endpoints
 from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.mesh import inflow, wan_port
 from tests.mesh.gateways import OTHER_KEY, Gateway, Relay, asker, mock_gateway
-from tests.mesh.peers import DEADLINE, GREETING, run, until
+from tests.mesh.peers import GREETING
 from tests.mesh.test_hostile import is_cut_off
+from tests.waiting import DEADLINE, until
 
 ELSEWHERE = "127.0.0.9"
 FLOOD = ("wan-router", "flood")
@@ -51,7 +52,6 @@ async def asked_by(router):
     ],
     ids=["noise", "old", "plain", "huge"],
 )
-@run
 async def test_garbage_before_the_handshake(said):
     async with serving() as west:
         with connect(west) as end:
@@ -60,7 +60,6 @@ async def test_garbage_before_the_handshake(said):
         assert west.asked == [b"hello"]
 
 
-@run
 async def test_a_wrong_key_and_garbage_with_the_right_one(caplog):
     async with serving() as west:
         with asker(west.address, OTHER_KEY) as wrong, asker(west.address) as right:
@@ -73,7 +72,6 @@ async def test_a_wrong_key_and_garbage_with_the_right_one(caplog):
     assert caplog.text.count("invalid message") == 1
 
 
-@run
 async def test_an_oversized_question():
     async with serving() as west:
         with asker(west.address) as dealer:
@@ -84,7 +82,6 @@ async def test_an_oversized_question():
         assert west.asked == [b"hello", b"first"]
 
 
-@run
 async def test_another_key_while_a_question_of_many_parts_is_skipped():
     """libzmq aborts if the rest of a message that is half read goes away."""
     with Gateway() as east, Gateway() as west, asker(west.address) as dealer:
@@ -99,7 +96,6 @@ async def test_another_key_while_a_question_of_many_parts_is_skipped():
         assert west.asked == [b"hello"]
 
 
-@run
 async def test_a_question_of_several_parts():
     async with serving() as west:
         with asker(west.address) as dealer:
@@ -111,7 +107,6 @@ async def test_a_question_of_several_parts():
 @pytest.mark.parametrize(
     "limit", ["BACKLOG_BYTES_MAX", "BACKLOGS_BYTES_MAX"], ids=["of one", "of all"]
 )
-@run
 async def test_a_question_that_never_ends(monkeypatch, limit):
     monkeypatch.setattr(inflow, limit, 100_000)
     async with serving() as west:
@@ -127,7 +122,6 @@ def slowly(frame):
     return frame
 
 
-@run
 async def test_a_flood_of_questions():
     """Its host is barred until they are read, and another host is not."""
     async with serving() as west:
@@ -142,7 +136,6 @@ async def test_a_flood_of_questions():
         assert len(west.asked) < 50_000
 
 
-@run
 async def test_a_barred_host_learns_that_and_returns():
     with Gateway() as east, Gateway() as west:
         admits, west.port._authenticator._admits = west.port._admits, lambda _: False
@@ -152,7 +145,6 @@ async def test_a_barred_host_learns_that_and_returns():
         await east.echo(west.address)
 
 
-@run
 async def test_abandoned_questions_are_dropped_with_the_socket(monkeypatch):
     monkeypatch.setattr(wan_port, "ABANDONED_BYTES_MAX", 1_000)
     monkeypatch.setattr("discoagent.mesh.wan.LOOK_INTERVAL", 0.001)
@@ -166,7 +158,6 @@ async def test_abandoned_questions_are_dropped_with_the_socket(monkeypatch):
         await east.echo(west.address, b"afterwards")
 
 
-@run
 async def test_large_questions_beyond_the_rate():
     async with serving() as west:
         west.answer = lambda frame: frame[:100]
@@ -181,7 +172,6 @@ async def test_large_questions_beyond_the_rate():
 
 
 @pytest.mark.parametrize("limit", ["STRANGERS_MAX", "STRANGERS_PER_HOST_MAX"])
-@run
 async def test_many_connections_without_the_key(monkeypatch, limit):
     """A new gateway gets through, even from the same host."""
     monkeypatch.setattr(wan_port, limit, 10)
@@ -195,7 +185,6 @@ async def test_many_connections_without_the_key(monkeypatch, limit):
             await north.echo(west.address)
 
 
-@run
 async def test_strangers_do_not_displace_the_handshake_of_another_host(monkeypatch):
     monkeypatch.setattr(wan_port, "STRANGERS_MAX", 10)
     with Gateway() as west, asker(west.address) as slow, contextlib.ExitStack() as stack:
@@ -207,7 +196,6 @@ async def test_strangers_do_not_displace_the_handshake_of_another_host(monkeypat
         await until(lambda: slow.poll(0))
 
 
-@run
 async def test_many_connections_with_the_key(monkeypatch):
     monkeypatch.setattr(wan_port, "ASKERS_PER_HOST_MAX", 3)
     async with serving() as west:
@@ -220,7 +208,6 @@ async def test_many_connections_with_the_key(monkeypatch):
             await north.echo(west.address)
 
 
-@run
 async def test_idle_connections_end(monkeypatch):
     with Gateway() as west, connect(west), asker(west.address) as dealer:
         dealer.send(b"once")
@@ -231,7 +218,6 @@ async def test_idle_connections_end(monkeypatch):
         assert west.port.connections == 0
 
 
-@run
 async def test_an_asker_that_never_reads(monkeypatch):
     monkeypatch.setattr(wan_port, "UNREAD_TELLS_BYTES_MAX", 8 * WAN_FRAME_BYTES_MAX)
     large = bytes(WAN_FRAME_BYTES_MAX)
@@ -258,7 +244,6 @@ async def test_an_asker_that_never_reads(monkeypatch):
     ],
     ids=["oversized", "parts", "flood", "endless"],
 )
-@run
 async def test_answers_that_end_the_connection(monkeypatch, messages, reason):
     monkeypatch.setattr(inflow, "BACKLOG_BYTES_MAX", 2_000_000)
     monkeypatch.setattr("discoagent.mesh.wan_link.SILENCE_SECONDS", 2 * DEADLINE)
@@ -281,7 +266,6 @@ async def test_answers_that_end_the_connection(monkeypatch, messages, reason):
             assert reason is None or east.counters["wan-dealer", reason] == 1
 
 
-@run
 async def test_invalid_answers_are_counted_and_logged_once(caplog):
     with Gateway() as east, Gateway() as west:
         west.answer = lambda frame: frame.replace(b"lie", b"bad")
@@ -294,7 +278,6 @@ async def test_invalid_answers_are_counted_and_logged_once(caplog):
         assert (len(east.linked), caplog.text.count("invalid message")) == (1, 1)
 
 
-@run
 async def test_a_gateway_that_never_reads():
     with Gateway() as east, mock_gateway(RCVHWM=1, RCVBUF=4096) as (_, address):
         east.read(address)

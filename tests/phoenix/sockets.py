@@ -1,34 +1,15 @@
 """Clients of the channel protocol, and an ASGI server for them within the test's own loop."""
 
 import asyncio
-import functools
 import json
 from contextlib import asynccontextmanager
 from itertools import count
-
-from tests.processes import DEADLINE
 
 OK = {"status": "ok", "response": {}}
 
 
 def error(reason):
     return {"status": "error", "response": {"reason": reason}}
-
-
-def in_loop(test):
-    """Run an `async def` test."""
-
-    @functools.wraps(test)
-    def run(*args, **kwargs):
-        asyncio.run(asyncio.wait_for(test(*args, **kwargs), DEADLINE))
-
-    return run
-
-
-async def until(holds):
-    """Wait for what makes no frame."""
-    while not holds():
-        await asyncio.sleep(0.01)
 
 
 class ClosedError(Exception):

@@ -6,7 +6,6 @@ from discoagent.phoenix import outbox
 from discoagent.phoenix.deadline import deadline
 from discoagent.phoenix.outbox import Outbox
 from tests.loop_time import skip
-from tests.phoenix.sockets import in_loop
 
 
 def test_no_timer_fires_after_the_block():
@@ -22,7 +21,6 @@ def test_no_timer_fires_after_the_block():
     assert errors == []
 
 
-@in_loop
 async def test_an_idle_socket_outlives_the_deadline_of_its_last_frame():
     sent = asyncio.Queue()
     box = Outbox(sent.put)

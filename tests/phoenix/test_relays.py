@@ -15,7 +15,6 @@ from discoagent.phoenix.outbox import (
     Unsent,
 )
 from discoagent.phoenix.relays import Pace, Relay, missed
-from tests.phoenix.sockets import in_loop
 
 
 class Tab:
@@ -45,7 +44,6 @@ async def most_in_a_pass(sent, total):
     [(1, 10_000, 2, 30), (1, 1, 20_000, 30), (50, 100, 4, 30), (1, 1, 200, 90_000)],
     ids=["crowd", "flood", "many topics", "large messages"],
 )
-@in_loop
 async def test_messages_are_delivered_in_slices(topics, channels, messages, size):
     pace, sent, message = Pace(), [], Unsent("x" * size, Kind.MESSAGE)
 
@@ -62,7 +60,6 @@ async def test_messages_are_delivered_in_slices(topics, channels, messages, size
     assert most <= MESSAGES_PER_PASS
 
 
-@in_loop
 async def test_a_socket_sends_its_backlog_in_slices():
     tab = Tab([])
     for _ in range(5_000):
@@ -71,7 +68,6 @@ async def test_a_socket_sends_its_backlog_in_slices():
     assert await most_in_a_pass(tab.sent, 5_000) <= MESSAGES_PER_PASS
 
 
-@in_loop
 async def test_a_channel_has_at_most_one_unsent_missed():
     tab = Tab([])
     for expected in (2, 4):

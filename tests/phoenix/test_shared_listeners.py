@@ -15,7 +15,8 @@ from tests.adapters.test_phoenix import authorize
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.doors import test_presence
 from tests.doors.door import HttpDoor
-from tests.phoenix.sockets import OK, connected, error, in_loop, until
+from tests.phoenix.sockets import OK, connected, error
+from tests.waiting import until
 
 REFUSED = Refused("uid 33 may not listen", kind="policy", field="topics")
 
@@ -59,7 +60,6 @@ def answering(monkeypatch, refusal, when=None):
 
 
 @pytest.mark.root
-@in_loop
 async def test_after_a_reload_the_door_refuses_new_joins_and_keeps_its_channels():
     with scratch_directory() as directory:
         file = directory / "agent.toml"
@@ -95,7 +95,6 @@ async def test_after_a_reload_the_door_refuses_new_joins_and_keeps_its_channels(
     [(REFUSED, error("policy")), (InvalidRequest("too many", kind="limit", field="topics"), OK)],
     ids=["policy", "limit of listeners"],
 )
-@in_loop
 async def test_only_the_policy_refuses_a_further_join(agent, monkeypatch, refusal, reply):
     async with joined(agent) as (app, disco, first), connected(app) as new:
         answering(monkeypatch, refusal)
@@ -105,7 +104,6 @@ async def test_only_the_policy_refuses_a_further_join(agent, monkeypatch, refusa
         assert await first.message() == ("said", {})
 
 
-@in_loop
 async def test_a_stalled_agent_does_not_keep_a_further_join_out(agent, monkeypatch):
     monkeypatch.setattr(relays, "PERMISSION_SECONDS", 0.01)
     async with joined(agent) as (app, disco, _), connected(app) as new:
@@ -116,7 +114,6 @@ async def test_a_stalled_agent_does_not_keep_a_further_join_out(agent, monkeypat
         assert await new.message() == ("said", {})
 
 
-@in_loop
 async def test_a_late_refusal_ends_only_the_channel_that_did_not_wait_for_it(agent, monkeypatch):
     monkeypatch.setattr(relays, "PERMISSION_SECONDS", 0.01)
     async with joined(agent) as (app, disco, first), connected(app) as new:
@@ -129,7 +126,6 @@ async def test_a_late_refusal_ends_only_the_channel_that_did_not_wait_for_it(age
         assert await first.read() == [None, None, "room", "said", {}]
 
 
-@in_loop
 async def test_a_crowd_asks_together_and_leaves_no_listener(agent, monkeypatch):
     made, listen = [], AsyncDisco.listen
 

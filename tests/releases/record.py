@@ -24,11 +24,11 @@ from discoagent.core.messages import Hello, SyncChunk, SyncRequest, Want
 from discoagent.mesh.sockets import routing_id
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire import decode, encode
-from tests.agent.harness import DEADLINE
 from tests.mesh.peers import bind_pair, raw
 from tests.releases import surface
 from tests.releases.known import RELEASES, ROOT, checkout
 from tests.releases.running import Code, Site
+from tests.waiting import DEADLINE
 
 # Agents store the executables of their clients and the id of the boot: these stand in for them.
 ANONYMOUS = """

@@ -12,9 +12,10 @@ from pathlib import Path
 
 import discoagent
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import DEADLINE, Raw, scratch_directory, wait_until
+from tests.agent.harness import Raw, scratch_directory
 from tests.processes import Running, clean_environment
 from tests.releases.known import ROOT
+from tests.waiting import DEADLINE, wait_until
 
 KEY = ClusterKey(b"o" * 32)
 # The reasons for which an agent drops a message that it has received. `elsewhere` is left out: it

@@ -4,14 +4,13 @@ import pytest
 
 from discoagent.aio import AsyncDisco
 from tests.adapters.test_phoenix_broadcasts import chat
-from tests.phoenix.sockets import connected, error, in_loop
+from tests.phoenix.sockets import connected, error
 from tests.releases.known import RELEASES
 from tests.releases.running import Site
 
 pytestmark = pytest.mark.releases
 
 
-@in_loop
 async def test_an_agent_of_0_4_serves_only_presence(code_of, caplog):
     with Site() as site:
         (a,) = site.cluster(code_of(RELEASES[4]))

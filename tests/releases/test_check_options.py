@@ -7,9 +7,9 @@ import pytest
 
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
-from tests.agent.harness import wait_until
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 

@@ -4,10 +4,10 @@ from functools import partial
 
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.releases.comparing import differences
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site, send_change
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 

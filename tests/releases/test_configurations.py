@@ -4,9 +4,10 @@ import re
 
 import pytest
 
-from tests.agent.harness import Raw, wait_until
+from tests.agent.harness import Raw
 from tests.releases.known import RELEASES, UP_TO_0_2, UP_TO_0_4
 from tests.releases.running import TODAY, Host, Site
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 

@@ -5,12 +5,12 @@ import signal
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import wait_until
 from tests.doors.consul.test_addresses import URLS
 from tests.doors.door import ask
 from tests.processes import Running
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 

@@ -4,11 +4,12 @@ import socket
 
 import pytest
 
-from tests.agent.harness import Raw, wait_until
+from tests.agent.harness import Raw
 from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 

@@ -5,10 +5,11 @@ import pytest
 from discoagent import Disco
 from discoagent.model.presence import Tracked
 from discoagent.store.rows import EVENTS_LEAST
-from tests.agent.harness import DEADLINE, Raw
+from tests.agent.harness import Raw
 from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site
 from tests.soak import in_soak
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.releases
 

@@ -3,10 +3,10 @@
 import pytest
 
 from discoagent.model.cluster_key import ClusterKey
-from tests.agent.harness import wait_until
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
 from tests.soak import first_and_last
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 

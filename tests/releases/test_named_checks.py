@@ -8,11 +8,11 @@ import pytest
 from discoagent.client import Disco
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, wait_until
 from tests.agent.registry.test_named_checks import EXTRAS, ttl
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 from tests.soak import first_and_last
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.releases
 

@@ -8,11 +8,12 @@ import dns.query
 import pytest
 
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, Raw, wait_until
+from tests.agent.harness import Raw
 from tests.processes import Running
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 from tests.soak import first_and_last, in_turn
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.releases
 

@@ -6,11 +6,12 @@ import socket
 import pytest
 
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
 from tests.agent.health.test_reboot import Host
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site
 from tests.soak import in_turn
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.releases
 

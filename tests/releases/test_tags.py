@@ -7,10 +7,10 @@ import dns.query
 import pytest
 
 from tests.doors.door import ask
-from tests.processes import DEADLINE
 from tests.releases.known import UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 from tests.soak import first_and_last
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.releases
 

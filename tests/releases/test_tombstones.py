@@ -3,10 +3,11 @@
 import pytest
 
 from discoagent import Disco
-from tests.agent.harness import DEADLINE, Raw
+from tests.agent.harness import Raw
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
 from tests.soak import first_and_last
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.releases
 

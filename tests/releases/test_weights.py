@@ -3,9 +3,9 @@
 import pytest
 
 from discoagent import Disco, InvalidRequest
-from tests.processes import DEADLINE
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.releases
 

@@ -20,6 +20,7 @@ from tests.agent.peers import test_seeds
 from tests.mesh.test_dialling import test_a_name_with_several_addresses as dialled
 from tests.sim.mutation import Mutants, Story
 from tests.store import test_identity
+from tests.waiting import run_bounded
 
 mutants = Mutants()
 
@@ -36,7 +37,7 @@ def a_name(found: str, outcome: DialOutcome) -> Story:
 
     def story() -> None:
         with pytest.MonkeyPatch.context() as patch:
-            dialled(patch, found, outcome)
+            run_bounded(dialled(patch, found, outcome))
 
     return story
 

@@ -9,7 +9,7 @@ import pytest
 
 from discoagent.system import accounts
 from discoagent.system.accounts import UnansweredError
-from tests.agent.harness import DEADLINE, wait_until
+from tests.waiting import DEADLINE, wait_until
 
 ALICE = pwd.struct_passwd(("alice", "x", 4_001, 100, "", "/", ""))
 

@@ -8,7 +8,8 @@ import pytest
 
 from discoagent.model.cluster_key import ClusterKey
 from tests.agent.harness import NO_DOORS, Raw, scratch_directory
-from tests.processes import DEADLINE, Running, agent, clean_environment, free_port
+from tests.processes import Running, agent, clean_environment, free_port
+from tests.waiting import DEADLINE
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="missing: root")
 pytestmark = [pytest.mark.root, needs_root]

@@ -7,12 +7,8 @@ from discoagent.system.network import listenable, wait_for
 from discoagent.system.systemd import Manager
 
 
-def test_nothing_waits_to_end_the_start_once_the_address_is_there() -> None:
+async def test_nothing_waits_to_end_the_start_once_the_address_is_there() -> None:
     """Such a task would report a stuck agent as ready, and feed its watchdog."""
-
-    async def story() -> None:
-        await wait_for(lambda: listenable(parse("127.0.0.1:1"), "bind"), Manager({}), lambda: False)
-        await asyncio.sleep(0)
-        assert asyncio.all_tasks() == {asyncio.current_task()}
-
-    asyncio.run(story())
+    await wait_for(lambda: listenable(parse("127.0.0.1:1"), "bind"), Manager({}), lambda: False)
+    await asyncio.sleep(0)
+    assert asyncio.all_tasks() == {asyncio.current_task()}

@@ -13,8 +13,8 @@ import pytest
 
 from discoagent.system import stall_guard
 from discoagent.system.stall_guard import StallError, StallGuard
-from tests.agent.harness import DEADLINE, wait_until
 from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 LIMIT = 1.0
 PAUSED = f"""

@@ -12,8 +12,9 @@ import httpx
 import socketio
 
 from discoagent.adapters.socketio import AsyncManager, Manager
+from tests.waiting import DEADLINE
 
-DEADLINE = 20  # seconds; a poll that gets nothing ends with the server's ping
+# A poll that gets nothing ends with the server's ping.
 OPTIONS = {"ping_interval": DEADLINE, "monitor_clients": False}
 URL = "http://127.0.0.1/socket.io/?EIO=4&transport=polling"
 

@@ -11,9 +11,10 @@ from discoagent import Disco
 from discoagent.aio import AsyncDisco
 from discoagent.broadcast.allowance import BURST
 from discoagent.broadcast.limits import LISTENERS_PER_USER_MAX, USER_BYTES_PER_SECOND
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
 from tests.agent.keyed import KeyedCluster
 from tests.soak import in_soak
+from tests.waiting import DEADLINE
 
 MIB = 1024  # in the kilobytes of the harness
 

@@ -5,10 +5,11 @@ import signal
 import pytest
 
 from discoagent import Disco, Refused
-from tests.agent.harness import DEADLINE, Cluster, scratch_directory, start_agent, wait_until
+from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.keyed import KeyedCluster
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.soak import in_soak
+from tests.waiting import DEADLINE, wait_until
 
 
 def told(messages, count):

@@ -17,13 +17,14 @@ from discoagent.adapters.phoenix import PresenceApp
 from discoagent.agent.local_api import connections
 from discoagent.aio import AsyncDisco
 from discoagent.client._sync.connection import Connection
-from tests.agent.harness import DEADLINE, Cluster, Raw, scratch_directory, wait_until
+from tests.agent.harness import Cluster, Raw, scratch_directory
 from tests.agent.keyed import KeyedCluster
 from tests.agent.users import STRANGER, as_user
 from tests.cli.ctl import remark, started
 from tests.doors.door import HttpDoor
 from tests.doors.test_api import Stream
-from tests.phoenix.sockets import connected, in_loop, until
+from tests.phoenix.sockets import connected
+from tests.waiting import DEADLINE, until, wait_until
 
 
 @contextmanager
@@ -219,7 +220,6 @@ def test_what_cannot_be_shown_to_be_complete_is_missed(fault):
         assert next(it for it in names(messages) if it != "large") == "agent-away"
 
 
-@in_loop
 async def test_a_full_socket_does_not_cost_the_others_their_last_rows(monkeypatch):
     monkeypatch.setattr(connections, "LAST_WORDS", DEADLINE)
     last, asked = [1, 0, {"": "x" * 1_000_000}], []

@@ -11,7 +11,8 @@ from typing import NamedTuple, Self
 
 from discoagent.client import Disco, Registration
 from discoagent.model.instance import Event
-from tests.agent.harness import DEADLINE, Cluster
+from tests.agent.harness import Cluster
+from tests.waiting import DEADLINE
 
 SERVICE = "changing"
 PER_NODE = 8  # instances, that come and go

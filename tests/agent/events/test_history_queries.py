@@ -13,7 +13,8 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import HistoryCall
 from discoagent.agent.local_api.replies import Caller
 from discoagent.core.entry import Cause, CauseWord, MemberRecord
-from tests.agent.local_world import DEADLINE, World, in_world, turn
+from tests.agent.local_world import World, in_world, turn
+from tests.waiting import DEADLINE
 
 
 def test_a_move_without_an_event_is_looked_at_once() -> None:

@@ -21,9 +21,9 @@ from discoagent.core.effects import EventKind
 from discoagent.core.entry import Entry
 from discoagent.store.rows import LoggedEvent
 from tests.agent.events.token_world import NODES, World, end, three
-from tests.agent.harness import wait_until
 from tests.core.vocabulary import entry
 from tests.soak import in_soak
+from tests.waiting import wait_until
 
 ALL = Wanted()
 DAY = 86_400.0

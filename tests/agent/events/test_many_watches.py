@@ -15,9 +15,9 @@ from discoagent.store import database
 from discoagent.store.rows import Bounds
 from tests.agent.events.test_log_reader import record, story
 from tests.agent.events.token_world import Watcher, World
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent
+from tests.agent.harness import scratch_directory, start_agent
 from tests.core.vocabulary import calls_of, entry
-from tests.mesh.peers import run
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.usefixtures("patience")
 
@@ -87,13 +87,13 @@ def usual_files():
 
 
 @pytest.mark.usefixtures("usual_files")
-@run
+@pytest.mark.timeout(4 * DEADLINE)
 async def test_five_thousand_watches_of_one_client():
     """They go on after a restart of the agent, and their user can still watch services."""
     topics = [f"room:{number}" for number in range(5_000)]
     with scratch_directory() as directory, start_agent(directory) as agent:
         resource.prlimit(agent.pid, resource.RLIMIT_NOFILE, (1_024, 1_024))
-        async with AsyncDisco(agent.socket) as disco, asyncio.timeout(4 * DEADLINE):
+        async with AsyncDisco(agent.socket) as disco:
             watches = [disco.watch_presence(topic) for topic in topics]
             assert {it.kind for it in await asyncio.gather(*map(anext, watches))} == {"synced"}
             assert (await anext(disco.watch("web"))).kind == "synced"

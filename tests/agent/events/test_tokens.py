@@ -18,8 +18,9 @@ from tests.agent.events.changing import (
     change_of,
     check_told,
 )
-from tests.agent.harness import DEADLINE, AgentProcess, Cluster, wait_until
+from tests.agent.harness import AgentProcess, Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED
+from tests.waiting import DEADLINE, wait_until
 
 NODES = ("a", "b", "c")
 

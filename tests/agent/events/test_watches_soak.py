@@ -13,7 +13,8 @@ import pytest
 from discoagent.api.protocol import WATCH_CREDIT_MAX
 from discoagent.client import Disco, Spec
 from discoagent.model.instance import Instance, ServiceEvent
-from tests.agent.harness import DEADLINE, Cluster, Raw, wait_until
+from tests.agent.harness import Cluster, Raw
+from tests.waiting import DEADLINE, wait_until
 
 CHANGES, ROUND, ENTRIES = 100_000, 2_000, 1_000
 SLEEP = 60.0

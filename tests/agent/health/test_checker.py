@@ -5,7 +5,7 @@ import gc
 import pwd
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
@@ -23,10 +23,10 @@ from discoagent.errors import Refused
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance
 from discoagent.system import capabilities
-from tests.agent.local_world import ME, STRANGER, World, a_process, in_world, refusal, turn
+from tests.agent.local_world import ME, STRANGER, World, a_process, in_world, refusal
 from tests.agent.users import privileges
+from tests.waiting import DEADLINE, until
 
-DEADLINE = 10.0
 STATIC = {"lifetime": ["static"]}
 
 
@@ -41,13 +41,6 @@ def number(listener: socket.socket) -> int:
     """Return its port."""
     port: int = listener.getsockname()[1]
     return port
-
-
-async def until(holds: Callable[[], object]) -> None:
-    """Wait for what makes no event."""
-    async with asyncio.timeout(DEADLINE):
-        while not holds():
-            await turn()
 
 
 def output(world: World, name: str, place: int = 0) -> str:

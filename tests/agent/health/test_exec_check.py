@@ -19,11 +19,11 @@ from discoagent.agent.health.state import UNKNOWN, CheckOutcome
 from discoagent.agent.host.threads import Workers
 from discoagent.system import capabilities
 from discoagent.system.proc import children
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.loop_time import skip
 from tests.processes import command_line
+from tests.waiting import DEADLINE, wait_until
 
-DEADLINE = 15.0
 PATIENT = 10.0
 USER = 4_001
 

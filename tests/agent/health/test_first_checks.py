@@ -9,8 +9,9 @@ from discoagent.agent.local_api.operations import RegisterCall, parse_call
 from discoagent.core.entry import Kind
 from discoagent.errors import DiscoError
 from discoagent.model.check import Check
-from tests.agent.health.test_checker import details, number, states, tcp, until
+from tests.agent.health.test_checker import details, number, states, tcp
 from tests.agent.local_world import ME, World, a_process, end, in_world
+from tests.waiting import until
 
 FORMER = {"ref": [4_000, 1], "registered_ms": 1, "updated_ms": 1}
 STATIC = {"lifetime": ["static"]}

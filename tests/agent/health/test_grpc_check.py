@@ -19,13 +19,14 @@ from discoagent.agent.host.threads import Workers
 from discoagent.client import Disco
 from discoagent.model.check import Check
 from discoagent.system.troubles import Troubles
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.health.servers import PRIVATE_CA, certified, never_answers, says, serving
 from tests.agent.health.test_headers import command
 from tests.agent.local_world import in_world
 from tests.agent.registry.test_changes import refusal
 from tests.doors.door import HttpDoor
 from tests.processes import Running, free_port
+from tests.waiting import DEADLINE, wait_until
 
 SERVICE_FILE = """
 [[service]]

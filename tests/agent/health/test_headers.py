@@ -16,14 +16,9 @@ import pytest
 from discoagent.cli import main as discoctl
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import (
-    DEADLINE,
-    own_loopback,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.doors.door import HttpDoor
+from tests.waiting import DEADLINE, wait_until
 
 SECRET = "s3cret"
 BASIC = b64encode(f"ann:{SECRET}".encode()).decode()

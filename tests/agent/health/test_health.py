@@ -10,18 +10,11 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import (
-    DEADLINE,
-    AgentProcess,
-    Cluster,
-    Raw,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import AgentProcess, Cluster, Raw, scratch_directory, start_agent
 from tests.agent.health.test_exec_check import processes_with
 from tests.agent.restarting import Witness, mark, restarted, told
 from tests.agent.users import OWNER, STRANGER, as_user, asked, codes
+from tests.waiting import DEADLINE, wait_until
 
 OPERATOR = 4_003
 

@@ -31,8 +31,8 @@ from tests.agent.health.servers import (
     serving,
     stays_open,
 )
+from tests.waiting import DEADLINE
 
-DEADLINE = 10.0
 PATIENT = "8s"
 
 
@@ -406,7 +406,7 @@ def test_certificates_are_verified(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
-def test_a_ca_that_is_added_to_a_directory_counts_without_a_restart(monkeypatch, tmp_path):
+async def test_a_ca_that_is_added_to_a_directory_counts_without_a_restart(monkeypatch, tmp_path):
     monkeypatch.setenv("SSL_CERT_DIR", f"{tmp_path}/missing:{tmp_path}")
     monkeypatch.setattr(connector, "CA_RELOAD_SECONDS", 0)
     (tmp_path / "00000000.0").write_text("damaged")
@@ -415,26 +415,23 @@ def test_a_ca_that_is_added_to_a_directory_counts_without_a_restart(monkeypatch,
         shutil.copy(PRIVATE_CA, tmp_path)
         subprocess.run(["openssl", "rehash", tmp_path], check=True)
 
-    async def story():
-        loop = asyncio.get_running_loop()
-        names = HostNames(loop, Troubles(None))
-        web = HttpChecks(Connector(loop, names.workers))
-        async with serving(says("200 OK"), certified(SHOP)) as port, asyncio.timeout(DEADLINE):
-            url = f"https://127.0.0.1:{port}/"
-            check = Check.http(url, timeout=PATIENT, tls_server_name="shop.example")
+    loop = asyncio.get_running_loop()
+    names = HostNames(loop, Troubles(None))
+    web = HttpChecks(Connector(loop, names.workers))
+    async with serving(says("200 OK"), certified(SHOP)) as port, asyncio.timeout(DEADLINE):
+        url = f"https://127.0.0.1:{port}/"
+        check = Check.http(url, timeout=PATIENT, tls_server_name="shop.example")
 
-            async def state():
-                outcome = loop.create_future()
-                web.ask(check, url, nowhere, names, outcome.set_result)
-                return (await outcome).state
+        async def state():
+            outcome = loop.create_future()
+            web.ask(check, url, nowhere, names, outcome.set_result)
+            return (await outcome).state
 
-            assert await state() == "critical"
-            install_ca()
-            while await state() != "passing":
-                pass
-        names.workers.close()
-
-    asyncio.run(story())
+        assert await state() == "critical"
+        install_ca()
+        while await state() != "passing":
+            pass
+    names.workers.close()
 
 
 def shop_outcome(**options):

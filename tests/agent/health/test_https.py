@@ -11,10 +11,11 @@ import pytest
 from discoagent.cli import main as discoctl
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, FRESH, scratch_directory, start_agent, wait_until
+from tests.agent.harness import FRESH, scratch_directory, start_agent
 from tests.agent.health.servers import PRIVATE_CA, SHOP, certified, says, serving
 from tests.doors.door import HttpDoor
 from tests.processes import Running, free_port
+from tests.waiting import DEADLINE, wait_until
 
 NAMED, UNVERIFIED = {"tls_server_name": "shop.example"}, {"tls_skip_verify": True}
 SERVICE_FILE = """

@@ -12,11 +12,11 @@ from discoagent.api import check_notation, check_rules
 from discoagent.client import Disco
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
-from tests.agent.harness import DEADLINE, wait_until
 from tests.agent.health.servers import serving, stays_open
 from tests.agent.health.test_headers import Site, command, running
 from tests.agent.health.test_http_check import asked
 from tests.doors.door import HttpDoor
+from tests.waiting import DEADLINE, wait_until
 
 BODY = '{"s3cret":"größe/1",\r\n"b":2}'
 SERVICE_FILE = """

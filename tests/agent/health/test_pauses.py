@@ -15,9 +15,10 @@ from discoagent.agent.health.checker import Checker
 from discoagent.agent.health.schedule import Hurry
 from discoagent.model.check import PASSING, Check, held
 from discoagent.model.instance import Body, Lifetime
+from tests.waiting import DEADLINE, until
 
 KEY = ("service", "web", "x")
-DEADLINE, TIMEOUT, INTERVAL = 15, 300, 600
+TIMEOUT, INTERVAL = 300, 600
 
 
 class Hanging:
@@ -45,19 +46,14 @@ class Hanging:
         time = self._loop.time
         self._loop.time = lambda: time() + seconds
 
-    async def until(self, holds):
-        async with asyncio.timeout(DEADLINE):
-            while not holds():
-                await asyncio.sleep(0.002)
-
     async def run_begins(self, number):
-        await self.until(lambda: self._runs.stat().st_size == number)
+        await until(lambda: self._runs.stat().st_size == number)
 
     async def outcome(self):
         """Wait for a new outcome, and for the end of the command; return the output."""
         (one,) = self.checker._entries[KEY].checks
         before = one.health.at
-        await self.until(lambda: one.health.at != before and not one.running.lingers)
+        await until(lambda: one.health.at != before and not one.running.lingers)
         return one.health.output
 
 
@@ -86,9 +82,9 @@ def test_a_thread_that_returns_late_is_not_taken_for_a_slow_disk(tell, monkeypat
         (one,) = check.checker._entries[KEY].checks
         before = one.health.at
         check.pass_time(TIMEOUT + 1)
-        await check.until(lambda: one.health.at != before)
+        await until(lambda: one.health.at != before)
         returns.set()
-        await check.until(lambda: not one.running.lingers)
+        await until(lambda: not one.running.lingers)
         assert not one.running.was_not_loaded
 
     monkeypatch.setattr(spawning, "start", start_and_wait)

@@ -23,8 +23,9 @@ from discoagent.errors import DiscoError, Refused
 from discoagent.model.instance import Instance
 from discoagent.system import capabilities
 from tests.agent.harness import AgentProcess, Raw
-from tests.agent.local_world import DEADLINE, ME, World, a_process, end, in_world, turn
+from tests.agent.local_world import ME, World, a_process, end, in_world, turn
 from tests.agent.users import as_user
+from tests.waiting import DEADLINE
 
 PR_SET_KEEPCAPS, CAPABILITY_VERSION_3 = 8, 0x20080522
 LISTENS = """

@@ -13,8 +13,8 @@ import pytest
 
 from discoagent.agent.health.process_reaper import ProcessReaper
 from discoagent.syscalls import pidfd_open
+from tests.waiting import DEADLINE
 
-DEADLINE = 15.0
 HOLDS = """
 import subprocess, sys
 from discoagent.agent.health.process_reaper import ProcessReaper

@@ -9,9 +9,10 @@ import pytest
 from discoagent.agent.health.state import CheckOutcome, Health
 from discoagent.client import Disco
 from discoagent.model.check import Check, after_reboot, held
-from tests.agent.harness import DEADLINE, NO_DOORS, Cluster, wait_until
+from tests.agent.harness import NO_DOORS, Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED, Witness, mark
 from tests.cli.ctl import ctl
+from tests.waiting import DEADLINE, wait_until
 
 RARELY = "1h"  # so that only the short pauses can repeat a check during a test
 

@@ -14,10 +14,11 @@ from discoagent.config.policy import Policy
 from discoagent.model.check import Check
 from discoagent.system.network import usual_source
 from tests.agent.health.servers import Handler, says, serving
-from tests.agent.health.test_checker import output, until
+from tests.agent.health.test_checker import output
 from tests.agent.health.test_http_check import asked
 from tests.agent.local_world import ROOT, STRANGER, World, in_world
 from tests.agent.users import privileges
+from tests.waiting import until
 
 HERE, ELSEWHERE = "127.0.0.1", "127.0.0.2"
 USER = 4_001

@@ -189,25 +189,22 @@ def test_operators() -> None:
     assert decide(staff, leave(ALICE), leave(STRANGER)) == [True, False]
 
 
-def test_names_are_looked_up_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_names_are_looked_up_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a while, and meanwhile the former ones count: a user may have left a group."""
     now = [0.0]
 
-    async def story() -> None:
-        workers = Workers(asyncio.get_running_loop())
-        names = UserNames(workers, lambda: now[0])
-        privileges = Privileges(99, Policy(operators=("@staff",)), names)
-        leave = partial(privileges.check_operator, ALICE, "leave")
-        assert await permitted(leave)
-        monkeypatch.setitem(NAMES, 61_001, ("alice", []))
-        assert await permitted(leave)
-        now[0] += user_names.KNOWN_SECONDS + 1
-        assert await permitted(leave)
-        await names._sought[ALICE.uid, ALICE.gid]
-        assert not await permitted(leave)
-        workers.close()
-
-    asyncio.run(story())
+    workers = Workers(asyncio.get_running_loop())
+    names = UserNames(workers, lambda: now[0])
+    privileges = Privileges(99, Policy(operators=("@staff",)), names)
+    leave = partial(privileges.check_operator, ALICE, "leave")
+    assert await permitted(leave)
+    monkeypatch.setitem(NAMES, 61_001, ("alice", []))
+    assert await permitted(leave)
+    now[0] += user_names.KNOWN_SECONDS + 1
+    assert await permitted(leave)
+    await names._sought[ALICE.uid, ALICE.gid]
+    assert not await permitted(leave)
+    workers.close()
 
 
 def test_a_registration_that_the_policy_forbids() -> None:

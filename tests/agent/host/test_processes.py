@@ -16,8 +16,9 @@ import pytest
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.client import Disco
 from discoagent.errors import Refused
-from tests.agent.harness import DEADLINE, AgentProcess, Raw, scratch_directory, start_agent
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.local_world import World, a_process, end, in_world
+from tests.waiting import DEADLINE
 
 LAST_PID = Path("/proc/sys/kernel/ns_last_pid")
 TRIES = 10

@@ -17,7 +17,7 @@ from discoagent.system import accounts
 NOBODY = ClientCredentials(65_534, 65_534, 0, in_container=True)
 
 
-def test_a_server_that_does_not_answer(monkeypatch):
+async def test_a_server_that_does_not_answer(monkeypatch):
     """Only the requests that depend on it wait, and no more than a few. None is refused for it."""
     outage = [accounts.UnansweredError("the groups")]
 
@@ -29,28 +29,25 @@ def test_a_server_that_does_not_answer(monkeypatch):
     monkeypatch.setattr(accounts, "groups_of", groups_of)
     monkeypatch.setattr(user_names, "RETRY_SECONDS", 0.01)
 
-    async def story():
-        workers = Workers(asyncio.get_running_loop())
-        names = UserNames(workers)
-        privileges = Privileges(99, Policy(operators=("@root",)), names)
+    workers = Workers(asyncio.get_running_loop())
+    names = UserNames(workers)
+    privileges = Privileges(99, Policy(operators=("@root",)), names)
+    with pytest.raises(NamesUnknownError) as unknown:
+        privileges.sees_output(NOBODY, file_owner(0))
+    await unknown.value.known
+    assert "nobody" in names.of(NOBODY, ["alice", "nobody"])
+    assert not privileges.sees_output(NOBODY, file_owner(0))
+    for _ in range(user_names.WAITING_MAX - 1):
         with pytest.raises(NamesUnknownError) as unknown:
-            privileges.sees_output(NOBODY, file_owner(0))
-        await unknown.value.known
-        assert "nobody" in names.of(NOBODY, ["alice", "nobody"])
-        assert not privileges.sees_output(NOBODY, file_owner(0))
-        for _ in range(user_names.WAITING_MAX - 1):
-            with pytest.raises(NamesUnknownError) as unknown:
-                privileges.is_operator(NOBODY)
-        with pytest.raises(AgentUnavailable, match="uid 65534 are still being looked up"):
             privileges.is_operator(NOBODY)
-        assert not privileges.sees_output(NOBODY, file_owner(0))
+    with pytest.raises(AgentUnavailable, match="uid 65534 are still being looked up"):
+        privileges.is_operator(NOBODY)
+    assert not privileges.sees_output(NOBODY, file_owner(0))
 
-        outage.clear()
-        await unknown.value.known
-        assert privileges.sees_output(NOBODY, file_owner(0))
-        workers.close()
-
-    asyncio.run(story())
+    outage.clear()
+    await unknown.value.known
+    assert privileges.sees_output(NOBODY, file_owner(0))
+    workers.close()
 
 
 def test_the_system_s_own_users() -> None:

@@ -7,7 +7,6 @@ from discoagent.agent.join.beacon import Beacon
 from discoagent.agent.join.beacon_schedule import ALONE_SECONDS
 from discoagent.config.join import BeaconEntry
 from tests.loop_time import skip
-from tests.phoenix.sockets import in_loop
 
 
 class PortTaken(Beacon):
@@ -19,7 +18,6 @@ class PortTaken(Beacon):
         self.attempts += 1
 
 
-@in_loop
 async def test_a_closed_beacon_does_not_open_its_port_again():
     """It has heard a sender, which has moved its timer."""
     driver = SimpleNamespace(replica=SimpleNamespace(reached=dict))

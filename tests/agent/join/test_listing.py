@@ -12,9 +12,10 @@ from discoagent.agent.join import listing
 from discoagent.agent.join.listing import read_addresses
 from discoagent.config.join import CommandEntry
 from discoagent.errors import shorten
-from tests.agent.harness import own_loopback, scratch_directory, start_agent, wait_until
+from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.agent.health.test_exec_check import processes_with
 from tests.cli.ctl import ctl
+from tests.waiting import wait_until
 
 HASTY = "tests.agent.programs.hasty_join"
 IMPATIENT = "tests.agent.programs.impatient_join"

@@ -18,8 +18,9 @@ from discoagent.agent.local_api import connections
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.api import protocol, zmtp
 from discoagent.errors import Conflict, InvalidRequest
-from tests.agent.harness import DEADLINE, scratch_directory
+from tests.agent.harness import scratch_directory
 from tests.agent.users import STRANGER, as_user
+from tests.waiting import DEADLINE
 
 LARGE = 100_000  # bytes; the kernel has room for two such answers
 

@@ -12,8 +12,9 @@ import zmq
 from discoagent.endpoints import parse
 from discoagent.mesh.quotas import FILES_PER_PEER
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import DEADLINE, AgentProcess, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.programs.few_files import FILES
+from tests.waiting import DEADLINE, wait_until
 
 CONNECTIONS = 330
 FREE_FILES = 8  # enough for registrations

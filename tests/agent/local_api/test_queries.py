@@ -19,9 +19,10 @@ from discoagent.errors import InvalidRequest, NoInstance
 from discoagent.model import filters
 from discoagent.model.filters import LENGTH_MAX
 from discoagent.model.instance import Body, Lifetime, Owner, pack_owner
-from tests.agent.harness import Raw, wait_until
+from tests.agent.harness import Raw
 from tests.agent.local_world import World, in_world, turn
 from tests.core.vocabulary import calls_of
+from tests.waiting import wait_until
 
 
 def test_a_list_is_of_what_the_filter_wants(asker: Raw) -> None:

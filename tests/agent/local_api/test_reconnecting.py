@@ -5,7 +5,7 @@ import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from tests.agent.harness import scratch_directory, start_agent
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 
 def events(socket):

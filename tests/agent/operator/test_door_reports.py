@@ -9,7 +9,8 @@ from discoagent.agent.local_api.operations import DoorTroublesCall, parse_call
 from discoagent.agent.local_api.replies import Caller
 from discoagent.agent.operator.door_reports import REPORTS_MAX, DoorReports
 from discoagent.errors import InvalidRequest
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
+from tests.waiting import wait_until
 
 
 def test_a_report_lasts_until_the_next_one_or_the_end_of_its_connection():

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
+from tests.waiting import wait_until
 
 
 @pytest.fixture(scope="module")

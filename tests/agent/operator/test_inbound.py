@@ -13,7 +13,6 @@ from discoagent.agent.operator import inbound
 from discoagent.agent.operator.inbound import connected_at, missed_inbound, never_connected
 from discoagent.endpoints import Endpoint
 from tests.agent.harness import Cluster
-from tests.mesh.peers import run
 
 
 @contextmanager
@@ -97,7 +96,6 @@ def test_the_agent_goes_on_while_the_tables_are_read():
 
 
 @pytest.mark.parametrize("look", [0, 3])
-@run
 async def test_a_brief_connection_of_a_stranger_hides_no_missing_peer(look, monkeypatch):
     """A port check, for instance, or the dial of another doctor."""
     looks, peer = itertools.count(), "10.0.0.2:7800"

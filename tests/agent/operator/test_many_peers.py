@@ -8,8 +8,9 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.member_reports import MemberView
 from discoagent.core.messages import Farewell, Parting
 from discoagent.mesh.sockets import routing_id
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.agent.insider import Insider
+from tests.waiting import wait_until
 
 
 def test_a_dead_host_beside_100_nodes_that_have_left():

@@ -11,9 +11,10 @@ import pytest
 from discoagent.agent.operator.log_stream import LINES_MAX, LogStreams
 from discoagent.client import Disco
 from discoagent.errors import Refused
-from tests.agent.harness import DEADLINE, AgentProcess, Raw, scratch_directory, start_agent
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.users import as_user
 from tests.client.relay import Relay
+from tests.waiting import DEADLINE
 
 NOBODY = 65_534
 

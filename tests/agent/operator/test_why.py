@@ -4,7 +4,8 @@ import signal
 from typing import Any
 
 from discoagent.model.instance import Instance
-from tests.agent.harness import Cluster, Raw, wait_until
+from tests.agent.harness import Cluster, Raw
+from tests.waiting import wait_until
 
 
 def states(asker: Raw, node: str) -> list[str]:

@@ -31,8 +31,9 @@ from discoagent.mesh.sockets import SMALL_FRAME_BYTES_MAX, routing_id
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.codec import decode, encode, topic
 from discoagent.wire.fields import WireError
-from tests.agent.harness import DEADLINE, AgentProcess
+from tests.agent.harness import AgentProcess
 from tests.mesh.peers import bind_pair
+from tests.waiting import DEADLINE
 from tests.wire.specimens import specimens
 from tests.wire.strategies import mutate, scramble
 

@@ -31,47 +31,41 @@ def finding_of(cluster: Cluster, caught_up: Callable[[], None]) -> Discovery:
     )
 
 
-def test_once_all_former_peers_are_present_and_settled() -> None:
-    async def story() -> None:
-        cluster, told = Cluster(), list[bool]()
-        cluster.start("a")
-        finding = finding_of(cluster, lambda: told.append(True))
-        finding.use(())
-        searching = asyncio.ensure_future(finding.run())
-        await asyncio.sleep(0)
-        cluster.start("b", "a")
-        finding.update_readiness()
-        assert (finding.readiness.ready, told) == (True, [])
+async def test_once_all_former_peers_are_present_and_settled() -> None:
+    cluster, told = Cluster(), list[bool]()
+    cluster.start("a")
+    finding = finding_of(cluster, lambda: told.append(True))
+    finding.use(())
+    searching = asyncio.ensure_future(finding.run())
+    await asyncio.sleep(0)
+    cluster.start("b", "a")
+    finding.update_readiness()
+    assert (finding.readiness.ready, told) == (True, [])
 
-        cluster.start("c", "a", settled=False)
-        finding.update_readiness()
-        assert told == []
+    cluster.start("c", "a", settled=False)
+    finding.update_readiness()
+    assert told == []
 
-        cluster.run("c", cluster.running["c"].settle(UPDATED, cluster.now))
-        finding.update_readiness()
-        finding.update_readiness()
-        assert told == [True]
-        searching.cancel()
-        finding.close()
-
-    asyncio.run(story())
+    cluster.run("c", cluster.running["c"].settle(UPDATED, cluster.now))
+    finding.update_readiness()
+    finding.update_readiness()
+    assert told == [True]
+    searching.cancel()
+    finding.close()
 
 
-def test_an_absent_peer_is_not_awaited_forever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_absent_peer_is_not_awaited_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     timing = Timing()
     monkeypatch.setattr(module, "LATE", -timing.down_after)
 
-    async def story() -> None:
-        cluster, told = Cluster(timing), asyncio.Event()
-        cluster.start("a")
-        finding = finding_of(cluster, told.set)
-        searching = asyncio.ensure_future(finding.run())
+    cluster, told = Cluster(timing), asyncio.Event()
+    cluster.start("a")
+    finding = finding_of(cluster, told.set)
+    searching = asyncio.ensure_future(finding.run())
 
-        await asyncio.wait_for(told.wait(), 10)
-        searching.cancel()
-        finding.close()
-
-    asyncio.run(story())
+    await asyncio.wait_for(told.wait(), 10)
+    searching.cancel()
+    finding.close()
 
 
 def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,58 +102,52 @@ def test_a_present_peer_that_is_not_settled_is_awaited(monkeypatch: pytest.Monke
     asyncio.run(story())
 
 
-def test_a_first_sync_that_outlasts_all_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_first_sync_that_outlasts_all_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """The agent still becomes ready. The driver calls `update_readiness` until it returns True."""
     timing = Timing()
     monkeypatch.setattr(module, "LATE", -timing.down_after)
 
-    async def story() -> None:
-        cluster, told = Cluster(timing), asyncio.Event()
-        cluster.start("a")
-        finding = finding_of(cluster, told.set)
-        finding.use(())
-        searching = asyncio.ensure_future(finding.run())
-        await asyncio.wait_for(told.wait(), 10)
-        assert not finding.update_readiness()
+    cluster, told = Cluster(timing), asyncio.Event()
+    cluster.start("a")
+    finding = finding_of(cluster, told.set)
+    finding.use(())
+    searching = asyncio.ensure_future(finding.run())
+    await asyncio.wait_for(told.wait(), 10)
+    assert not finding.update_readiness()
 
-        cluster.start("b", "a")
-        assert finding.update_readiness()
-        assert finding.readiness.ready
-        searching.cancel()
-        finding.close()
-
-    asyncio.run(story())
+    cluster.start("b", "a")
+    assert finding.update_readiness()
+    assert finding.readiness.ready
+    searching.cancel()
+    finding.close()
 
 
 @pytest.mark.parametrize("greeted_late", [False, True])
-def test_an_agent_whose_hello_was_lost_is_not_alone_while_a_peer_is_present(
+async def test_an_agent_whose_hello_was_lost_is_not_alone_while_a_peer_is_present(
     monkeypatch, caplog, greeted_late
 ):
     """Two hosts that find each other may both begin anew with another address at that moment."""
     monkeypatch.setattr(module, "ALONE_AFTER", 0)
     cluster = Cluster(lose=lambda by, _, message: by == "a" and isinstance(message, Hello))
 
-    async def story():
-        cluster.start("a")
-        finding, ready = finding_of(cluster, lambda: None), asyncio.Event()
-        finding.use(())
-        finding.readiness.wait(10_000, ready.set)
-        if not greeted_late:
-            cluster.start("b", "a")
-        searching = asyncio.ensure_future(finding.run())
-        await ready.wait()
-        assert (finding.readiness.ready, finding.readiness.alone) == (True, greeted_late)
-        assert ("serving alone" in caplog.text) == greeted_late
+    cluster.start("a")
+    finding, ready = finding_of(cluster, lambda: None), asyncio.Event()
+    finding.use(())
+    finding.readiness.wait(10_000, ready.set)
+    if not greeted_late:
+        cluster.start("b", "a")
+    searching = asyncio.ensure_future(finding.run())
+    await ready.wait()
+    assert (finding.readiness.ready, finding.readiness.alone) == (True, greeted_late)
+    assert ("serving alone" in caplog.text) == greeted_late
 
-        if greeted_late:
-            cluster.start("b", "a")
-            finding.peers_changed()
-            assert not finding.readiness.alone
-        cluster.kill("b")  # as behind a firewall that only lets the peer connect
-        cluster.wait(2 * cluster.timing.down_after)
+    if greeted_late:
+        cluster.start("b", "a")
         finding.peers_changed()
-        assert finding.readiness.alone
-        searching.cancel()
-        finding.close()
-
-    asyncio.run(story())
+        assert not finding.readiness.alone
+    cluster.kill("b")  # as behind a firewall that only lets the peer connect
+    cluster.wait(2 * cluster.timing.down_after)
+    finding.peers_changed()
+    assert finding.readiness.alone
+    searching.cancel()
+    finding.close()

@@ -13,8 +13,9 @@ from discoagent import endpoints
 from discoagent.mesh.curve import NodeKey, dial
 from discoagent.mesh.listeners import Listeners
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.mesh.peers import greet, part, raw
+from tests.waiting import DEADLINE, wait_until
 
 MIB = 2**20
 ROOM = 512 * MIB  # of address space, beyond what the idle agent has

@@ -11,8 +11,9 @@ from random import Random
 import pytest
 
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.peers.hostile import HostilePeer
+from tests.waiting import wait_until
 from tests.wire.specimens import SPECIMENS
 
 A_LIFE = 100  # messages of each incarnation to the ROUTER

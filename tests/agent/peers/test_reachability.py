@@ -30,7 +30,7 @@ NEW = [AddressChanged()]
     ],
     ids=["changed", "same", "no network", "advertise", "bind"],
 )
-def test_peers_that_have_this_node_down(
+async def test_peers_that_have_this_node_down(
     monkeypatch: pytest.MonkeyPatch,
     bind: str,
     advertise: str | None,
@@ -44,32 +44,29 @@ def test_peers_that_have_this_node_down(
     monkeypatch.setattr(network, "lacks", lambda host: host != routes[-1])
     config = Config(node="a", bind=f"{bind}:7800", advertise=advertise)
 
-    async def story() -> None:
-        cluster, seen = core.Cluster(), list[AddressChanged]()
-        cluster.bare("a", record=record("10.0.0.5:7800"))
-        own = OwnAddress(lambda: config, lambda: cluster.now)
-        await own.choose_first({})
-        routes.append(address)
-        async with asyncio.TaskGroup() as tasks:
+    cluster, seen = core.Cluster(), list[AddressChanged]()
+    cluster.bare("a", record=record("10.0.0.5:7800"))
+    own = OwnAddress(lambda: config, lambda: cluster.now)
+    await own.choose_first({})
+    routes.append(address)
+    async with asyncio.TaskGroup() as tasks:
 
-            def spawn(work: Coroutine[Any, Any, None]) -> None:
-                tasks.create_task(work)
+        def spawn(work: Coroutine[Any, Any, None]) -> None:
+            tasks.create_task(work)
 
-            reachability = Reachability(
-                driver=Driver(cluster.running["a"], VirtualClock(lambda: cluster.now)),
-                address=own,
-                former={},
-                advertise=advertise,
-                spawn=spawn,
-                changed=seen.append,
-            )
-            for peer in (C, B):
-                reachability.reported(ReportedDown(peer, "10.0.0.5:7800"))
+        reachability = Reachability(
+            driver=Driver(cluster.running["a"], VirtualClock(lambda: cluster.now)),
+            address=own,
+            former={},
+            advertise=advertise,
+            spawn=spawn,
+            changed=seen.append,
+        )
+        for peer in (C, B):
+            reachability.reported(ReportedDown(peer, "10.0.0.5:7800"))
 
-        assert seen == changes
-        assert own.choice.host == (address if changes else "10.0.0.5")
-        assert reachability.reported_by == ["b", "c"]
-        cluster.now += REPORT_LIFE + 1
-        assert reachability.reported_by == []
-
-    asyncio.run(story())
+    assert seen == changes
+    assert own.choice.host == (address if changes else "10.0.0.5")
+    assert reachability.reported_by == ["b", "c"]
+    cluster.now += REPORT_LIFE + 1
+    assert reachability.reported_by == []

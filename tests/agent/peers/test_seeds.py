@@ -11,7 +11,7 @@ from discoagent.agent.peers import seeds as module
 from discoagent.agent.peers.seeds import DIALS_A_ROUND, Seeds
 from discoagent.core.effects import DialOutcome, Greeted
 from discoagent.core.entry import ReplicaId
-from tests.mesh.peers import DEADLINE, run, until
+from tests.waiting import DEADLINE, until
 
 HERE, OTHER, LOST = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 
@@ -125,7 +125,6 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("slow", [False, True], ids=["at once", "after several rounds"])
-@run
 async def test_a_lost_seed_is_greeted_as_soon_as_it_answers(network: Network, slow: bool) -> None:
     """Also long after other seeds were reached; once, because it may be of another cluster."""
     agent = Agent()
@@ -147,7 +146,6 @@ async def test_a_lost_seed_is_greeted_as_soon_as_it_answers(network: Network, sl
 
 
 @pytest.mark.parametrize("elsewhere", [False, True])
-@run
 async def test_a_reached_seed_is_not_dialled(network: Network, elsewhere: bool) -> None:
     """Be it by another address; until it is lost: every second then."""
     agent = Agent()
@@ -162,28 +160,24 @@ async def test_a_reached_seed_is_not_dialled(network: Network, elsewhere: bool) 
         assert agent.greeted == [HERE]
 
 
-def test_so_many_are_dialled_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_so_many_are_dialled_in_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """A share of them each second."""
+    agent = Agent()
+    agent.meet("127.0.0.1:1", "b")
+    turns, over = [set[str]()], asyncio.Event()
 
-    async def story() -> None:
-        agent = Agent()
-        agent.meet("127.0.0.1:1", "b")
-        turns, over = [set[str]()], asyncio.Event()
+    async def silent(endpoint: str) -> DialOutcome:
+        if len(turns[-1]) == DIALS_A_ROUND:
+            turns.append(set())
+        turns[-1].add(endpoint)
+        if len(turns) == 4:
+            over.set()
+        return DialOutcome.SILENT
 
-        async def silent(endpoint: str) -> DialOutcome:
-            if len(turns[-1]) == DIALS_A_ROUND:
-                turns.append(set())
-            turns[-1].add(endpoint)
-            if len(turns) == 4:
-                over.set()
-            return DialOutcome.SILENT
+    monkeypatch.setattr(module, "dial", silent)
+    many = [f"127.0.0.1:{number}" for number in range(1, 2 * DIALS_A_ROUND + 2)]
+    async with looking(agent, *many):
+        await asyncio.wait_for(over.wait(), DEADLINE)
 
-        monkeypatch.setattr(module, "dial", silent)
-        many = [f"127.0.0.1:{number}" for number in range(1, 2 * DIALS_A_ROUND + 2)]
-        async with looking(agent, *many):
-            await asyncio.wait_for(over.wait(), DEADLINE)
-
-        assert turns[0] | turns[1] == set(many[1:])
-        assert turns[2] == turns[0]
-
-    asyncio.run(story())
+    assert turns[0] | turns[1] == set(many[1:])
+    assert turns[2] == turns[0]

@@ -7,8 +7,9 @@ import zmq
 
 from discoagent.mesh.curve import NodeKey, dial
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import DEADLINE, scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.mesh.peers import raw
+from tests.waiting import DEADLINE, wait_until
 
 KEY = ClusterKey(b"k" * 32)
 

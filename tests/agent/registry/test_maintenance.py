@@ -16,8 +16,15 @@ from discoagent.errors import Refused
 from discoagent.model.check import Check
 from discoagent.model.instance import Instance, unpack_actor
 from tests.agent.local_world import ME, STRANGER, World, a_process, in_world
+from tests.waiting import DEADLINE
 
 STATIC = {"lifetime": ["static"]}
+
+
+@pytest.fixture(autouse=True)
+def no_periodic_look(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the periodic look at the clock from ending a maintenance whose own timer is wrong."""
+    monkeypatch.setattr(maintenance, "LOOK_SECONDS", 2 * DEADLINE)
 
 
 def maint(world: World, asker: ClientCredentials = ME, **arguments: Any) -> list[Instance]:
@@ -220,32 +227,28 @@ def test_a_repeated_registration_stays_draining() -> None:
     in_world(story)
 
 
-def test_maint_survives_a_restart_of_the_agent() -> None:
+async def test_maint_survives_a_restart_of_the_agent() -> None:
     """With its end, which may have passed meanwhile."""
-
-    async def story() -> None:
-        former, world = World(incarnation=1), World(incarnation=2)
-        for name in ("short", "long", "ever"):
-            former.ask("register", service=name, **STATIC)
-        maint(former, id="short", for_ms=100)
-        maint(former, id="long", for_ms=3_600_000)
-        maint(former, id="ever")
-        world.wall_ms = former.wall_ms + 1_000
-        try:
-            for entry in list(former.replica.own):
-                if entry.kind is Kind.SERVICE:
-                    world.driver.put(entry, former.events[0].cause)
-                    world.registry.revive(entry)
-            event = await world.event(4)
-            assert event.entry is not None
-            assert (event.entry.name, event.cause.word) == ("short", "maint")
-            states = {it.name: of(it).state for it in world.replica.own if it.name}
-            assert states == {"short": "passing", "long": "maint", "ever": "maint"}
-        finally:
-            former.close()
-            world.close()
-
-    asyncio.run(story())
+    former, world = World(incarnation=1), World(incarnation=2)
+    for name in ("short", "long", "ever"):
+        former.ask("register", service=name, **STATIC)
+    maint(former, id="short", for_ms=100)
+    maint(former, id="long", for_ms=3_600_000)
+    maint(former, id="ever")
+    world.wall_ms = former.wall_ms + 1_000
+    try:
+        for entry in list(former.replica.own):
+            if entry.kind is Kind.SERVICE:
+                world.driver.put(entry, former.events[0].cause)
+                world.registry.revive(entry)
+        event = await world.event(4)
+        assert event.entry is not None
+        assert (event.entry.name, event.cause.word) == ("short", "maint")
+        states = {it.name: of(it).state for it in world.replica.own if it.name}
+        assert states == {"short": "passing", "long": "maint", "ever": "maint"}
+    finally:
+        former.close()
+        world.close()
 
 
 def test_a_whole_node_is_changed_in_many_turns(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,16 +11,10 @@ from discoagent.client import Disco
 from discoagent.core.limits import BODY_BYTES_MAX
 from discoagent.errors import InvalidRequest, NoInstance, Refused
 from discoagent.model.check import Check
-from tests.agent.harness import (
-    DEADLINE,
-    NO_DOORS,
-    Cluster,
-    scratch_directory,
-    start_agent,
-    wait_until,
-)
+from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.cli.ctl import ctl
+from tests.waiting import DEADLINE, wait_until
 
 EXTRAS = {
     "display_name": "Order API",

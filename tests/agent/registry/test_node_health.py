@@ -17,11 +17,12 @@ from discoagent.core.entry import Kind
 from discoagent.core.limits import BODY_BYTES_MAX, NODE_CHECKS_MAX
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
-from tests.agent.harness import Cluster, Raw, scratch_directory, start_agent, wait_until
+from tests.agent.harness import Cluster, Raw, scratch_directory, start_agent
 from tests.agent.local_world import ME, in_world
 from tests.agent.registry.test_maintenance import STATIC, drain, maint, of
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.house.project import ROOT
+from tests.waiting import wait_until
 
 DISK = Check.ttl("1h", id="disk", name="Disk", notes="of /var", initial="passing").packed()
 

@@ -6,8 +6,9 @@ import pytest
 
 from discoagent import Disco
 from discoagent.errors import DatacenterUnreachable
-from tests.agent.harness import DEADLINE, FRESH, scratch_directory, start_agent, wait_until
+from tests.agent.harness import FRESH, scratch_directory, start_agent
 from tests.agent.sites import Sites
+from tests.waiting import DEADLINE, wait_until
 
 STATIC = {"lifetime": ["static"]}
 

@@ -4,8 +4,8 @@ import msgpack
 import pytest
 
 from discoagent.errors import InvalidRequest, NoInstance
-from tests.agent.harness import wait_until
 from tests.agent.sites import Sites
+from tests.waiting import wait_until
 
 STATIC = {"lifetime": ["static"]}
 

@@ -7,9 +7,9 @@ import subprocess
 import pytest
 
 from discoagent.model.cluster_key import ClusterKey
-from tests.agent.harness import DEADLINE, wait_until
 from tests.agent.sites import Sites
 from tests.processes import agent, clean_environment
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture(scope="module")

@@ -15,9 +15,9 @@ from discoagent.datacenters.codec import encode_ask
 from discoagent.datacenters.limits import WANTS_MAX
 from discoagent.datacenters.messages import Ask, ViewKey, Want
 from discoagent.model.cluster_key import parse_keys
-from tests.agent.harness import DEADLINE, wait_until
 from tests.agent.sites import Sites
 from tests.mesh.gateways import OTHER_KEY, asker, has_ended, mock_gateway
+from tests.waiting import DEADLINE, wait_until
 
 MIB = bytes(2**20)
 PEAK_KB_MAX = 200 * 1024  # an idle gateway has 35 MB

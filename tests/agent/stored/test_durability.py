@@ -5,8 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agent.harness import AgentProcess, Cluster, wait_until
+from tests.agent.harness import AgentProcess, Cluster
 from tests.agent.restarting import Witness, mark, told
+from tests.waiting import wait_until
 
 
 @pytest.fixture

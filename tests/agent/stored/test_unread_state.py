@@ -13,10 +13,11 @@ from discoagent import Disco
 from discoagent.errors import DiscoError, NoInstance
 from discoagent.model.check import Check
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import DEADLINE, NO_DOORS, Cluster, wait_until
+from tests.agent.harness import NO_DOORS, Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED, Witness, mark, told
 from tests.doors.door import HttpDoor
 from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 HOLDER = """

@@ -21,7 +21,6 @@ from discoagent.agent.driver import Clock
 from discoagent.core.entry import Kind
 from discoagent.store.rows import Identity, StoredIncarnation
 from discoagent.store.store import Store
-from tests.agent.harness import wait_until
 from tests.benchmarks.kit import lister, load
 from tests.benchmarks.kit.hosts import PATIENCE, Client
 from tests.benchmarks.kit.processes import load_of, ran, resident
@@ -29,6 +28,7 @@ from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import Machine, row, title
 from tests.processes import Running
 from tests.releases.running import TODAY, Code, Site
+from tests.waiting import wait_until
 
 IN_ZONE_B = 100  # one instance of so many matches the filter
 

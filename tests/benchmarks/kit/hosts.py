@@ -10,10 +10,11 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.agent.harness import AgentProcess, scratch_directory, wait_until
+from tests.agent.harness import AgentProcess, scratch_directory
 from tests.agent.keyed import KeyedCluster
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
+from tests.waiting import wait_until
 
 SERVERS, AGENTS = 3, 5
 PATIENCE = 60  # seconds

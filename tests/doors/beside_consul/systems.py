@@ -14,11 +14,12 @@ from typing import NamedTuple
 import pytest
 
 from tests.agent import preloaded
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor, ask
 from tests.doors.programs import CLONE_NEWNET
 from tests.processes import Running
+from tests.waiting import wait_until
 
 NODES = {
     "a": ("127.0.0.1", {"rack": "1", "zone": "east"}),

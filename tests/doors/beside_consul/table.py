@@ -21,11 +21,10 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from tests.agent.harness import wait_until
 from tests.doors.beside_consul import systems
 from tests.doors.beside_consul.systems import System
 from tests.doors.door import Answer, ask
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 FILE = Path(__file__).with_name("requests.txt")
 SETTLED = 2.5  # seconds after a change in which Consul runs a check and updates its catalog

@@ -22,7 +22,7 @@ from tests.lab.installed import BIN, UNITS, another_build, python
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import until
 from tests.manual.documents import MANUAL
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 LACKS = missing("consul", "nginx", "curl", "dig") + booted.missing()
 pytestmark = [pytest.mark.doors, pytest.mark.skipif(bool(LACKS), reason=f"missing: {LACKS}")]

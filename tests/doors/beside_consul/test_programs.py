@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.doors.beside_consul import systems
 from tests.doors.beside_consul.systems import OFFLINE
 from tests.doors.door import ask
 from tests.doors.programs import get, missing, targets
 from tests.doors.test_clients import backend
-from tests.processes import DEADLINE, Running, clean_environment
+from tests.processes import Running, clean_environment
+from tests.waiting import DEADLINE, wait_until
 
 
 def needs(*programs):

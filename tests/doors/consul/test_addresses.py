@@ -1,7 +1,8 @@
 """URLs as addresses, over time. The table in `beside_consul` has the answers of each route."""
 
-from tests.agent.harness import scratch_directory, wait_until
+from tests.agent.harness import scratch_directory
 from tests.doors.door import Host, HttpDoor
+from tests.waiting import wait_until
 
 URLS = {
     "Address": "http://192.0.2.5:8000/shop?v=1",

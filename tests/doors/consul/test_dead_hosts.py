@@ -8,11 +8,12 @@ from contextlib import contextmanager
 import pytest
 
 from discoagent.client import Disco
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.doors.beside_consul.systems import OFFLINE, own_network
 from tests.doors.beside_consul.test_programs import needs
 from tests.doors.door import HttpDoor
 from tests.processes import Running
+from tests.waiting import wait_until
 
 DEAD = [("b", "serfHealth", "critical")]
 MEMBER_LEFT = 3

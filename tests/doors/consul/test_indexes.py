@@ -1,6 +1,5 @@
 """Indexes as Consul's clients keep them."""
 
-import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -10,7 +9,7 @@ from discoagent.consul import names
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.consul.remote import Indexes
 from tests.doors.consul.test_work import Door
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 WAIT = 0.05
 
@@ -77,31 +76,27 @@ def test_neither_an_upgrade_nor_a_restart_lowers_the_index():
 
 
 @pytest.mark.parametrize("selection", ["", "node-meta=k:v", "filter=ServicePort!=9"])
-def test_the_list_of_services_has_a_new_index_when_an_instance_comes_goes_or_moves(selection):
+async def test_the_list_of_services_has_a_new_index_when_an_instance_comes_goes_or_moves(selection):
     """Spring Cloud Consul looks for instances only then."""
+    door = Door(0)
 
-    async def story():
-        door = Door(0)
+    async def moves(change, *arguments, **options):
+        before = await door.query(f"catalog/services?{selection}")
+        change(*arguments, **options)
+        after = await door.query(f"catalog/services?{selection}")
+        assert after.body == before.body
+        return after.as_of > before.as_of
 
-        async def moves(change, *arguments, **options):
-            before = await door.query(f"catalog/services?{selection}")
-            change(*arguments, **options)
-            after = await door.query(f"catalog/services?{selection}")
-            assert after.body == before.body
-            return after.as_of > before.as_of
+    def replace():
+        door.put("web", "third", "b")
+        door.remove("web", "second", "b")
 
-        def replace():
-            door.put("web", "third", "b")
-            door.remove("web", "second", "b")
-
-        assert await moves(door.put, "web", "second", "b")
-        assert not await moves(door.put, "web", "second", "b")
-        assert await moves(door.put, "web", "second", "b", port=2)
-        assert await moves(door.put, "web", "second", "b", port=2, address="127.0.0.2")
-        for url in ("http://127.0.0.1", "https://127.0.0.1"):
-            assert await moves(door.put, "web", "second", "b", meta={names.ADDRESS: url})
-        assert await moves(replace)
-        assert await moves(door.remove, "web", "third", "b")
-        assert await moves(door.put, "web", "other", "b", port=9) != ("filter" in selection)
-
-    asyncio.run(story())
+    assert await moves(door.put, "web", "second", "b")
+    assert not await moves(door.put, "web", "second", "b")
+    assert await moves(door.put, "web", "second", "b", port=2)
+    assert await moves(door.put, "web", "second", "b", port=2, address="127.0.0.2")
+    for url in ("http://127.0.0.1", "https://127.0.0.1"):
+        assert await moves(door.put, "web", "second", "b", meta={names.ADDRESS: url})
+    assert await moves(replace)
+    assert await moves(door.remove, "web", "third", "b")
+    assert await moves(door.put, "web", "other", "b", port=9) != ("filter" in selection)

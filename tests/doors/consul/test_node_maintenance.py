@@ -4,7 +4,7 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 
 def test_it_may_take_longer_than_other_requests(host):

@@ -10,10 +10,10 @@ import pytest
 from discoagent import Check
 from discoagent.client import Disco
 from discoagent.consul.names import service_name
-from tests.agent.harness import Cluster, scratch_directory, wait_until
+from tests.agent.harness import Cluster, scratch_directory
 from tests.agent.users import STRANGER, as_user
 from tests.doors.door import Host, HttpDoor, ask
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 
 def get(door, path):

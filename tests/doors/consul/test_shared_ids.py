@@ -6,10 +6,11 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.root
 

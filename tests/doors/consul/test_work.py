@@ -19,7 +19,7 @@ from discoagent.doors.http.consul.health import Health
 from discoagent.doors.http.consul.nodes import Nodes
 from discoagent.doors.http.consul.own_index import OwnIndex
 from discoagent.model.instance import Body, Event, Instance, Lifetime, Member, Owner, pack_owner
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 OWNER = pack_owner(Owner(0), None, ())
 
@@ -182,15 +182,12 @@ def test_a_change_while_more_selections_are_awaited_than_are_kept(monkeypatch):
     assert asyncio.run(work(Door(2_000))) < 2_000  # less than a line for each instance
 
 
-def test_a_query_that_is_answered_again_does_not_block_again():
-    async def run():
-        door = Door(40)
-        first = await door.query("health/service web")
-        with answers.repeated():
-            async with asyncio.timeout(DEADLINE):
-                assert await door.query(f"health/service web?index={first.as_of}") == first
-
-    asyncio.run(run())
+async def test_a_query_that_is_answered_again_does_not_block_again():
+    door = Door(40)
+    first = await door.query("health/service web")
+    with answers.repeated():
+        async with asyncio.timeout(DEADLINE):
+            assert await door.query(f"health/service web?index={first.as_of}") == first
 
 
 def test_an_instance_is_encoded_once_until_it_changes(monkeypatch):

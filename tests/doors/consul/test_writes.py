@@ -13,11 +13,11 @@ from discoagent.doors.follower import Follower
 from discoagent.doors.http import registrations
 from discoagent.doors.http.registrations import Registrar
 from discoagent.errors import Refused
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.doors.door import Host, HttpDoor, ask
 from tests.doors.unprivileged import DOOR
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 TTL = {"TTL": "1h"}
 UP = {**TTL, "Status": "passing"}

@@ -5,7 +5,8 @@ import signal
 import sys
 from http.client import HTTPConnection
 
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE
 
 MODULE = "discoagent.doors.containers"
 QUICK = "tests.doors.containers.quick"

@@ -10,11 +10,12 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from discoagent.model.check import Check
-from tests.agent.harness import scratch_directory, start_agent, wait_until
+from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.containers.door import QUICK, ContainersDoor, command
 from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.findings import warnings_of
 from tests.processes import Running
+from tests.waiting import wait_until
 
 WEB = {"SERVICE_NAME": "web"}
 PORT = {"80/tcp": ["0.0.0.0:8080"]}

@@ -5,11 +5,11 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 from discoagent.client import Disco
-from tests.agent.harness import own_loopback, wait_until
+from tests.agent.harness import own_loopback
 from tests.agent.sites import Sites
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 HOSTS = {"east": own_loopback(), "west": "127.0.0.1"}
 

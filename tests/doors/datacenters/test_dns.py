@@ -12,11 +12,10 @@ import dns.query
 import dns.rcode
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_dns_answers import summary
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 SRV = ["SRV 1 1 81 0a020001.addr.consul.", f"SRV 1 1 82 fd{'0' * 29}2.addr.consul."]
 

@@ -6,12 +6,11 @@ from functools import partial
 
 import dns.rcode
 
-from tests.agent.harness import wait_until
 from tests.doors.datacenters.east import east_and_west
 from tests.doors.datacenters.test_http import blocked, index_of
 from tests.doors.door import HttpDoor
 from tests.doors.test_dns_answers import summary
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 STALE = "X-Disco-Stale-Ms"
 

@@ -12,13 +12,12 @@ from discoagent.client import Disco
 from discoagent.consul.definitions import read_service
 from discoagent.doors.http.consul import remote, remote_changes
 from discoagent.doors.remote import RemoteClient
-from tests.agent.harness import wait_until
 from tests.doors.consul.test_addresses import URLS
 from tests.doors.consul.test_indexes import as_in_lua
 from tests.doors.datacenters.east import HOSTS
 from tests.doors.door import HttpDoor
 from tests.doors.test_api import Stream
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 # -- the door's own API ----------------------------------------------------------------------------
 

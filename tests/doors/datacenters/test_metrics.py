@@ -6,11 +6,10 @@ import sys
 import pytest
 
 from discoagent import Disco
-from tests.agent.harness import wait_until
 from tests.agent.sites import Sites
 from tests.doors.door import HttpDoor
 from tests.doors.test_browser import browser, expect, opened
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 __all__ = ["browser"]  # a fixture
 

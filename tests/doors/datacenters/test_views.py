@@ -12,13 +12,12 @@ import pytest
 
 from discoagent.datacenters.limits import VIEWS_MAX
 from discoagent.errors import DatacenterUnreachable
-from tests.agent.harness import wait_until
 from tests.doors.datacenters.east import HOSTS, east_and_west
 from tests.doors.datacenters.test_http import blocked, settled
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
 from tests.doors.test_dns_answers import summary
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 BULK = 400  # instances with 1,000 bytes of meta each
 

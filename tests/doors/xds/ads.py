@@ -12,7 +12,7 @@ from h2.connection import H2Connection
 from discoagent import endpoints
 from discoagent.doors.xds import protobuf
 from discoagent.doors.xds.messages import ENDPOINTS, LISTENERS
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 

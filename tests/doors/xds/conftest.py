@@ -5,7 +5,7 @@ import pytest
 from discoagent import Disco
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.xds.door import XdsDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture(scope="module")

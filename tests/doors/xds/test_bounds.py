@@ -9,11 +9,10 @@ from h2.settings import SettingCodes
 
 from discoagent import endpoints
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
-from tests.agent.harness import wait_until
 from tests.doors.findings import warnings_of
 from tests.doors.xds.ads import EndedError, framed, request
 from tests.doors.xds.door import XdsDoor, catch_up
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 MANY = [f"name-{it}" for it in range(1_500)]
 PART = framed(request(LISTENERS, "a", version="v" * 700_000))

@@ -9,7 +9,7 @@ from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS
 from tests.agent.harness import Cluster
 from tests.doors.xds.ads import Ads
 from tests.doors.xds.door import XdsDoor
-from tests.processes import DEADLINE
+from tests.waiting import DEADLINE
 
 PATCHES = {"retention.CATCH_UP_SECONDS": 2}
 QUICK = {

@@ -9,10 +9,10 @@ import pytest
 from discoagent.checks import Check
 from discoagent.doors.xds import messages
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
-from tests.agent.harness import wait_until
 from tests.doors.findings import warnings_of
 from tests.doors.xds.ads import at, framed, request
 from tests.doors.xds.door import XdsDoor, catch_up
+from tests.waiting import wait_until
 
 
 def ports(response, name):

@@ -16,11 +16,12 @@ import pytest
 
 from discoagent import Disco
 from tests import npm
-from tests.agent.harness import Cluster, wait_until
+from tests.agent.harness import Cluster
 from tests.doors.beside_consul.systems import own_network
 from tests.doors.test_clients import program
 from tests.house.project import ROOT
-from tests.processes import DEADLINE, Running
+from tests.processes import Running
+from tests.waiting import DEADLINE, wait_until
 
 HERE = Path(__file__).parent
 DOOR = (sys.executable, "-m", "discoagent.doors.xds")

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from discoagent import Check
-from tests.agent.harness import wait_until
 from tests.doors.xds.clients.fleet import PORTS, SERVER, at
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 A, B, C, D = PORTS

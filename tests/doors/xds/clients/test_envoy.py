@@ -7,10 +7,10 @@ from collections import Counter
 import pytest
 
 from discoagent import Check
-from tests.agent.harness import wait_until
 from tests.doors.door import HttpDoor
 from tests.doors.test_clients import backend, envoy_config
 from tests.doors.xds.clients.fleet import ENVOY_PORT, ENVOY_YAML, envoy, get
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 SECOND_PORT = ENVOY_PORT + 1

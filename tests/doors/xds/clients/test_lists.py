@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from tests.agent.harness import wait_until
 from tests.doors.test_clients import backend
 from tests.doors.xds.clients.fleet import CLIENT, CLIENTS, HERE, PORTS, SERVER, at, await_port, get
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 A, B, C, D = PORTS

@@ -6,8 +6,8 @@ import time
 import pytest
 
 from discoagent.client.view import MISSING_SECONDS_MAX
-from tests.agent.harness import wait_until
 from tests.doors.xds.clients.fleet import PORTS, at
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
 A, B, C, D = PORTS
