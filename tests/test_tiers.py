@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from tests.house.project import ROOT
 from tests.tiers import DEAR, TESTS
 
@@ -33,3 +35,14 @@ def test_each_test_is_in_one_tier_and_a_named_file_runs_whole():
     assert quick | thorough == collected(*FILES)
     assert {it.partition("::")[0] for it in quick} == {FILES[0], FILES[2]}
     assert {it.partition("::")[0] for it in thorough} == {FILES[0], FILES[1]}
+
+
+def test_the_mark_thorough_outside_the_table_stops_the_collection(tmp_path):
+    (tmp_path / "test_it.py").write_text("import pytest\n@pytest.mark.thorough\ndef test_it(): ...")
+    argv = [sys.executable, "-m", "pytest", "-p", "tests.tiers", "-p", "no:cacheprovider", tmp_path]
+    environ = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+
+    ran = subprocess.run(argv, cwd=ROOT, env=environ, capture_output=True, text=True, check=False)
+
+    assert ran.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "test_it.py::test_it: add its file to the table in tests/tiers.py" in ran.stderr

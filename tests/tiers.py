@@ -252,7 +252,12 @@ def pytest_ignore_collect(collection_path, config):
 
 
 def pytest_itemcollected(item):
+    """Mark the slow tests, and stop the run for a test that neither tier would have."""
     quick = quick_tests_of(item.path)
+    if quick is None and item.get_closest_marker("thorough"):
+        raise pytest.UsageError(
+            f"`-m thorough` would miss {item.nodeid}: add its file to the table in tests/tiers.py"
+        )
     has_own_run = any(mark.name in OWN_RUNS for mark in item.iter_markers())
     if quick is not None and not has_own_run and {item.name, item.originalname}.isdisjoint(quick):
         item.add_marker(pytest.mark.thorough)
