@@ -20,6 +20,10 @@ from tests.house.project import ROOT, module_name
 from tests.waiting import run_bounded
 
 pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm", "tests.tiers"]
+# The assertions of these helpers show their values when they fail, as those of tests do.
+pytest.register_assert_rewrite(
+    "tests.doors.browsing", "tests.doors.dns_zones", "tests.doors.event_streams"
+)
 
 # Shared machines pause: no example is judged by the time that it takes.
 settings.register_profile(

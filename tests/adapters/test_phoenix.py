@@ -11,45 +11,16 @@ import pytest
 from discoagent.adapters.phoenix import PresenceApp, auth_token
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
-from discoagent.errors import InvalidRequest, NoInstance
+from discoagent.errors import InvalidRequest
 from discoagent.phoenix import frames, hub, outbox, session, turns
+from tests.adapters.presence_app import SECRET, agent, app, authorize, disco  # noqa: F401
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.test_lost_messages import FAST
 from tests.loop_time import skip
 from tests.phoenix.sockets import OK, ClosedError, connected, error
 from tests.waiting import DEADLINE, until
 
-SECRET = "the password of the database"
-FAILURES = {"plain": ValueError, "ours": NoInstance, "cancelled": asyncio.CancelledError}
-
-
-async def authorize(scope, topic, payload):
-    """Do what the payload says."""
-    if "hang" in payload:
-        await asyncio.Event().wait()
-    if "fail" in payload:
-        raise FAILURES[payload["fail"]](SECRET)
-    if "key" in payload:
-        return payload["key"], payload.get("meta", {})
-    return payload.get("verdict", True)
-
-
-@pytest.fixture(scope="module")
-def agent():
-    with scratch_directory() as directory, start_agent(directory) as agent:
-        yield agent
-
-
-@pytest.fixture
-def disco(agent):
-    with Disco(agent.socket) as disco:
-        yield disco
-
-
-@pytest.fixture
-def app(agent, monkeypatch):
-    monkeypatch.setenv("DISCO_SOCKET", agent.socket)
-    return PresenceApp(authorize)
+# ruff: noqa: F811 - fixtures
 
 
 async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco, monkeypatch):

@@ -11,7 +11,7 @@ from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
 from discoagent.errors import AgentUnavailable, InvalidRequest, Refused
 from discoagent.phoenix import frames, hub, outbox, relays
-from tests.adapters.test_phoenix import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
+from tests.adapters.presence_app import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.phoenix.sockets import OK, connected, error

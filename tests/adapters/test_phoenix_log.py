@@ -13,7 +13,7 @@ from discoagent.aio import AsyncDisco, AsyncTrack
 from discoagent.errors import Refused
 from discoagent.phoenix import hub, outbox, session, topics
 from discoagent.system.troubles import LINES_AT_ONCE
-from tests.adapters.test_phoenix import agent, app, authorize, disco  # noqa: F401
+from tests.adapters.presence_app import agent, app, authorize, disco  # noqa: F401
 from tests.phoenix.sockets import OK, ClosedError, connected, error
 from tests.waiting import until
 

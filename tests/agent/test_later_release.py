@@ -14,7 +14,7 @@ from discoagent.store.rows import Identity, StoredIncarnation
 from discoagent.store.store import Store
 from discoagent.store.versions import LaterReleaseError
 from tests.agent.harness import scratch_directory, start_agent
-from tests.store.test_store import PATIENCE, begun, opened, row
+from tests.store.stores import PATIENCE, begun, opened, row
 from tests.waiting import wait_until
 
 A = Identity("a", "test")

@@ -6,7 +6,7 @@ import os
 from discoagent import Disco
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.test_command import ran
-from tests.config.test_config import written
+from tests.config.loading import written
 
 WEB = '[[service]]\nname = "web"\n'
 

@@ -5,7 +5,7 @@ import pytest
 from discoagent.config import config
 from discoagent.config.datacenters import GatewaySettings, RemoteGateways, RemoteSettings
 from discoagent.config.settings import DOORS, HttpSettings
-from tests.config.test_config import load, problems, written
+from tests.config.loading import load, problems, written
 
 GATEWAY = '[gateway]\nkey_file = "/wan.key"\n'
 WEST = '[[gateway.remote]]\nname = "west"\naddresses = ["w:1"]\n'

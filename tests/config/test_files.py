@@ -10,7 +10,7 @@ from discoagent.config import config
 from discoagent.doors.http.secret_files import load_token
 from discoagent.errors import InvalidRequest, Refused
 from discoagent.model.cluster_key import ClusterKey
-from tests.config.test_config import load, problems, written
+from tests.config.loading import load, problems, written
 
 KEY = ClusterKey(b"k" * 32)
 WEB = '[[service]]\nname = "web"\nport = 80\n'

@@ -6,7 +6,7 @@ import pytest
 
 from discoagent.config import config
 from discoagent.store.rows import Bounds
-from tests.config.test_config import load, problems, written
+from tests.config.loading import load, problems, written
 
 
 def test_the_length_of_the_history(tmp_path: Path) -> None:

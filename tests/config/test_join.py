@@ -3,7 +3,7 @@
 import pytest
 
 from discoagent.config.join import BeaconEntry, CommandEntry
-from tests.config.test_config import load, problems, written
+from tests.config.loading import load, problems, written
 
 OPEN = {"bind": "0.0.0.0:7800", "key_file": "/key"}
 

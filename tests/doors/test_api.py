@@ -1,11 +1,7 @@
 """discoagent's own HTTP API, through a real door."""
 
-import http.client
-import json
-from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
-from typing import Any
 
 import pytest
 
@@ -13,10 +9,8 @@ from discoagent.agent.events.watches import WATCHES_PER_USER_MAX
 from tests.agent.harness import scratch_directory, start_agent
 from tests.benchmarks.kit import load
 from tests.doors.door import Host, HttpDoor
-from tests.waiting import DEADLINE, wait_until
-
-STREAM_TYPE = "text/event-stream; charset=utf-8"
-EVENT_SOURCE = {"Accept": "text/event-stream"}
+from tests.doors.event_streams import EVENT_SOURCE, STREAM_TYPE, Stream, told_to_reconnect
+from tests.waiting import wait_until
 
 
 def test_the_json_is_that_of_discoctl(host: Host) -> None:
@@ -99,37 +93,6 @@ def test_a_body_that_cannot_be_decoded(host: Host) -> None:
     assert host.door.ask(path, "PUT", "no gzip", **headers).status == 400
 
 
-class Stream:
-    """The events of a request to `/v1/watch` or `/v1/listen`."""
-
-    def __init__(self, door: HttpDoor, path: str = "/v1/watch", **headers: str) -> None:
-        self.connection = http.client.HTTPConnection("127.0.0.1", door.port, timeout=DEADLINE)
-        self.connection.request("GET", path, headers=headers)
-        self.response = self.connection.getresponse()
-
-    def __iter__(self) -> Iterator[tuple[str | None, str, Any]]:
-        """Yield id, kind and value of each event; comments are left out."""
-        fields: dict[str, str] = {}
-        while line := self.response.readline():
-            name, _, value = line.decode().rstrip("\n").partition(": ")
-            if name:
-                fields[name] = value
-            elif "data" in fields:
-                yield fields.get("id"), fields["event"], json.loads(fields["data"])
-                fields = {}
-
-    def next(self, kind: str) -> tuple[str | None, Any]:
-        """Return the next event, which must be of this kind."""
-        token, found, value = next(iter(self))
-        assert found == kind == value["kind"], value
-        return token, value
-
-    def close(self) -> None:
-        """Hang up."""
-        self.response.close()
-        self.connection.close()
-
-
 def test_events_over_a_restart_of_the_agent() -> None:
     """None is lost or repeated, by one reader nor by one that resumes; the door answers on."""
     with scratch_directory() as directory, Host(directory) as host:
@@ -157,15 +120,6 @@ def test_events_over_a_restart_of_the_agent() -> None:
         for reader in (stream, resumed):
             assert reader.next("removed")[1]["before"]["port"] == 1
             reader.close()
-
-
-def told_to_reconnect(door: HttpDoor, **headers: str) -> str:
-    """Check that an EventSource gets a stream that ends; return its comment."""
-    found = door.ask("/v1/watch", **EVENT_SOURCE, **headers)
-    assert (found.status, found.headers["Content-Type"]) == (200, STREAM_TYPE)
-    retry, comment = found.body.decode().removesuffix("\n\n").split("\n")
-    assert retry == "retry: 1000"
-    return comment
 
 
 def test_events_from_a_door_that_starts_before_the_agent() -> None:

@@ -15,7 +15,7 @@ from discoagent.api.rules import PAYLOAD_BYTES_MAX
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.doors.door import HttpDoor
-from tests.doors.test_api import EVENT_SOURCE, STREAM_TYPE, Stream
+from tests.doors.event_streams import EVENT_SOURCE, STREAM_TYPE, Stream
 from tests.doors.test_load import asking
 from tests.doors.tls_door import TOKEN, TlsDoor
 from tests.doors.unprivileged import DOOR

@@ -7,10 +7,8 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 from urllib.error import URLError
@@ -20,6 +18,7 @@ import pytest
 
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from tests.agent.harness import scratch_directory
+from tests.doors.backends import backend
 from tests.doors.door import Host
 from tests.doors.programs import targets
 from tests.processes import Running, free_port
@@ -35,30 +34,6 @@ def program(name: str, package: str) -> str:
     if found is None:
         pytest.skip(f"needs {name}: install {package}")
     return found
-
-
-@contextmanager
-def backend(name: str) -> Iterator[int]:
-    """Serve a name over HTTP; yield the port."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(200)
-            self.send_header("Content-Length", str(len(name)))
-            self.end_headers()
-            self.wfile.write(name.encode())
-
-        def log_message(self, *_: Any) -> None:
-            pass
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            yield server.server_port
-        finally:
-            server.shutdown()
-            thread.join()
 
 
 def scraped_as_they_come_and_go(host: Host, service: str, scraper: int, *jobs: str) -> None:

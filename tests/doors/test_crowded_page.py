@@ -15,7 +15,7 @@ from aiohttp import web
 
 from discoagent.doors import page
 from discoagent.model.instance import Instance, InstanceState, Lifetime, Member, Owner, ServiceEvent
-from tests.doors.test_browser import QUIET, chromium
+from tests.doors.browsing import QUIET, chromium
 
 if TYPE_CHECKING:
     from playwright.async_api import CDPSession

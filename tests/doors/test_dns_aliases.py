@@ -10,7 +10,7 @@ from discoagent.doors.dns.cache import CACHED_ANSWERS
 from discoagent.doors.dns.hosts import NAMES_MAX, packed
 from discoagent.doors.dns.responder import Responder, UnresolvedError
 from discoagent.model.instance import ServiceEvent
-from tests.doors.test_dns_answers import asked, instance, zone_of
+from tests.doors.dns_zones import asked, instance, zone_of
 
 
 def known(*addresses):

@@ -11,7 +11,7 @@ from discoagent.consul.names import service_name
 from discoagent.model.check import Check
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
-from tests.doors.test_dns_answers import asked, instance, responder, summary, zone_of
+from tests.doors.dns_zones import asked, instance, responder, summary, zone_of
 from tests.waiting import DEADLINE, wait_until
 
 

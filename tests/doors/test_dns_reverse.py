@@ -4,7 +4,7 @@ from discoagent.doors.dns import reverse as module
 from discoagent.doors.dns.hosts import packed
 from discoagent.doors.dns.reverse import Reverse
 from discoagent.model.instance import ServiceEvent
-from tests.doors.test_dns_answers import instance
+from tests.doors.dns_zones import instance
 
 
 def test_a_name_stays_until_its_last_instance_at_the_address_ends(monkeypatch):

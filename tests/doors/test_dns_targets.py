@@ -8,7 +8,7 @@ import pytest
 
 from discoagent.doors.dns.cache import CACHED_ANSWERS
 from discoagent.doors.dns.responder import Responder
-from tests.doors.test_dns_answers import instance, zone_of
+from tests.doors.dns_zones import instance, zone_of
 
 
 def member(node, host, state="alive"):

@@ -9,7 +9,8 @@ from discoagent.doors.dns import cache, question, service
 from discoagent.doors.dns.cache import AnswerCache
 from discoagent.doors.dns.hosts import Contents, Version
 from discoagent.model.instance import ServiceEvent
-from tests.doors.test_dns_answers import asked, instance, mutated, responder, zone_of
+from tests.doors.dns_zones import asked, instance, responder, zone_of
+from tests.doors.test_dns_answers import mutated
 
 SERVICES, EACH = 6, 1_000
 

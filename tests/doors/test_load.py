@@ -18,7 +18,7 @@ from discoagent.client import Disco
 from discoagent.doors.http.streams import STREAMS_MAX
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.door import Host, HttpDoor
-from tests.doors.test_api import told_to_reconnect
+from tests.doors.event_streams import told_to_reconnect
 from tests.waiting import DEADLINE, wait_until
 
 

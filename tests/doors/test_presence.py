@@ -3,7 +3,6 @@
 import asyncio
 import base64
 import signal
-from contextlib import asynccontextmanager
 
 import aiohttp
 import pytest
@@ -11,24 +10,9 @@ import pytest
 from discoagent.model.check import CHECK_HEADER
 from tests.agent.harness import scratch_directory
 from tests.doors.door import Host, HttpDoor
-from tests.phoenix.sockets import OK, Client, ClosedError, error
+from tests.doors.presence_socket import connected
+from tests.phoenix.sockets import OK, error
 from tests.waiting import until
-
-
-@asynccontextmanager
-async def connected(door, **options):
-    url = f"http://127.0.0.1:{door.port}/v1/socket/websocket?vsn=2.0.0"
-    async with aiohttp.ClientSession() as session, session.ws_connect(url, **options) as socket:
-
-        async def receive():
-            message = await socket.receive()
-            if message.type is not aiohttp.WSMsgType.TEXT:
-                raise ClosedError(message.data)
-            return message.data
-
-        client = Client(socket.send_str, receive)
-        client.subprotocol = socket.protocol
-        yield client
 
 
 async def track(client, topic, name, key, **meta):

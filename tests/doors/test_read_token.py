@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from discoagent.doors.http.access import OPEN
-from tests.doors.test_presence import connected
+from tests.doors.presence_socket import connected
 from tests.doors.tls_door import READ_TOKEN, TOKEN, TlsDoor, trusting
 from tests.waiting import DEADLINE
 

@@ -10,16 +10,16 @@ from urllib.parse import quote
 import pytest
 
 from tests.agent.harness import scratch_directory
-from tests.doors import test_browser
-from tests.doors.test_browser import expect
+from tests.doors import browsing
+from tests.doors.browsing import expect
 from tests.examples.test_room import lists, logs, say
 from tests.house.project import ROOT
 from tests.processes import Running
 
 pytestmark = pytest.mark.doors
-browser = test_browser.browser  # the fixture
+browser = browsing.browser  # the fixture
 
-NAME, TEXT = "<img src=x>", test_browser.MARKUP
+NAME, TEXT = "<img src=x>", browsing.MARKUP
 
 
 def its_command() -> list[str]:

@@ -14,9 +14,9 @@ import pytest
 
 from discoagent import Disco
 from tests.agent.harness import Cluster, scratch_directory
-from tests.doors import test_browser
+from tests.doors import browsing
+from tests.doors.browsing import MARKUP, expect, opened
 from tests.doors.door import HttpDoor
-from tests.doors.test_browser import MARKUP, expect, opened
 from tests.house.project import ROOT
 from tests.lab import cluster as lab
 from tests.lab import netlab
@@ -27,7 +27,7 @@ from tests.processes import Running, command_line
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors
-browser = test_browser.browser  # the fixture
+browser = browsing.browser  # the fixture
 
 START = "examples/room/two_hosts.py"
 GAP = "Messages may be missing here."

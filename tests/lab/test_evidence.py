@@ -7,7 +7,7 @@ import pytest
 from discoagent.core.timing import TICK
 from tests.lab.cluster import now, running
 from tests.lab.hosts import Host
-from tests.lab.test_healing import DOWN_AFTER
+from tests.lab.timings import DOWN_AFTER
 from tests.lab.waiting import SLACK, until
 
 

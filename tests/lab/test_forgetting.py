@@ -3,7 +3,7 @@
 import pytest
 
 from tests.lab.cluster import now, running
-from tests.lab.test_healing import DOWN_AFTER, HEALED
+from tests.lab.timings import DOWN_AFTER, HEALED
 from tests.lab.waiting import SLACK, until
 
 

@@ -16,11 +16,10 @@ import pytest
 
 from tests.lab.cluster import Cluster, names, now, running, told
 from tests.lab.hosts import Host
+from tests.lab.timings import DOWN_AFTER, HEALED
 from tests.lab.waiting import SLACK, until, watched
 
-DOWN_AFTER = 4.0
 ROUND_A_CUT = 3.0 + SLACK  # seconds until a change reaches a host that its owner cannot reach
-HEALED = 3.0 + SLACK  # seconds from the link coming back until all views are one
 
 
 def lasting(short: float, full: float) -> pytest.MarkDecorator:

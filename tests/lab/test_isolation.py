@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from tests.lab.cluster import now, running, told
-from tests.lab.test_healing import DOWN_AFTER, HEALED
+from tests.lab.timings import DOWN_AFTER, HEALED
 from tests.lab.waiting import SLACK, until
 
 

@@ -24,7 +24,7 @@ from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.doors.containers.door import QUICK, ContainersDoor
 from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.dns_door import DnsDoor
-from tests.doors.test_presence import connected
+from tests.doors.presence_socket import connected
 from tests.doors.tls_door import TOKEN, TlsDoor, write_secret
 from tests.doors.xds.ads import Ads, framed, request
 from tests.loops.host import ADDRESS

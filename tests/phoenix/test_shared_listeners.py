@@ -11,9 +11,9 @@ from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
 from discoagent.errors import InvalidRequest, Refused
 from discoagent.phoenix import relays
-from tests.adapters.test_phoenix import authorize
+from tests.adapters.presence_app import authorize
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
-from tests.doors import test_presence
+from tests.doors import presence_socket
 from tests.doors.door import HttpDoor
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import until
@@ -70,7 +70,10 @@ async def test_after_a_reload_the_door_refuses_new_joins_and_keeps_its_channels(
             HttpDoor(agent.socket, module="tests.doors.unprivileged") as door,
             Disco(agent.socket) as disco,
         ):
-            async with test_presence.connected(door) as first, test_presence.connected(door) as new:
+            async with (
+                presence_socket.connected(door) as first,
+                presence_socket.connected(door) as new,
+            ):
                 await first.join("room:1", broadcasts=True)
                 file.write_text('[policy]\nlisten = { "room:*" = [] }\n')
                 disco.reload()

@@ -18,7 +18,8 @@ from discoagent.store import store as module
 from discoagent.store.rows import Checkpoint, KnownPeer, StoredIncarnation
 from discoagent.store.store import Store
 from discoagent.store.versions import LaterReleaseError
-from tests.store.test_store import PATIENCE, begun, events, opened, row, seeds, table
+from tests.store.stores import PATIENCE, begun, events, opened, row, table
+from tests.store.test_store import seeds
 from tests.store.writer import US
 
 ROWS = [row(str(number)) for number in range(300)]
@@ -219,7 +220,7 @@ import resource, sys
 from pathlib import Path
 from discoagent.store.rows import StoredIncarnation
 from discoagent.store.store import Store
-from tests.store.test_store import row
+from tests.store.stores import row
 from tests.store.writer import US
 directory, limit = Path(sys.argv[1]), int(sys.argv[2])
 resource.setrlimit(resource.RLIMIT_FSIZE, (limit, limit))

@@ -11,7 +11,7 @@ from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import Cause, Entry, Kind
 from discoagent.store import database
 from discoagent.store.rows import BrokenStoreError, LoggedEvent, pack_events, unpack_events
-from tests.store.test_store import begun, opened
+from tests.store.stores import begun, opened
 
 NUMBERS = st.integers(0, 2**53)
 POSITIONS = st.none() | st.tuples(NUMBERS, NUMBERS)

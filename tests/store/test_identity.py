@@ -11,7 +11,7 @@ from discoagent.store import files
 from discoagent.store import store as module
 from discoagent.store.rows import Identity, KnownPeer
 from discoagent.store.store import Store
-from tests.store.test_store import PATIENCE, begun, opened, row
+from tests.store.stores import PATIENCE, begun, opened, row
 from tests.store.writer import US
 
 RENAMED = Identity("z", US.cluster)

@@ -18,7 +18,7 @@ from discoagent.store.rows import (
 )
 from discoagent.store.store import Store
 from tests.core.vocabulary import entry
-from tests.store.test_store import PATIENCE, begun
+from tests.store.stores import PATIENCE, begun
 from tests.store.writer import US, logged
 
 SHOWN = [("b", entry("1")), ("c", entry("2", b"v2"))]

@@ -18,52 +18,20 @@ from discoagent.store.rows import (
     EVENTS_LEAST,
     PEERS_KEPT,
     Bounds,
-    Identity,
     KnownPeer,
-    LoggedEvent,
     StoredEntry,
     StoredIncarnation,
     pack_row,
 )
 from discoagent.store.store import Store
-from tests.store.writer import US, Table, apply, batches, hand_over, logged
-
-PATIENCE = 10.0
+from tests.store.stores import PATIENCE, begun, events, opened, row, table
+from tests.store.writer import US, Table, apply, batches, hand_over
 
 
 def seeds(few: int, many: int) -> pytest.MarkDecorator:
     """Run a test with a few seeds, and with many under `soak`."""
     more = (pytest.param(seed, marks=pytest.mark.soak) for seed in range(few, many))
     return pytest.mark.parametrize("seed", [*range(few), *more])
-
-
-def opened(directory: Path, whose: Identity = US, bounds: Bounds = BOUNDS) -> Store:
-    """Open a store."""
-    return Store(directory, whose, wall_ms=lambda: 1_790_000_000_000, bounds=bounds)
-
-
-def begun(
-    directory: Path, *entries: StoredEntry, whose: Identity = US, bounds: Bounds = BOUNDS
-) -> Store:
-    """Open a store, and start an incarnation with these entries."""
-    store = opened(directory, whose, bounds)
-    store.begin(StoredIncarnation(store.recalled.incarnation + 1, 7), entries, PATIENCE)
-    return store
-
-
-def row(name: str, **extras: int) -> StoredEntry:
-    """Return a row."""
-    return StoredEntry(1, "web", name, b"owner of " + name.encode(), b"body", **extras)
-
-
-def table(store: Store) -> Table:
-    """Return what a store recalls, by key."""
-    return {each.key: each for each in store.recalled.entries}
-
-
-def events(*numbers: int) -> list[LoggedEvent]:
-    """Return events of these numbers."""
-    return [logged(number) for number in numbers]
 
 
 def test_a_new_store_recalls_nothing_and_is_not_trusted(tmp_path: Path) -> None:

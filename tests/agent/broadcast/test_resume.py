@@ -22,7 +22,7 @@ from tests.agent.keyed import KeyedCluster
 from tests.agent.users import STRANGER, as_user
 from tests.cli.ctl import remark, started
 from tests.doors.door import HttpDoor
-from tests.doors.test_api import Stream
+from tests.doors.event_streams import Stream
 from tests.phoenix.sockets import connected
 from tests.waiting import DEADLINE, until, wait_until
 

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.doors.backends import backend
 from tests.doors.beside_consul import systems
 from tests.doors.beside_consul.systems import OFFLINE
 from tests.doors.door import ask
 from tests.doors.programs import get, missing, targets
-from tests.doors.test_clients import backend
 from tests.processes import Running, clean_environment
 from tests.waiting import DEADLINE, wait_until
 

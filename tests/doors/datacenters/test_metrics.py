@@ -7,8 +7,8 @@ import pytest
 
 from discoagent import Disco
 from tests.agent.sites import Sites
+from tests.doors.browsing import browser, expect, opened
 from tests.doors.door import HttpDoor
-from tests.doors.test_browser import browser, expect, opened
 from tests.waiting import DEADLINE, wait_until
 
 __all__ = ["browser"]  # a fixture

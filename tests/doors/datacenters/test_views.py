@@ -15,8 +15,8 @@ from discoagent.errors import DatacenterUnreachable
 from tests.doors.datacenters.east import HOSTS, east_and_west
 from tests.doors.datacenters.test_http import blocked, settled
 from tests.doors.dns_door import DnsDoor
+from tests.doors.dns_zones import summary
 from tests.doors.door import HttpDoor
-from tests.doors.test_dns_answers import summary
 from tests.waiting import DEADLINE, wait_until
 
 BULK = 400  # instances with 1,000 bytes of meta each

@@ -7,8 +7,9 @@ from collections import Counter
 import pytest
 
 from discoagent import Check
+from tests.doors.backends import backend
 from tests.doors.door import HttpDoor
-from tests.doors.test_clients import backend, envoy_config
+from tests.doors.test_clients import envoy_config
 from tests.doors.xds.clients.fleet import ENVOY_PORT, ENVOY_YAML, envoy, get
 from tests.waiting import wait_until
 

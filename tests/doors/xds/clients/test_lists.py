@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.doors.test_clients import backend
+from tests.doors.backends import backend
 from tests.doors.xds.clients.fleet import CLIENT, CLIENTS, HERE, PORTS, SERVER, at, await_port, get
 from tests.waiting import wait_until
 

@@ -1,0 +1,45 @@
+"""Opens stores for tests, and makes the rows and events that they hold."""
+
+from pathlib import Path
+
+from discoagent.store.rows import (
+    BOUNDS,
+    Bounds,
+    Identity,
+    LoggedEvent,
+    StoredEntry,
+    StoredIncarnation,
+)
+from discoagent.store.store import Store
+from tests.store.writer import US, Table, logged
+
+PATIENCE = 10.0
+
+
+def opened(directory: Path, whose: Identity = US, bounds: Bounds = BOUNDS) -> Store:
+    """Open a store."""
+    return Store(directory, whose, wall_ms=lambda: 1_790_000_000_000, bounds=bounds)
+
+
+def begun(
+    directory: Path, *entries: StoredEntry, whose: Identity = US, bounds: Bounds = BOUNDS
+) -> Store:
+    """Open a store, and start an incarnation with these entries."""
+    store = opened(directory, whose, bounds)
+    store.begin(StoredIncarnation(store.recalled.incarnation + 1, 7), entries, PATIENCE)
+    return store
+
+
+def row(name: str, **extras: int) -> StoredEntry:
+    """Return a row."""
+    return StoredEntry(1, "web", name, b"owner of " + name.encode(), b"body", **extras)
+
+
+def table(store: Store) -> Table:
+    """Return what a store recalls, by key."""
+    return {each.key: each for each in store.recalled.entries}
+
+
+def events(*numbers: int) -> list[LoggedEvent]:
+    """Return events of these numbers."""
+    return [logged(number) for number in numbers]
