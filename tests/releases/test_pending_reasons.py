@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from discoagent.model.check import REBOOTED, Check
-from tests.agent.harness import wait_until
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
 from tests.soak import first_and_last
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 
