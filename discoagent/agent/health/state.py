@@ -10,8 +10,9 @@ fails again and again causes a few events and then none.
 A check that is pending only because of a reboot has passed before, so a warning also ends that.
 Otherwise a nearly full disk would keep its host out of service.
 
-A pending check that still fails after `GRACE` gets the reason of that failure, and keeps it. So a
-service that starts in time causes no further event, and a reason that varies causes only one.
+A pending check that still fails after `GRACE` gets the reason of that failure, so a service that
+starts in time causes no further event. That time doubles with each new reason, so one that varies
+causes only a few.
 
 A `ttl` check never flaps. Its interval is a deadline, which does not say when the next report could
 end a hold, so after its first pass each report counts at once, as in Consul.
@@ -95,11 +96,12 @@ class Health:
 
     `state` is what users see, `found` the state without flap detection. `reason` explains `state`
     since it last changed, and is empty if that is passing. `failures` counts the critical outcomes
-    in a row. A pending check is explained by its first failure from `explain_at` on; that text
+    in a row. A pending check is explained by its failures from `explain_at` on; that text
     goes into `detail` if the reason must stay `REBOOTED`.
     """
 
     __slots__ = (
+        "_grace",
         "_is_initial",
         "_penalty",
         "_penalty_at",
@@ -133,6 +135,7 @@ class Health:
         self.flapping = flapping
         self.reason = reason
         self.detail = detail
+        self._grace = GRACE
         # A stored reason may be that of a former port or target, but a report stays true.
         has_report = check.kind == "ttl" and bool(reason)
         self.explain_at = now + GRACE if state == PENDING and not has_report else math.inf
@@ -155,7 +158,7 @@ class Health:
         before = self.state
         worse = self._find(outcome.state)
         if self.found == PENDING:
-            return now >= self.explain_at and self._explain_pending(outcome)
+            return now >= self.explain_at and self._explain_pending(outcome, now)
         self.detail, self.explain_at = "", math.inf
         # Agents up to 0.4.0 have stored holds of `ttl` checks.
         released = self.check.kind == "ttl" and self.flapping
@@ -183,17 +186,23 @@ class Health:
         elif worse and self._penalty >= HOLD:
             self.flapping = True
 
-    def _explain_pending(self, outcome: CheckOutcome) -> bool:
+    def _explain_pending(self, outcome: CheckOutcome, now: float) -> bool:
         """Keep the reason of a failure; return whether it is new.
 
         It has no count of failures, so that a restarted agent finds the same text.
         """
-        before, self.explain_at = (self.reason, self.detail), math.inf
+        before = self.reason, self.detail
         if self.reason == REBOOTED:
             self.detail = brief(outcome.reason)
         else:
             self.reason = brief(outcome.reason)
-        return (self.reason, self.detail) != before
+        is_new = (self.reason, self.detail) != before
+        if self.check.kind == "ttl":  # only a report replaces its reason
+            self.explain_at = math.inf
+        elif is_new:
+            self._grace *= 2
+            self.explain_at = now + self._grace
+        return is_new
 
     def _explain(self, outcome: CheckOutcome) -> str:
         times = f" ({self.failures}x)" if self.failures > 1 else ""

@@ -109,10 +109,10 @@ def test_a_report_counts_at_once_and_its_note_stays_on_the_host():
 @pytest.mark.parametrize(
     ("stored", "changes", "texts"),
     [
-        ("", [11], ("run 11", "")),
-        ("run 11", [], ("run 11", "")),
-        ("that of a former port", [11], ("run 11", "")),
-        (REBOOTED, [11], (REBOOTED, "run 11")),
+        ("", [11, 31, 71], ("run 71", "")),
+        ("run 11", [12, 32, 72], ("run 72", "")),
+        ("that of a former port", [11, 31, 71], ("run 71", "")),
+        (REBOOTED, [11, 31, 71], (REBOOTED, "run 71")),
     ],
 )
 def test_a_reason_that_differs_on_each_run(stored, changes, texts):
@@ -122,3 +122,11 @@ def test_a_reason_that_differs_on_each_run(stored, changes, texts):
 
     assert [now for now, outcome in enumerate(runs) if health.take(outcome, now)] == changes
     assert (health.reason, health.detail) == texts
+
+
+def test_a_slow_starter_with_a_wrong_path():
+    health = Health(Check.http("/typo"), "pending", flapping=False, now=0)
+    runs = [CheckOutcome.failed("refused" if n < 45 else "status 404") for n in range(999)]
+
+    assert [now for now, outcome in enumerate(runs) if health.take(outcome, now)] == [10, 45]
+    assert health.reason == "status 404"
