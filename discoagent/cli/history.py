@@ -196,7 +196,9 @@ def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
         if is_instance(name) or error.kind == "ambiguous":
             raise
         raise NoInstance(
-            f"{name}: there is neither a node nor an instance of this name", field="id"
+            f"{name}: there is neither a node nor an instance of this name; "
+            "`discoctl services` and `discoctl members` list the names",
+            field="id",
         ) from None
     if printer.format in ("table", "wide"):
         last = events[-1]
@@ -218,14 +220,20 @@ def _because(events: Sequence[Event], when: When) -> Iterator[tuple[str, str]]:
     reason = views.why(about, when) if last.instance and about.reason else None
     reasons = "; ".join(filter(None, (_ended_mode(last), reason)))
     yield "Because", reasons or f"{last.kind}, {last.cause}"
-    if last.actor:
-        yield "By", owner(last.actor)
+    # A later event that has left the reason as it was has another actor.
+    decisive = next(filter(_changes_reason, reversed(events)), last) if reason else last
+    if decisive.actor:
+        yield "By", owner(decisive.actor)
     if last.seen_at:
         yield "Seen here", when.ago(last.seen_at)
 
 
 def _changes_state(event: Event) -> bool:
     return not (event.before and event.instance and event.before.state == event.instance.state)
+
+
+def _changes_reason(event: Event) -> bool:
+    return not (event.before and event.instance and event.before.reason == event.instance.reason)
 
 
 def _ended_mode(event: Event) -> str | None:

@@ -566,3 +566,6 @@ def _differences(before: Instance, after: Instance) -> Iterator[str]:
             yield f"{name}: {was} -> {explained}"
     if before.state == after.state == "pending" and before.reason != after.reason:
         yield f"still {_explained(after, plain(after.reason or ''))}"
+    elif before.state == after.state:
+        changed = (it for it in after.checks if it.get("reason") and it not in before.checks)
+        yield from (plain(f"check {node_check_line({'id': it['kind'], **it})}") for it in changed)

@@ -65,3 +65,13 @@ def test_a_service_with_the_name_of_a_node(disco: Disco, ask: Ask) -> None:
 
     assert "a is alive" in of_node.out
     assert "a/a-80@a ended" in ask(*shlex.split(advised)).out
+
+
+def test_removing_a_check_of_the_node_from_an_instance(disco: Disco, ask: Ask) -> None:
+    ask("register", "db", "--static", "--check", "ttl:1h")
+    ask("check", "add", "--node", "ttl:1h", "--check-id", "fs")
+
+    (advised,) = re.findall("`discoctl (.*?)`", ask("check", "remove", "db", "fs").err)
+
+    assert ask(*shlex.split(advised), "fs").code == 0
+    assert len(disco.get("db").checks) == 1

@@ -1,5 +1,9 @@
 """`history at why`: the event log of an agent, and the evidence for a node's state."""
 
+import os
+import re
+import subprocess
+import sys
 import time
 from collections.abc import Iterable
 from pathlib import Path
@@ -327,3 +331,25 @@ def test_of_many_matches_the_latest_are_named(
 
     named = ", ".join(f"{service}/run{number}@a" for number in (6, 5, 4, 3, 2))
     assert ask("why", service).err == f"discoctl: {service} also matches {named} and 2 more\n"
+
+
+@pytest.mark.usefixtures("disco")
+def test_why_with_a_second_check_that_fails(ask: Ask) -> None:
+    """The instance keeps the reason of the first, so the event's line must name the second."""
+    ask("register", "two", "--static", "--check", "ttl:1h,id=one", "--check", "ttl:1h,id=other")
+    for check in ("one", "other"):
+        assert ask("ttl", "fail", "two", "--check", check).code == 0
+
+    *_, first, second = ask("why", "two").out.splitlines()
+
+    assert "still pending (one: its owner reported critical)" in first
+    assert "check other: pending: its owner reported critical" in second
+
+
+def test_why_names_who_gave_the_reason(agent, disco: Disco, ask: Ask) -> None:
+    disco.register("held", static=True)
+    disco.drain("held")
+    other = f"import discoagent; discoagent.Disco({agent.socket!r}).update('held', port=81)"
+    subprocess.run([sys.executable, "-c", other], check=True)
+
+    assert re.search(rf"By: .*\b{os.getpid()}\b", ask("why", "held").out)

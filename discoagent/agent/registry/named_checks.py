@@ -84,7 +84,9 @@ class NamedChecks:
             message = f"{name_of(self._entries.node, entry)} has no check {shorten(call.check)}"
             if ids:
                 message += f", only {ids}"
-            if any(it.id is None for it in before):
+            if any(it["id"] == call.check for it in Body.unpack(body_of(entry)).node.checks):
+                message += "; that is a check of the node: use `discoctl check remove --node`"
+            elif any(it.id is None for it in before):
                 message += (
                     "; to remove a check without an id, give the checks to keep to "
                     "`discoctl update --check`, or remove all with `discoctl update --no-check`"
