@@ -346,10 +346,10 @@ def test_why_with_a_second_check_that_fails(ask: Ask) -> None:
     assert "check other: pending: its owner reported critical" in second
 
 
-def test_why_names_who_gave_the_reason(agent, disco: Disco, ask: Ask) -> None:
+def test_why_names_who_gave_the_reason(disco: Disco, ask: Ask) -> None:
     disco.register("held", static=True)
     disco.drain("held")
-    other = f"import discoagent; discoagent.Disco({agent.socket!r}).update('held', port=81)"
+    other = "import discoagent; discoagent.Disco().update('held', weight=2)"
     subprocess.run([sys.executable, "-c", other], check=True)
 
     assert re.search(rf"By: .*\b{os.getpid()}\b", ask("why", "held").out)
