@@ -299,6 +299,25 @@ def borrowed(descriptor: int) -> Iterator[tcp_socket.socket]:
         end.detach()
 
 
+_SO_COOKIE = 57  # of asm-generic/socket.h
+
+
+def cookie_of(descriptor: int) -> bytes | None:
+    """Return the kernel's unique number of a socket; None if the descriptor has no socket.
+
+    `fstat` could block: by now the descriptor may be that of a file on a disk that hangs.
+    """
+    try:
+        # This runs for each frame, and `borrowed` would take twice as long.
+        end = tcp_socket.SocketType(tcp_socket.AF_INET6, tcp_socket.SOCK_STREAM, 0, descriptor)
+        try:
+            return end.getsockopt(tcp_socket.SOL_SOCKET, _SO_COOKIE, 8)
+        finally:
+            end.detach()
+    except (OSError, ValueError):  # the latter for a negative descriptor
+        return None
+
+
 def descriptors() -> Iterable[int]:
     """Return the descriptors of this process."""
     try:

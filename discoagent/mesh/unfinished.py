@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from discoagent.core.limits import CHUNK_BYTES_MAX, MESSAGE_BYTES_MAX
 from discoagent.mesh.inflow import BACKLOGS_BYTES_MAX, HANDSHAKE_BYTES, HEADER_BYTES
-from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection
+from discoagent.mesh.sockets import CURVE_BYTES, TcpConnection, cookie_of
 
 SLACK_BYTES = 64 * 1024  # libzmq decodes 8 KiB at a time
 GROWTH_BYTES = 2 * 1024 * 1024  # of the agent's memory, from one count to the next
@@ -45,7 +45,7 @@ class Source(NamedTuple):
 
 @dataclass(slots=True)
 class _Account:
-    inode: str  # tells the connection from a later one with its descriptor
+    cookie: bytes  # tells the connection from a later one with its descriptor
     read: int = HANDSHAKE_BYTES
 
 
@@ -148,15 +148,12 @@ class Unfinished:
         self._on_ended(source.role, source.connection.peer[0])
 
     def _account(self, descriptor: int) -> _Account:
-        try:
-            # Not `fstat`: by now the descriptor may be that of a file on a disk that hangs.
-            inode = os.readlink(f"/proc/self/fd/{descriptor}")
-        except OSError:  # it has ended
+        if (cookie := cookie_of(descriptor)) is None:  # it has ended
             self._accounts.pop(descriptor, None)
-            return _Account("")
+            return _Account(b"")
         account = self._accounts.get(descriptor)
-        if account is None or account.inode != inode:
-            account = self._accounts[descriptor] = _Account(inode)
+        if account is None or account.cookie != cookie:
+            account = self._accounts[descriptor] = _Account(cookie)
         return account
 
 

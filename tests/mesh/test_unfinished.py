@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import socket
 import time
 from dataclasses import replace
@@ -16,7 +17,7 @@ from discoagent.endpoints import Endpoint
 from discoagent.mesh import unfinished
 from discoagent.mesh.curve import Keys, NodeKey
 from discoagent.mesh.listeners import Listeners
-from discoagent.mesh.sockets import TcpConnection
+from discoagent.mesh.sockets import TcpConnection, cookie_of
 from discoagent.model.cluster_key import ClusterKey
 from tests.core.vocabulary import REGISTERED, entry
 from tests.mesh.peers import Peer, greet, heartbeat, hello, part, peers
@@ -201,3 +202,15 @@ def test_a_large_mesh_is_counted_less_often_but_within_a_bound(monkeypatch, conn
         guard.look()
 
     assert asked == expected
+
+
+def test_a_cookie_tells_sockets_with_one_descriptor_apart():
+    with socket.socket() as first, socket.socket() as second, open(__file__, "rb") as file:
+        descriptor = first.fileno()
+        before = cookie_of(descriptor)
+        assert cookie_of(descriptor) == before
+        os.dup2(second.fileno(), descriptor)
+        assert cookie_of(descriptor) not in (before, None)
+
+        assert (cookie_of(file.fileno()), cookie_of(-1)) == (None, None)
+        assert file.read()
