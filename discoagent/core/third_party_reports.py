@@ -51,13 +51,13 @@ class ThirdPartyReports:
         peer = members.peers.get(report.replica.node)
         if report.standing is Standing.LEFT:
             return None, self._left(report, peer, now)
+        if peer is not None and self._is_namesake(report, peer, now):
+            members.counters["namesake"] += 1  # the two may have no peer in common
+            return None, [Send((peer.endpoint,), Notice(report))]
         if peer is not None and peer.replica == report.replica:
             effects: list[Effect] = []
             if not self._sends_heartbeats(peer, now):  # else a liar could outdate them
                 effects = self._detector.reported(peer, report, asked, reported_by, now)
-        elif peer is not None and self._is_namesake(report, peer, now):
-            members.counters["namesake"] += 1  # the two may have no peer in common
-            return None, [Send((peer.endpoint,), Notice(report))]
         elif peer is None and self._full:
             self._wait(WaitingReport(report, asked), reported_by)
             return None, []
@@ -68,9 +68,9 @@ class ThirdPartyReports:
         return peer, effects
 
     def _is_namesake(self, report: MemberReport, peer: Peer, now: float) -> bool:
-        """Return whether a higher incarnation of an active peer is active at another endpoint."""
+        """Return whether an active peer's incarnation, or a higher one, is active elsewhere too."""
         return (
-            report.replica.incarnation > peer.replica.incarnation
+            report.replica.incarnation >= peer.replica.incarnation
             and report.age_ms / 1000 <= self._members.timing.suspect_after
             and self._members.is_name_taken(report.replica, report.endpoint, now)
         )

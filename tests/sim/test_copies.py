@@ -148,6 +148,28 @@ def test_a_clone_on_the_other_side_of_a_split(keys: bool) -> None:
     assert world.shown("a") == ["web/clone@b"]
 
 
+@pytest.mark.parametrize("keys", [False, True])
+def test_a_clone_with_the_same_incarnation(keys: bool) -> None:
+    """Both draw the same random number for it, and each has a peer that accepts it."""
+    world = World(1, Profile(keys=keys, full_disks=True))
+    for name in "abc":
+        world.start(name, seeds=())
+    world.run(5)
+    world.stop("b")
+    clone = world.clone("b", seeds=("c",))
+    world.start("b", seeds=("a",))
+    world.register(clone, "web", "clone")
+    world.run(5)
+    assert world.replica("b").id == world.replica(clone).id
+    world.partition({"b"}, {"c"})
+    world.partition({clone}, {"a"})
+    world.hosts["a"].seeds = (world.seed_of("c"),)
+
+    world.until(lambda: world.hosts[clone].name_refused or world.hosts["b"].name_refused, within=30)
+    world.settle()
+    assert world.shown("a") == world.shown("c")
+
+
 def test_a_clone_that_is_a_seed_of_its_peers() -> None:
     """They greet it, but do not accept it: that is no reason to go on running."""
     world = three()
