@@ -33,7 +33,7 @@ mutants = Mutants()
 
 
 @mutants.caught_by(test_repair.test_registered_and_withdrawn_between_two_clocks)
-@mutants.found_in_world(seed=3, check="chains are their owners history")
+@mutants.found_in_world(seed=15, check="chains are their owners history")
 def skip_known_steps(patch: pytest.MonkeyPatch) -> None:
     """The receiver of a delta does not remove entries that the delta does not name."""
 

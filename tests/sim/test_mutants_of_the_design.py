@@ -126,7 +126,7 @@ def tokens_ignore_a_handover(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_silence.test_a_host_dies_while_answers_are_slow)
-@mutants.found_in_world(seed=10, check="silence")
+@mutants.found_in_world(seed=11, check="agreement")
 def any_beat_is_news(patch: pytest.MonkeyPatch) -> None:
     """A report is a sign that a node is alive, even if its heartbeat number is not new."""
 
@@ -151,7 +151,7 @@ def old_testimony_counts(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_silence.test_back_through_a_peer_that_cannot_catch_up)
-@mutants.found_in_world(seed=3, check="KeyError")
+@mutants.found_in_world(seed=52, check="KeyError")
 def no_graves(patch: pytest.MonkeyPatch) -> None:
     """Nothing is remembered of a forgotten node."""
 
