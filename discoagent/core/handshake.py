@@ -156,6 +156,7 @@ class Handshake:
         if hidden is None or sender.node in self._greeted_back:
             return []
         self._greeted_back[sender.node] = GreetedBack(sender, now)
+        self._disown(hidden.you.endpoint)
         effects = self.greet([hidden.you.endpoint], now)
         if sender.node in self._in_vain:  # at once: the peer may have closed the link in 2 s
             effects.append(Answer(sender, hidden))
@@ -309,10 +310,14 @@ class Handshake:
             peer, effects = members.learn(sender, hello.endpoint, 0.0, now, direct=True)
         if peer is None:
             return None, effects
-        if peer.endpoint != members.endpoint:  # a clone's Hello may have passed for ours to there
-            self.own.discard(peer.endpoint)
+        self._disown(peer.endpoint)
         peer.welcomed = True
         return peer, [*effects, Answer(sender, self._welcome(hello, sender, now))]
+
+    def _disown(self, endpoint: str) -> None:
+        """Stop taking a peer's endpoint for ours: a clone's Hello may have passed for our own."""
+        if endpoint != self._members.endpoint:
+            self.own.discard(endpoint)
 
     def _met_ourselves(self, hello: Hello, now: float) -> list[Effect]:
         """Process a Hello with our own replica id: the endpoint it was sent to leads to this node.

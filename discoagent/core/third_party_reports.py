@@ -51,9 +51,8 @@ class ThirdPartyReports:
         peer = members.peers.get(report.replica.node)
         if report.standing is Standing.LEFT:
             return None, self._left(report, peer, now)
-        if peer is not None and self._is_namesake(report, peer, now):
-            members.counters["namesake"] += 1  # the two may have no peer in common
-            return None, [Send((peer.endpoint,), Notice(report))]
+        if peer is not None and (elsewhere := self._other_agent(report, peer, now)) is not None:
+            return None, elsewhere
         if peer is not None and peer.replica == report.replica:
             effects: list[Effect] = []
             if not self._sends_heartbeats(peer, now):  # else a liar could outdate them
@@ -66,6 +65,16 @@ class ThirdPartyReports:
         if peer is not None:
             self._sync.behind(peer, report.clock, reported_by, now)
         return peer, effects
+
+    def _other_agent(self, report: MemberReport, peer: Peer, now: float) -> list[Effect] | None:
+        """Process a report on another agent with a peer's name; return None if it is not one."""
+        if self._is_namesake(report, peer, now):
+            self._members.counters["namesake"] += 1  # the two may have no peer in common
+            return [Send((peer.endpoint,), Notice(report))]
+        if report.replica != peer.replica or report.endpoint == peer.endpoint:
+            return None
+        # As a sign of the peer, the report would keep it alive where nothing answers.
+        return self._handshake.greet([report.endpoint], now) if peer.state is NodeState.DOWN else []
 
     def _is_namesake(self, report: MemberReport, peer: Peer, now: float) -> bool:
         """Return whether an active peer's incarnation, or a higher one, is active elsewhere too."""

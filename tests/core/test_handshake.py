@@ -136,6 +136,14 @@ class TestSaying:
         assert handshake.hello(hello(1), A, 4.0) == (None, [Disconnect("b:1")])
         assert handshake.greet(["b:1"], 9.0) == []
 
+    def test_again_if_a_forgotten_peer_of_that_address_sends_messages(self, members, handshake):
+        """Our clone numbers its Hellos as we do, so one of them passed for ours to that peer."""
+        forget(members, meet(members, B))
+        handshake.greet(["b:1"], 21.0)
+        handshake.hello(hello(1), A, 21.5)
+
+        assert greeted_at(handshake.greet_back(B, 30.0)) == ["b:1"]
+
     def test_an_answer_that_comes_after_the_repetition(
         self, members: Membership, handshake: Handshake
     ) -> None:

@@ -170,6 +170,29 @@ def test_a_clone_with_the_same_incarnation(keys: bool) -> None:
     assert world.shown("a") == world.shown("c")
 
 
+def test_the_same_incarnation_at_a_new_address():
+    """Reports of the new address must not keep it alive at the old one, where nothing answers."""
+    world = World(1, Profile(keys=True, full_disks=True))
+    world.start("c")
+    world.start("b")
+    world.run(5)
+    first = world.replica("b").id
+    world.pause("c", 20)
+    world.crash("b")
+    world.move("b")
+    world.start("a", seeds=())
+    world.start("b", seeds=("a",))
+    assert world.replica("b").id == first
+    world.register("b", "web", "moved")
+    world.hosts["c"].seeds = (world.seed_of("b"), world.seed_of("a"))
+    world.run(21)
+    world.hosts["c"].seeds = ()  # from now on only reports lead to the new address
+
+    world.settle()
+    assert world.replica("c").reached()[world.hosts["b"].endpoint] == "b"
+    assert world.shown("c") == ["web/moved@b"]
+
+
 def test_a_clone_that_is_a_seed_of_its_peers() -> None:
     """They greet it, but do not accept it: that is no reason to go on running."""
     world = three()
