@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from discoagent.system.capabilities import CAP_KILL, CAP_SETGID, CAP_SETUID
 from discoagent.system.unit_files import AGENT, BOOTED, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
 
@@ -25,7 +26,7 @@ _SETTINGS = (
     *("ReadWritePaths", "ReadOnlyPaths", "InaccessiblePaths"),
 )
 _CAPABILITIES = ("CapabilityBoundingSet", "AmbientCapabilities")
-_TO_RUN_AS_OTHERS = {"CAP_KILL": 5, "CAP_SETGID": 6, "CAP_SETUID": 7}
+_TO_RUN_AS_OTHERS = {"CAP_KILL": CAP_KILL, "CAP_SETGID": CAP_SETGID, "CAP_SETUID": CAP_SETUID}
 _PR_SET_KEEPCAPS, _CAPABILITY_VERSION = 8, 0x20080522  # prctl(2), capset(2)
 _NOT_STARTED = ("Failed to ", "Unknown assignment")  # by `systemd-run`, such as without D-Bus
 
