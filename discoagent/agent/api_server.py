@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, Protocol
 
-from discoagent.agent.datacenters import Datacenters
+from discoagent.agent.broadcast.messaging import Messaging
 from discoagent.agent.events.resume import ResumeRequest
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.health.port_check import Look
@@ -16,13 +16,13 @@ from discoagent.agent.local_api.operations import parse_call
 from discoagent.agent.local_api.queries import EntryQueries, Queries, Scope, pages_of
 from discoagent.agent.local_api.refusals import RefusalLog
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading
-from discoagent.agent.messaging import Messaging
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers.replication_wait import ReplicationQuestion, ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.tracked import TrackedMetas
+from discoagent.agent.remote.datacenters import Datacenters
 from discoagent.api import protocol
 from discoagent.core.entry import Kind
 from discoagent.errors import DiscoError, InvalidRequest

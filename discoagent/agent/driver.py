@@ -22,7 +22,7 @@ from math import inf
 from types import MappingProxyType
 from typing import Any
 
-from discoagent.agent.effect_log import EffectLog
+from discoagent.agent.log.effects import EffectLog
 from discoagent.agent.stored.persistence import Persistence
 from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent
 from discoagent.core.entry import Cause, Entry, Key, MemberRecord, ReplicaId

@@ -13,22 +13,21 @@ from typing import TYPE_CHECKING, Any
 
 from discoagent import __version__
 from discoagent.agent.api_server import ApiServer
-from discoagent.agent.datacenters import Datacenters
+from discoagent.agent.broadcast.messaging import Messaging
 from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.events.event_stream import EventStream
+from discoagent.agent.findings import Finding
 from discoagent.agent.host import credentials
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import UserNames
-from discoagent.agent.key_rotation import SEND_AGAIN, ClusterKeys, shown
-from discoagent.agent.keyring import Keyring
+from discoagent.agent.keys.keyring import Keyring
+from discoagent.agent.keys.rotation import SEND_AGAIN, ClusterKeys, shown
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.local_api.rows import RowFormat
-from discoagent.agent.messaging import Messaging
 from discoagent.agent.operator.doctor import Doctor
-from discoagent.agent.operator.findings import Finding
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers import payload_validation
@@ -42,11 +41,13 @@ from discoagent.agent.peers.replication_wait import ReplicationWait
 from discoagent.agent.peers.seeds import JoinOutcome
 from discoagent.agent.peers.stalls import Stalls
 from discoagent.agent.peers.transfers import Transfers
-from discoagent.agent.registry.local_registry import LocalRegistry, restore
+from discoagent.agent.recovery.merging import merged
+from discoagent.agent.recovery.restore import restore
+from discoagent.agent.recovery.settling import Settling
+from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.registry.service_files import Reloads
-from discoagent.agent.settling import Settling
+from discoagent.agent.remote.datacenters import Datacenters
 from discoagent.agent.stored.interim import Interim
-from discoagent.agent.stored.merging import merged
 from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.api.socket_path import daemon_path
 from discoagent.config.config import Config

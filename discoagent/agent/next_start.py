@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from discoagent import endpoints
+from discoagent.agent.findings import Finding, State
 from discoagent.agent.host.processes import require_pidfds
-from discoagent.agent.key_files import Keys, read_wan_keys
-from discoagent.agent.keyring import Keyring
+from discoagent.agent.keys.files import Keys, read_wan_keys
+from discoagent.agent.keys.keyring import Keyring
 from discoagent.agent.local_api.socket import check_place
-from discoagent.agent.operator.findings import Finding, State
 from discoagent.api.socket_path import candidate_paths
 from discoagent.config.config import Config, ConfigError
 from discoagent.mesh.listeners import bind_error

@@ -18,12 +18,12 @@ from functools import partial
 
 from discoagent import endpoints
 from discoagent.agent.driver import Clock
+from discoagent.agent.findings import Finding
 from discoagent.agent.health.command import start_programs_without_the_lock
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
-from discoagent.agent.key_files import Keys, read_wan_keys
-from discoagent.agent.keyring import Keyring
-from discoagent.agent.operator.findings import Finding
+from discoagent.agent.keys.files import Keys, read_wan_keys
+from discoagent.agent.keys.keyring import Keyring
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.peers.reachability import AddressChanged

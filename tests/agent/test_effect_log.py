@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from discoagent.agent.effect_log import PROBLEM_SECONDS, REMEDIES, EffectLog
+from discoagent.agent.log.effects import PROBLEM_SECONDS, REMEDIES, EffectLog
 from discoagent.core.effects import (
     Disconnect,
     Greeted,

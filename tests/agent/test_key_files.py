@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.key_files import read_keys
-from discoagent.agent.keyring import Keyring
+from discoagent.agent.keys.files import read_keys
+from discoagent.agent.keys.keyring import Keyring
 from discoagent.config.config import Config
 from discoagent.core.messages import KeyRing
 from discoagent.errors import Refused

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.key_rotation import SEND_AGAIN
+from discoagent.agent.keys.rotation import SEND_AGAIN
 from discoagent.core.chain import Chain
 from discoagent.core.entry import UNKNOWN, MemberRecord
 from discoagent.core.membership import member_entry

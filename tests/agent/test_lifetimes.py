@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import pytest
 
-from discoagent.agent import lifetimes as leasing
 from discoagent.agent.host import exit_status
-from discoagent.agent.lifetimes import Leases
+from discoagent.agent.host import lifetimes as leasing
+from discoagent.agent.host.lifetimes import Leases
 from discoagent.core.entry import Key, Kind
 from tests.agent.local_world import ME, World, a_process, end, in_world, refusal, turn
 from tests.waiting import DEADLINE

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import zmq
 
-from discoagent.agent.effect_log import REMEDIES
+from discoagent.agent.log.effects import REMEDIES
 from discoagent.client import Disco
 from tests.agent.harness import DAEMON, AgentProcess, Raw, scratch_directory, start_agent
 from tests.waiting import wait_until

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from discoagent.agent.driver import OVERLOAD_AFTERMATH, Driver
-from discoagent.agent.state_log import FLAPS_LOGGED
+from discoagent.agent.log.states import FLAPS_LOGGED
 from discoagent.client import prometheus
 from discoagent.core.effects import NodeState, ReportedDown, StateChanged
 from discoagent.core.entry import ReplicaId

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from discoagent.agent.key_rotation import SEND_AGAIN
-from discoagent.agent.keyring import Keyring
+from discoagent.agent.keys.keyring import Keyring
+from discoagent.agent.keys.rotation import SEND_AGAIN
 from discoagent.agent.peers.key_refusals import LOOKS_IN_ROTATION
 from discoagent.aio import AsyncDisco
 from discoagent.config.config import Config

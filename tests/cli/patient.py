@@ -4,8 +4,8 @@ An agent gives a running wrapper 25 ms to report the end of its process, which a
 exceeds.
 """
 
-from discoagent.agent import lifetimes
 from discoagent.agent.command import main
+from discoagent.agent.host import lifetimes
 
 PATIENCE_SECONDS = 10.0
 

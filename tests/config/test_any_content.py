@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from discoagent.agent.keyring import read_key_file
+from discoagent.agent.keys.keyring import read_key_file
 from discoagent.agent.registry.service_reader import read_all
 from discoagent.config import config, settings
 from discoagent.config.config import Config, ConfigError

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from discoagent.agent.keyring import read_key_file
+from discoagent.agent.keys.keyring import read_key_file
 from discoagent.agent.registry.service_reader import read_all
 from discoagent.config import config
 from discoagent.doors.http.secret_files import load_token

@@ -8,7 +8,7 @@ from discoagent.agent.events.history_queries import HistoryQueries
 from discoagent.agent.events.log_store import LogStore, continued
 from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Name, Watches
-from discoagent.agent.lifetimes import Lifetimes
+from discoagent.agent.host.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.persistence import Persistence

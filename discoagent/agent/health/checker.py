@@ -19,8 +19,8 @@ from discoagent.agent.health.process_reaper import Orphans, ProcessReaper
 from discoagent.agent.health.schedule import Hurry, Pace, Schedule, Slot
 from discoagent.agent.health.state import UNKNOWN, CheckOutcome, Health
 from discoagent.agent.health.tcp_check import Connecting
+from discoagent.agent.host.lifetimes import LATE, Leases
 from discoagent.agent.host.threads import Workers
-from discoagent.agent.lifetimes import LATE, Leases
 from discoagent.api.check_rules import split_host_port
 from discoagent.core.entry import Key, Kind
 from discoagent.model.check import (

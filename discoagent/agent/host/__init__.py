@@ -1,1 +1,1 @@
-"""The host as the kernel reports it: credentials, processes and ports."""
+"""The host as the kernel reports it: credentials, processes, and the lifetimes of entries."""

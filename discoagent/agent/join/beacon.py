@@ -16,6 +16,7 @@ from math import inf
 
 from discoagent import endpoints
 from discoagent.agent.driver import PushPace
+from discoagent.agent.findings import Finding, State
 from discoagent.agent.join import beacon_datagram
 from discoagent.agent.join.beacon_schedule import (
     ALONE_SECONDS,
@@ -24,7 +25,6 @@ from discoagent.agent.join.beacon_schedule import (
     Sending,
 )
 from discoagent.agent.join.source import SHOWN_MAX, SUBJECT, Surroundings, counted, listed
-from discoagent.agent.operator.findings import Finding, State
 from discoagent.config.join import BeaconEntry
 from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.effects import Greeted

@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from discoagent import endpoints
+from discoagent.agent.findings import Finding, State
 from discoagent.agent.health import scripts, spawning
 from discoagent.agent.health.command import CommandRun, Ending, Process
 from discoagent.agent.join.source import SHOWN_MAX, SUBJECT, Surroundings, counted, listed
-from discoagent.agent.operator.findings import Finding, State
 from discoagent.config.join import CommandEntry
 from discoagent.core.effects import Greeted
 from discoagent.core.limits import NODES_MAX

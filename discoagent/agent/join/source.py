@@ -5,9 +5,9 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.findings import Finding
 from discoagent.agent.health.checker import Checker
 from discoagent.agent.host.threads import Workers
-from discoagent.agent.operator.findings import Finding
 from discoagent.core.effects import Greeted
 from discoagent.endpoints import Endpoint
 from discoagent.model.cluster_key import ClusterKey

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable, Sequence
 from importlib import import_module
 
+from discoagent.agent.findings import Finding
 from discoagent.agent.join.source import Source, Surroundings
-from discoagent.agent.operator.findings import Finding
 from discoagent.config.join import BeaconEntry, SourceEntry
 from discoagent.core.effects import Greeted
 from discoagent.model.results import SeedSource

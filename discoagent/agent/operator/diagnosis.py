@@ -6,8 +6,9 @@ Each finding is about one subject and is `ok`, a `warning` (it works, but not as
 
 from collections.abc import Iterator, Sequence
 
-from discoagent.agent.operator.findings import Facts, Finding, PeerFacts, State, StateFacts
-from discoagent.agent.state_log import OVERLOAD_REMEDY
+from discoagent.agent.findings import Finding, State
+from discoagent.agent.log.states import OVERLOAD_REMEDY
+from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
 from discoagent.store.recall import READ_REMEDY, UNREAD_EFFECT

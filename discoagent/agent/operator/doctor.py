@@ -10,15 +10,11 @@ from typing import NamedTuple
 
 from discoagent import __version__
 from discoagent.agent.driver import Driver
+from discoagent.agent.findings import Finding
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.operator.diagnosis import diagnose
 from discoagent.agent.operator.doors import examine_doors
-from discoagent.agent.operator.findings import (
-    Facts,
-    Finding,
-    PeerFacts,
-    StateFacts,
-)
+from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
 from discoagent.agent.operator.forgotten_drains import examine_drains
 from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.refused_names import examine_names

@@ -6,9 +6,9 @@ Any user may report, so a finding is only a warning, and names the user unless t
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from discoagent.agent.findings import Finding, State
 from discoagent.agent.local_api.operations import DoorTroublesCall
 from discoagent.agent.local_api.replies import Caller
-from discoagent.agent.operator.findings import Finding, State
 
 REPORTS_MAX = 6  # of one user; a further one replaces the oldest
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from discoagent.agent.operator.findings import Finding, State
+from discoagent.agent.findings import Finding, State
 from discoagent.config.config import DoorPlace
 from discoagent.endpoints import Endpoint, is_wildcard, parse, resolve
 from discoagent.system.stall_guard import StallError, StallGuard

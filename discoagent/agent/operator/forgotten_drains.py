@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from discoagent.agent.operator.findings import Finding, State
+from discoagent.agent.findings import Finding, State
 from discoagent.core.entry import Entry
 
 NAMES_MAX = 5

@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import Iterable
 
+from discoagent.agent.findings import Finding, State
 from discoagent.agent.host import credentials
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.user_names import NamesUnknownError
-from discoagent.agent.operator.findings import Finding, State
 from discoagent.core.entry import Entry, Kind
 from discoagent.errors import AgentUnavailable
 from discoagent.model.instance import is_of_a_file, unpack_owner

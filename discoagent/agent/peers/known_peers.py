@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Coroutine
 from typing import Any, NamedTuple
 
 from discoagent.agent.driver import Driver
-from discoagent.agent.effect_log import REMEDIES
+from discoagent.agent.log.effects import REMEDIES
 from discoagent.core.effects import DialOutcome, Disconnect, Greeted, HelloRefused, StateChanged
 from discoagent.core.former_peers import FormerPeers
 from discoagent.core.messages import RefusalKind

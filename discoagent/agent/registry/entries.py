@@ -12,8 +12,8 @@ from discoagent.agent.driver import Driver
 from discoagent.agent.health.port_check import Look
 from discoagent.agent.host import credentials, relatives
 from discoagent.agent.host.credentials import ClientCredentials
+from discoagent.agent.host.lifetimes import Lifetimes
 from discoagent.agent.host.processes import Process
-from discoagent.agent.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import RowFormat
 from discoagent.agent.registry.quotas import UserShares, size_of

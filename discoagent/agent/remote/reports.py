@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from discoagent.agent.operator.findings import Finding, State
+from discoagent.agent.findings import Finding, State
 from discoagent.core.entry import Kind
 from discoagent.core.peer import NEVER
 from discoagent.datacenters.directory import Listed

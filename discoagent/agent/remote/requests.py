@@ -6,10 +6,10 @@ from functools import partial
 from typing import Any
 
 from discoagent.agent.events.watches import OpenWatch, RemoteEntries, Watches
+from discoagent.agent.findings import Finding
 from discoagent.agent.local_api.operations import WatchCall
 from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.replies import Caller, Later, Reading, Replies
-from discoagent.agent.operator.findings import Finding
 from discoagent.agent.remote import reports
 from discoagent.agent.remote.driver import FederationDriver
 from discoagent.agent.remote.entries import ViewEntries, ViewQueries
@@ -22,7 +22,7 @@ from discoagent.errors import DiscoError
 
 
 class RemoteRequests:
-    """Executes the operations that `agent/datacenters.py` passes on."""
+    """Executes the operations that `agent/remote/datacenters.py` passes on."""
 
     def __init__(self, driver: FederationDriver, watches: Watches) -> None:
         self.driver = driver

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from discoagent import endpoints
-from discoagent.agent.key_files import Keys, read_wan_keys
+from discoagent.agent.keys.files import Keys, read_wan_keys
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.mesh.listeners import listen_alone
 from discoagent.mesh.wan import Remote, WanSockets

@@ -6,5 +6,4 @@ node_health  another one: the maintenance and the checks of the node
 rows         an entry as a stored row and back; the mark; the forms for earlier releases
 persistence  when to write, and the answers that wait for it
 interim      the requests that an agent gets while it cannot read its stored state
-merging      that state with these requests, once it has been read
 """

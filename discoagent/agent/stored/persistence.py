@@ -8,7 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 
-from discoagent.agent.lifetimes import Lifetimes
+from discoagent.agent.host.lifetimes import Lifetimes
 from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.node_health import NODE_KEY
 from discoagent.agent.stored.rows import (

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgpack
 
 from discoagent.agent.host import credentials
-from discoagent.agent.lifetimes import Lifetimes
+from discoagent.agent.host.lifetimes import Lifetimes
 from discoagent.agent.stored.local_state import LocalState, Private
 from discoagent.agent.stored.node_health import NODE_KEY, NodeCheck, StoredNode, has_copy, state_of
 from discoagent.core.chain import MEMBER_KEY, Chain

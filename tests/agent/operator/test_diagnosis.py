@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
+from discoagent.agent.findings import State
 from discoagent.agent.operator.diagnosis import diagnose
 from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_doors
-from discoagent.agent.operator.findings import Facts, PeerFacts, State, StateFacts
+from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
 from discoagent.config.config import DoorPlace
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload

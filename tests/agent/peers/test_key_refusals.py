@@ -2,7 +2,7 @@
 
 import pytest
 
-from discoagent.agent.effect_log import REMEDIES, EffectLog
+from discoagent.agent.log.effects import REMEDIES, EffectLog
 from discoagent.agent.peers.key_refusals import LOOKS_IN_ROTATION, KeyRefusals
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import ReplicaId

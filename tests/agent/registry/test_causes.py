@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from discoagent.agent.local_api.operations import DrainCall, MaintCall
 from discoagent.agent.local_api.queries import body_of, overlaid
-from discoagent.agent.registry.local_registry import LEASE_LEFT_MIN, restore
+from discoagent.agent.recovery.restore import LEASE_LEFT_MIN, restore
 from discoagent.agent.stored.persistence import Persistence
 from discoagent.core.effects import DialOutcome, Emit, EntryEvent
 from discoagent.core.entry import Cause, Kind

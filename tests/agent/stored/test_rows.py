@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from discoagent.agent.registry.local_registry import restore
+from discoagent.agent.recovery.restore import restore
 from discoagent.agent.stored.persistence import Persistence
 from discoagent.agent.stored.rows import RowWriter, incomplete_until
 from discoagent.agent.stored.tombstones import deregistered

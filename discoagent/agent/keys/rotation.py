@@ -12,7 +12,7 @@ from typing import Any
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.host.access import Privileges
-from discoagent.agent.keyring import Keyring
+from discoagent.agent.keys.keyring import Keyring
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.core.digest import fingerprint

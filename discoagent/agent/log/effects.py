@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable
 from typing import assert_never
 
-from discoagent.agent.state_log import StateLog
+from discoagent.agent.log.states import StateLog
 from discoagent.core.digest import fingerprint
 from discoagent.core.effects import (
     Answer,

@@ -137,14 +137,12 @@ class Lifetimes:
         self,
         loop: asyncio.AbstractEventLoop,
         on_ended: Callable[[Sequence[Key], str], None],
-        on_process_end: Callable[[Process], None] = lambda _: None,
         *,
         boot: str | None = None,
     ) -> None:
         """`on_ended` gets the keys of ended entries, in order, and the word of their cause."""
         self._loop = loop
         self._on_ended = on_ended
-        self._on_process_end = on_process_end
         self.processes = Processes(loop, self._process_ended, boot)
         self.leases = Leases[Key](loop, lambda keys: on_ended(keys, CauseWord.LEASE_EXPIRED))
         self._wrappers: dict[Key, Process] = {}
@@ -222,7 +220,6 @@ class Lifetimes:
             self._on_ended(untold, CauseWord.EXIT)
         if gone:
             self._on_ended(gone, process.cause)
-        self._on_process_end(process)
 
     def _waited_for(self, key: Key) -> bool:
         """Cancel the wait for a wrapper's report; return whether there was one."""

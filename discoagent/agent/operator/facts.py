@@ -1,28 +1,11 @@
-"""The facts that the doctor collects, and its findings, as values."""
+"""The facts that the doctor collects, as values."""
 
-from enum import StrEnum
 from typing import NamedTuple
 
+from discoagent.agent.findings import Finding
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
 from discoagent.system.troubles import Trouble
-
-
-class State(StrEnum):
-    """The severity of a finding."""
-
-    OK = "ok"
-    WARNING = "warning"
-    PROBLEM = "problem"
-
-
-class Finding(NamedTuple):
-    """A finding about one subject. `advice` is the remedy, empty if nothing is wrong."""
-
-    subject: str
-    state: State
-    text: str
-    advice: str = ""
 
 
 class PeerFacts(NamedTuple):

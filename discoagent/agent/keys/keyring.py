@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from discoagent.agent.key_files import exposed_keys, read_keys
-from discoagent.agent.key_storage import KeyStorage, StoredRing
+from discoagent.agent.keys.files import exposed_keys, read_keys
+from discoagent.agent.keys.storage import KeyStorage, StoredRing
 from discoagent.config.config import Config
 from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
 from discoagent.errors import Refused

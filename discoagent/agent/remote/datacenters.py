@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.events.watches import Watches
+from discoagent.agent.findings import Finding
 from discoagent.agent.local_api.operations import ListCall, WatchCall
 from discoagent.agent.local_api.queries import Queries, Scope
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading, Replies
-from discoagent.agent.operator.findings import Finding
 from discoagent.config.config import Config
 from discoagent.core.entry import Kind
 from discoagent.errors import DatacenterUnreachable, InvalidRequest

@@ -1,0 +1,7 @@
+"""Continues from the previous incarnation, so that a restart causes no event.
+
+recovery  the subsystem: the steps at a start, at a stop, and when the disk returns
+restore   registers the stored entries whose owners still run
+settling  decides when all entries that continue are registered again
+merging   merges a state that was read late with the requests made in the meantime
+"""

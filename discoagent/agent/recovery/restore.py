@@ -1,0 +1,165 @@
+"""Restores the stored entries at a start.
+
+The agent restores the entries of its previous incarnation before it contacts any peer.
+An entry is registered again if its owner is still running. Otherwise it ends, with the cause.
+After a reboot the checks lose their results first, so that no step of the new chain has them.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from discoagent.agent.driver import Driver
+from discoagent.agent.host import credentials, exit_status
+from discoagent.agent.host.lifetimes import Lifetimes
+from discoagent.agent.host.processes import Process
+from discoagent.agent.local_api.queries import body_of
+from discoagent.agent.registry.instances import fitted
+from discoagent.agent.stored.local_state import LocalState
+from discoagent.agent.stored.node_health import StoredNode
+from discoagent.agent.stored.rows import (
+    FormerEntry,
+    RowReader,
+    carried_over,
+    node_of,
+    node_row,
+    tombstone_of,
+)
+from discoagent.core.effects import EntryEvent, EventKind
+from discoagent.core.entry import Cause, CauseWord, Entry, Key, Kind
+from discoagent.errors import DiscoError
+from discoagent.model.check import after_reboot
+from discoagent.model.instance import HEALTHY, PACKED_PASSING, Body, is_plain
+from discoagent.store.rows import StoredEntry
+from discoagent.system.troubles import Troubles
+
+LEASE_LEFT_MIN = 3.0  # seconds: a lease could not be renewed while the agent was not running
+
+
+class Restored(NamedTuple):
+    """The restored entries, the causes of those that have ended, and the events of all changes."""
+
+    kept: list[StoredEntry]
+    ended: dict[Key, Cause]
+    events: list[EntryEvent]
+
+
+def restore(
+    rows: Sequence[StoredEntry],
+    *,
+    driver: Driver,
+    lifetimes: Lifetimes,
+    local_state: LocalState,
+    revive: Callable[[Entry], None],
+    losses: Troubles,
+) -> Restored:
+    """Register the entries that have not ended; `revive` continues their checks.
+
+    `losses` gets those that cannot be restored.
+    """
+    restored = Restored([], {}, [])
+    # Peers that still show these entries see no difference. For peers that had set this node to
+    # down, the entries return.
+    wall_ms = driver.wall_ms()
+    back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
+    member = Kind.MEMBER
+    no_entries = [row for row in rows if row.kind == member]
+    reader = RowReader(no_entries, driver.replica.own)
+    node = driver.replica.id.node
+    local_state.rebooted = reader.rebooted
+    if reader.node_row is not None:
+        restored.kept.append(_restore_node(reader.node_row, local_state))
+    restored.kept.extend(_restore_tombstones(no_entries, local_state))
+    entries: list[Entry] = []
+    for row in (it for it in rows if it.kind != member):
+        former = reader.read(row)
+        entry, key = former.entry, former.entry.key  # all tables share this key, to save memory
+        try:
+            bound = _bound(key, former, lifetimes, wall_ms)
+        except DiscoError as error:  # the agent must start nevertheless
+            text = f"{entry.name}/{entry.id} is not restored: {error}"
+            losses.report(key, text, "it is missing until its program registers it again")
+            bound = False
+        if bound:
+            if reader.rebooted and (reset := _unchecked(entry, local_state.node, wall_ms)):
+                cause = Cause(CauseWord.CHECK, b"", wall_ms)
+                event = EntryEvent(EventKind.UPDATED, node, reset, entry, cause, clock=0)
+                restored.events.append(event)  # for watches that resume from before the reboot
+                entry, former = reset, former._replace(entry=reset)
+            local_state.private.restore(key, former.private)
+            entries.append(entry)
+            if former.address_given:
+                local_state.given.keys.add(key)
+            restored.kept.append(carried_over(row, former))
+        else:
+            cause = Cause(_ending(entry), b"", wall_ms)
+            restored.ended[key] = cause
+            restored.events.append(EntryEvent(EventKind.REMOVED, node, None, entry, cause, clock=0))
+    driver.restore(entries, back)
+    for entry in entries:
+        revive(entry)
+    return restored
+
+
+def _restore_node(row: StoredEntry, local_state: LocalState) -> StoredEntry:
+    """Restore the maintenance and the checks of the node; return their new row."""
+    maint, checks = node_of(row)
+    if local_state.rebooted:
+        checks = {key: it._replace(held=after_reboot(it.held)) for key, it in checks.items()}
+    local_state.node.set(maint, checks)
+    return node_row(local_state.node)
+
+
+def _restore_tombstones(rows: Sequence[StoredEntry], local_state: LocalState) -> list[StoredEntry]:
+    """Restore the tombstones; return their rows."""
+    found = {name: row for row in rows if (name := tombstone_of(row)) is not None}
+    for name in found:
+        local_state.tombstones.restore(name)
+    return list(found.values())
+
+
+def _unchecked(entry: Entry, node: StoredNode, wall_ms: int) -> Entry | None:
+    """Return an instance without the results of an earlier boot; None if nothing changes."""
+    if entry.kind is not Kind.SERVICE:
+        return None
+    raw = body_of(entry)
+    if node.copy == HEALTHY and is_plain(raw) and raw.startswith(PACKED_PASSING):
+        return None
+    stored = Body.unpack(raw)
+    body = node.stamp(stored._replace(checks=tuple(map(after_reboot, stored.checks))))
+    if body == stored:
+        return None
+    return replace(entry, body=fitted(body._replace(updated_ms=max(wall_ms, body.updated_ms))))
+
+
+def _ending(entry: Entry) -> str:
+    """Return the word of the cause for which an entry's process has ended."""
+    named = credentials.process_of(entry.owner)
+    assert named is not None  # only entries with a process can have ended
+    return exit_status.cause(*named, None)
+
+
+def _bound(key: Key, former: FormerEntry, lifetimes: Lifetimes, wall_ms: int) -> bool:
+    """Bind an entry to its process or lease; return False if the process has ended."""
+    entry, lease = former.entry, former.lease
+    named = credentials.process_of(entry.owner)
+    if named is not None:
+        process = lifetimes.processes.find(named[0], restored=True)
+        if process is None or not entry.owner.startswith(process.identity):
+            return False  # it has ended, and the pid may have been reused
+        lifetimes.bind(key, process, _wrapper(former, lifetimes))
+    elif lease is not None:
+        if lease.deadline is not None:
+            left = lease.deadline - lifetimes.leases.now
+        else:  # after a reboot only the wall clock is left
+            left = (lease.wall_ms - wall_ms) / 1000
+        lifetimes.leases.grant(key, lease.ttl, left=max(min(left, lease.ttl), LEASE_LEFT_MIN))
+    return True
+
+
+def _wrapper(former: FormerEntry, lifetimes: Lifetimes) -> Process | None:
+    if former.wrapper is None:
+        return None
+    pid, start = former.wrapper
+    wrapper = lifetimes.processes.find(pid, restored=True)
+    return wrapper if wrapper is not None and wrapper.facts.start == start else None
