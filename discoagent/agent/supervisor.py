@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 
 from discoagent import endpoints
+from discoagent.agent.context import Context
 from discoagent.agent.driver import Clock
 from discoagent.agent.findings import Finding
 from discoagent.agent.health.command import start_programs_without_the_lock
@@ -24,9 +25,9 @@ from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
 from discoagent.agent.keys.files import Keys, read_wan_keys
 from discoagent.agent.keys.keyring import Keyring
+from discoagent.agent.lifecycle import AddressChanged
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.own_address import OwnAddress
-from discoagent.agent.peers.reachability import AddressChanged
 from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
@@ -147,18 +148,22 @@ class Supervisor:
             began = self._clock.now()
             random = int.from_bytes(os.urandom(8), "big") % RANDOM_BELOW
             number = new_incarnation(former.incarnation, self._clock.wall_us(), random)
-            incarnation = self._incarnation = Incarnation(
+            context = Context(
                 self.config,
                 self._clock,
                 number,
                 bind=bind,
-                address=address,
+                host=address.choice.host,
                 store=store,
                 former=former,
+                keyring=self._keyring,
+            )
+            incarnation = self._incarnation = Incarnation(
+                context,
+                address=address,
                 interim=interim if store.recall.may_find else None,
                 reload=self._reload,
                 next_start=self._judge_next_start,
-                keyring=self._keyring,
                 may_rise=self._may_rise,
             )
             try:
@@ -170,16 +175,16 @@ class Supervisor:
                     incarnation.stop(self._stop)
                 async with self._notifying(incarnation):
                     with late_reads.guarding():
-                        why = await incarnation.ended
+                        why = await context.lifecycle.ended
                 if why is None:
                     self._manager.stopping("stopping")
                     return
                 taken = why.incarnation if isinstance(why, IncarnationTooLow) else number
-                former = incarnation.legacy()
+                former = incarnation.recovery.legacy()
                 former = replace(former, incarnation=max(taken, former.incarnation))
             finally:
                 incarnation.close()
-            bind = incarnation.bound
+            bind = context.bound
             found = why.found if isinstance(why, AddressChanged) else ()
             if not isinstance(why, IncarnationTooLow):
                 continue
@@ -219,11 +224,11 @@ class Supervisor:
 
     def _written(self, number: int) -> None:
         if self._incarnation is not None:
-            self._incarnation.persistence.written(number)
+            self._incarnation.events.persistence.written(number)
 
     def _store_returned(self) -> None:
         if self._incarnation is not None:
-            self._incarnation.store_returned()
+            self._incarnation.recovery.store_returned()
 
     def request_stop(self, *, leave: bool) -> None:
         """Stop the agent. With `leave`, peers remove its entries immediately, else after a while.
@@ -269,7 +274,7 @@ class Supervisor:
             async with self._one_reload:
                 then(await self._reload_all(incarnation, dry_run=dry_run, actor=actor))
 
-        incarnation.spawn(reload())
+        incarnation.context.lifecycle.spawn(reload())
 
     async def _reload_all(self, incarnation: Incarnation, *, dry_run: bool, actor: bytes) -> Json:
         """Reload, or with `dry_run` only return the differences.

@@ -120,38 +120,21 @@ class Transport:
         replica: ReplicaId,
         cluster: str,
         bind: str,
-        on_envelope: Callable[[Envelope], None],
-        on_link: Callable[[str, bool], None] = _ignore,
-        on_nonsense: Callable[[str, str, WireError], None] = _ignore,
-        on_refused: Callable[[KeyRefusal], None] = _ignore,
-        on_key: Callable[[ClusterKey | None], None] = _ignore,
-        on_admitted: Callable[[str], None] = _ignore,
         keys: Keys | None = None,
-        check: Callable[[Envelope], None] = _ignore,
         messages_per_second: int = DEFAULT_BUDGETS.node_messages,
         wall_ms: Callable[[], int] | None = None,
     ) -> None:
         """Listen, but read nothing before `start`. Raises ValueError, or as `Listeners`.
 
-        `on_envelope` is called with every message but heartbeats; `on_link` with an endpoint and
-        whether it is connected; `on_nonsense` with the socket, the peer and the reason of each
-        rejected frame; `on_refused` with each connection that failed because of its keys; `on_key`
-        with the key that a peer has accepted; `on_admitted` with the address of each peer that this
-        agent has accepted. Without `keys` every peer has access. `check` may reject a message by
-        raising WireError. `wall_ms` is included in answers to probes, so that peers can detect
-        wrong clocks.
+        Without `keys` every peer has access. `wall_ms` is included in answers to probes, so that
+        peers can detect wrong clocks.
         """
-        self.on_envelope = on_envelope
         self.counters: Counter[tuple[str, str]] = Counter()
         self.nonsense: Counter[str] = Counter()
         self._replica = replica
         self._topic = topic(cluster)
         self._read_heartbeat = heartbeat_reader(cluster)
-        self._on_link, self._on_nonsense = on_link, on_nonsense
-        self._on_refused = on_refused
-        self._on_key, self._on_admitted = on_key, on_admitted
         self._keys = keys or Keys((None,), NodeKey.new())
-        self._check = check
         self._rates = Rates(messages_per_second)
         self._wall_ms = wall_ms
         self._links: dict[str, Link] = {}
@@ -187,9 +170,31 @@ class Transport:
         self._subscriber = new_subscriber(self._context, self._topic)
         self.lag = LagGauge(self._context)
 
-    def start(self) -> None:
-        """Start reading. Needs a running event loop; messages that arrived before are not lost."""
+    def start(
+        self,
+        *,
+        on_envelope: Callable[[Envelope], None],
+        on_link: Callable[[str, bool], None] = _ignore,
+        on_nonsense: Callable[[str, str, WireError], None] = _ignore,
+        on_refused: Callable[[KeyRefusal], None] = _ignore,
+        on_key: Callable[[ClusterKey | None], None] = _ignore,
+        on_admitted: Callable[[str], None] = _ignore,
+        check: Callable[[Envelope], None] = _ignore,
+    ) -> None:
+        """Start reading. Needs a running event loop; messages that arrived before are not lost.
+
+        `on_envelope` is called with every message but heartbeats; `on_link` with an endpoint and
+        whether it is connected; `on_nonsense` with the socket, the peer and the reason of each
+        rejected frame; `on_refused` with each connection that failed because of its keys; `on_key`
+        with the key that a peer has accepted; `on_admitted` with the address of each peer that this
+        agent has accepted. `check` may reject a message by raising WireError.
+        """
         assert not self._readers, "started once"
+        self.on_envelope = on_envelope
+        self._on_link, self._on_nonsense = on_link, on_nonsense
+        self._on_refused = on_refused
+        self._on_key, self._on_admitted = on_key, on_admitted
+        self._check = check
         self._loop = asyncio.get_running_loop()
         self._authenticator.start()
         self._router_drain = Drain(self._router, self._take_question)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from discoagent.agent.incarnation import UNACCEPTED_MAX, Incarnation
+from discoagent.agent.peers.peers import UNACCEPTED_MAX, Peers
 from discoagent.core.timing import Timing
 from discoagent.endpoints import Endpoint
 from discoagent.mesh.listeners import Listeners
@@ -31,12 +31,11 @@ def test_the_connections_that_wait_at_both_ports_are_counted():
 def test_only_a_crowd_early_in_a_start_defers_greetings(age, waiting, is_deferred):
     told = {}
     agent = SimpleNamespace(
-        now=lambda: 100 + age,
-        _began=100,
-        _config=SimpleNamespace(timing=Timing()),
+        _driver=SimpleNamespace(now=lambda: 100 + age),
+        _context=SimpleNamespace(began=100, config=SimpleNamespace(timing=Timing())),
         _transport=SimpleNamespace(unaccepted=waiting),
         _replica=SimpleNamespace(defer_greetings=told.update),
     )
-    Incarnation._let_peers_in_first(agent)
+    Peers._let_peers_in_first(agent)
 
     assert told == {"on": is_deferred}

@@ -353,7 +353,7 @@ def test_fields_of_filters():
 def test_metrics(offered):
     """A family of counters is exported only after its first count, so they are read from source."""
     typed = re.findall(r"(?:gauge|counter|histogram) (\w+)", "\n".join(offered["metrics"]))
-    (parts,) = re.findall(r"counters={(.*?)}", "".join(sources("agent").values()), re.DOTALL)
+    (parts,) = re.findall(r"Counters\] = {(.*?)}", "".join(sources("agent").values()), re.DOTALL)
     counters = [f"discoagent_{it}_total" for it in re.findall(r'"(\w+)":', parts)]
     typed += [it.name for it in prometheus.of_datacenters([])]  # only beside a gateway
     typed += [it.name for it in prometheus.of_cluster([], [])]

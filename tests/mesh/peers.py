@@ -58,16 +58,17 @@ class Peer:
             replica=self.id,
             cluster=cluster,
             bind=bind,
-            on_envelope=self.hear,
-            on_link=self._on_link,
-            on_nonsense=self._on_nonsense,
-            on_refused=self._on_refused,
             keys=keys,
         )
         self.endpoint = str(self.transport.bound)
         self.counters = self.transport.counters
         OPEN.append(self)
-        self.transport.start()
+        self.transport.start(
+            on_envelope=self.hear,
+            on_link=self._on_link,
+            on_nonsense=self._on_nonsense,
+            on_refused=self._on_refused,
+        )
 
     def close(self) -> None:
         """Close its transport, unless that is done."""

@@ -26,10 +26,8 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import Heartbeat
 from discoagent.mesh.transport import Transport
 async def main():
-    transport = Transport(
-        replica=ReplicaId("busy", 1), cluster="c", bind="127.0.0.1:0", on_envelope=lambda _: None
-    )
-    transport.start()
+    transport = Transport(replica=ReplicaId("busy", 1), cluster="c", bind="127.0.0.1:0")
+    transport.start(on_envelope=lambda _: None)
     print(transport.bound, flush=True)
     transport.connect(sys.argv[1])
     while True:

@@ -33,9 +33,8 @@ async def main():
         replica=ReplicaId("child", int(sys.argv[2])),
         cluster="c",
         bind=sys.argv[1],
-        on_envelope=lambda envelope: transport.answer(envelope.sender, envelope.message),
     )
-    transport.start()
+    transport.start(on_envelope=lambda it: transport.answer(it.sender, it.message))
     print(transport.bound, flush=True)
     await asyncio.Event().wait()
 asyncio.run(main())

@@ -1,17 +1,15 @@
 """The operations `broadcast` and `listen`.
 
-`broadcast/` is loaded when the first is permitted, or if the previous incarnation had listeners.
+The rest of this package is loaded at the first permitted request, or if the previous incarnation
+had listeners.
 """
 
 import os
 from collections import Counter
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from discoagent.agent.driver import Driver
-from discoagent.agent.host.access import Privileges
-from discoagent.agent.local_api.connections import LocalSocket
+from discoagent.agent.context import Context
 from discoagent.agent.local_api.operations import BroadcastCall, ListenCall
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.errors import AgentUnavailable, DiscoError
@@ -24,15 +22,15 @@ if TYPE_CHECKING:
 class Messaging:
     """Checks the policy, and passes requests on. `running` is None until one needs it."""
 
-    def __init__(
-        self, driver: Driver, socket: LocalSocket, privileges: Privileges, directory: Path | None
-    ) -> None:
-        """`directory` is the state directory, if there is one."""
+    def __init__(self, context: Context) -> None:
+        directory = context.store.directory
         self._file = directory and directory / LISTENERS_NAME
         self.counters: Counter[str] = Counter()
         self.running: ExchangeDriver | None = None
-        self._driver, self._socket, self._privileges = driver, socket, privileges
+        self._driver, self._socket = context.driver, context.socket
+        self._privileges = context.privileges
         self._is_stopped = False
+        context.server.add(self.handlers(context.server))
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
         """Return the handler of each operation."""

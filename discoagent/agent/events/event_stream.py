@@ -1,24 +1,17 @@
 """The event stream: passes each event to persistence, to the watches and to the event log."""
 
-import asyncio
-from collections.abc import Callable
-
+from discoagent.agent.context import Context
 from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.history_queries import HistoryQueries
 from discoagent.agent.events.log_store import LogStore, continued
 from discoagent.agent.events.resume import Resumer
-from discoagent.agent.events.watches import Name, Watches
-from discoagent.agent.host.lifetimes import Lifetimes
-from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.stored.local_state import LocalState
+from discoagent.agent.events.watches import Watches
+from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.stored.persistence import Persistence
 from discoagent.agent.stored.rows import clock_of
-from discoagent.api.protocol import Streams
+from discoagent.api.rules import WAIT_MS_MAX
 from discoagent.core.effects import EntryEvent
-from discoagent.core.replica import Replica
-from discoagent.store.recall import Recalled
 from discoagent.store.rows import StoredEntry, StoredIncarnation
-from discoagent.store.store import Store
 
 STORE_SECONDS = 1.0  # for which a start waits until the store has the new incarnation
 
@@ -26,33 +19,18 @@ STORE_SECONDS = 1.0  # for which a start waits until the store has the new incar
 class EventStream:
     """The events of one incarnation. `persistence` stores this node's entries."""
 
-    def __init__(
-        self,
-        *,
-        loop: asyncio.AbstractEventLoop,
-        replica: Replica,
-        queries: Queries,
-        lifetimes: Lifetimes,
-        local_state: LocalState,
-        send: Callable[[Name, bytes], bool],
-        stream: Streams,
-        store: Store,
-        former: Recalled,
-        wall_ms: Callable[[], int],
-        days: int,
-    ) -> None:
-        """`send` and `stream` answer a watch; `former` has the data of the previous incarnation.
-
-        `days`: older events are not returned.
-        """
+    def __init__(self, context: Context, registry: LocalRegistry) -> None:
+        """Build this before any other part that subscribes to events or waits for readiness."""
+        loop, queries, store, former = context.loop, context.queries, context.store, context.former
+        replica, wall_ms = context.driver.replica, context.driver.wall_ms
         self._me = replica.id.node
         self._own = replica.own
         self._store = store
         self._life = StoredIncarnation(replica.id.incarnation, wall_ms())
         self.persistence = Persistence(
             store=store,
-            lifetimes=lifetimes,
-            local_state=local_state,
+            lifetimes=registry.lifetimes,
+            local_state=registry.local_state,
             own=self._own,
             loop=loop,
             wall_ms=wall_ms,
@@ -76,13 +54,13 @@ class EventStream:
             log_store=self._log_store,
             store=store,
             wall_ms=wall_ms,
-            days=days,
+            days=context.config.history.days,
             rows=queries.rows,
         )
         self.watches = Watches(
             loop=loop,
-            send=send,
-            stream=stream,
+            send=context.socket.send,
+            stream=context.socket.stream,
             shown=queries.shown,
             rows=queries.rows,
             event_log=self._event_log,
@@ -91,6 +69,9 @@ class EventStream:
             ),
             wall_ms=wall_ms,
         )
+        context.driver.publish_to(self.publish)
+        context.readiness.wait(WAIT_MS_MAX, self.begin)  # before any query
+        context.server.add(self.history.handlers(context.server))
 
     def open(self, kept: list[StoredEntry], incomplete_until: int) -> None:
         """Begin this incarnation in the store, with the entries restored from the previous one."""

@@ -5,7 +5,7 @@ synced with its peers.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from discoagent.agent.host.credentials import ClientCredentials
@@ -36,6 +36,10 @@ class Caller(NamedTuple):
     request: Request | None = None
 
 
+Handlers = Mapping[type, Callable[[Caller, Any], None]]
+"""The handler of each operation, by the class of its call."""
+
+
 class Replies(Protocol):
     """The methods with which a handler answers a request."""
 
@@ -56,6 +60,12 @@ class Replies(Protocol):
 
     def fail(self, caller: Caller, error: Exception) -> None:
         """Send an error as the answer."""
+
+    def attempt(self, caller: Caller, then: Callable[..., None], *arguments: object) -> None:
+        """Run a later part of a request; an exception is its answer."""
+
+    def is_waiting(self, caller: Caller) -> bool:
+        """Return whether the caller is still connected."""
 
 
 class Readiness:

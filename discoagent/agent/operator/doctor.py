@@ -3,15 +3,14 @@
 import asyncio
 import os
 import resource
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from itertools import zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
 from discoagent import __version__
-from discoagent.agent.driver import Driver
+from discoagent.agent.context import Context
 from discoagent.agent.findings import Finding
-from discoagent.agent.host.access import Privileges
 from discoagent.agent.operator.diagnosis import diagnose
 from discoagent.agent.operator.doors import examine_doors
 from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
@@ -19,10 +18,10 @@ from discoagent.agent.operator.forgotten_drains import examine_drains
 from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.refused_names import examine_names
 from discoagent.agent.operator.status import AgentStatus
-from discoagent.agent.registry.service_files import ServiceFiles
-from discoagent.config.config import DoorPlace
+from discoagent.agent.peers.peers import Peers
+from discoagent.agent.registry.local_registry import LocalRegistry
+from discoagent.agent.remote.datacenters import Datacenters
 from discoagent.core.effects import DialOutcome, NodeState, Probed
-from discoagent.core.entry import Entry
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import PRESENT
 from discoagent.endpoints import Endpoint, parse
@@ -51,42 +50,30 @@ class Doctor:
 
     def __init__(
         self,
+        context: Context,
         *,
-        privileges: Privileges,
-        driver: Driver,
         status: AgentStatus,
-        store: Store,
-        services: ServiceFiles,
-        drained_earlier: Callable[[], Collection[Entry]],
-        doors: Callable[[], Iterable[DoorPlace]],
-        warnings: Callable[[], Collection[str]],
-        datacenters: Callable[[], Awaitable[Collection[Finding]]],
-        sources: Callable[[], Collection[Finding]],
-        bad_paths: Callable[[], Collection[str]],
+        registry: LocalRegistry,
+        peers: Peers,
+        datacenters: Datacenters,
         next_start: Callable[[], Awaitable[Collection[Finding]]],
     ) -> None:
-        """`store` has the state directory; `services` have the errors of service files.
-
-        `doors` finds those of this host. `warnings` returns those of the configuration.
-        `datacenters` examines the gateways, and `sources` those in `join`. `bad_paths` returns the
-        peers behind a wrong MTU. `next_start` examines whether the agent would start again.
-        `drained_earlier` returns the instances that were draining before this incarnation.
-        """
-        self._privileges = privileges
-        self._driver = driver
-        self._replica = driver.replica
+        """`next_start` examines whether the agent would start again."""
+        self._context = context
+        self._privileges = context.privileges
+        self._driver = context.driver
+        self._replica = context.driver.replica
         self._status = status
-        self._now = driver.now
-        self._store = store
-        self._services = services
-        self._drained_earlier = drained_earlier
-        self._doors = doors
-        self._warnings = warnings
+        self._now = context.driver.now
+        self._store = context.store
+        self._services = registry.services
+        self._maintenance = registry.maintenance
+        self._doors = context.config.find_doors
+        self._peers = peers
         self._datacenters = datacenters
-        self._sources = sources
-        self._bad_paths = bad_paths
         self._next_start = next_start
         self._asked: dict[int, tuple[float, asyncio.Future[_Answer]]] = {}
+        self._driver.on(Probed, self.probed)
 
     def probed(self, effect: Probed) -> None:
         """Process a peer's answer: how it sees this node, and its wall clock."""
@@ -112,7 +99,7 @@ class Doctor:
             asyncio.gather(*(self._peer(view, limit) for view in peers_to_examine(views))),
             never_connected(alive, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
-            self._datacenters(),
+            self._datacenters.examine(),
             self._next_start(),
             examine_names(self._privileges, self._replica.own),
         )
@@ -139,7 +126,7 @@ class Doctor:
                 store=await looking,
                 suspect_after=self._replica.timing.suspect_after,
                 service_problems=tuple(map(str, self._services.problems)),
-                file_warnings=(*self._warnings(), *self._services.warnings),
+                file_warnings=(*self._context.config.warnings, *self._services.warnings),
                 peers=tuple(
                     peer._replace(
                         missed_at=tuple(port for port in missed if peer.endpoint in missed[port])
@@ -147,10 +134,10 @@ class Doctor:
                     for peer in peers
                 ),
                 troubles=tuple(troubles.current()),
-                sources=tuple(self._sources()),
+                sources=tuple(self._peers.sources.examine()) if self._peers.sources else (),
             )
         )
-        drains = examine_drains(self._drained_earlier())
+        drains = examine_drains(self._maintenance.drained_earlier())
         return [*found, *drains, *refused, *restart, *gateways, *doors]
 
     async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
@@ -172,7 +159,7 @@ class Doctor:
             boot=view.record.boot if view.record else "",
             version=view.record.version if view.record else "",
             quarantined=view.quarantined,
-            has_bad_path=view.replica.node in self._bad_paths(),
+            has_bad_path=view.replica.node in self._peers.stalls.behind_bad_path(),
         )
 
     async def _ask(self, endpoint: str) -> _Answer | None:

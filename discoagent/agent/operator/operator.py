@@ -1,12 +1,12 @@
-"""The operations for operators: the log, the diagnosis, the settings, and other nodes."""
+"""The operations for operators: the log, the diagnosis, the settings, `leave`, and other nodes."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from functools import partial
 from typing import Any
 
-from discoagent.agent.driver import Driver
-from discoagent.agent.host.access import Privileges
+from discoagent.agent.context import Context
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.operator.doctor import Doctor
@@ -14,32 +14,24 @@ from discoagent.agent.operator.door_reports import DoorReports
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.nodes import Nodes
 from discoagent.system import logs
+from discoagent.system.late_reads import guarded
 
 
 class Operator:
     """Executes the operations for operators."""
 
-    def __init__(
-        self,
-        *,
-        loop: asyncio.AbstractEventLoop,
-        privileges: Privileges,
-        driver: Driver,
-        doctor: Doctor,
-        send_here: Callable[[bytes, bytes], bool],
-        is_connected: Callable[[bytes], bool],
-        spawn: Callable[[Coroutine[Any, Any, None]], None],
-        settings: Callable[[], Mapping[str, Any]],
-    ) -> None:
-        """`privileges` decide which users may use them; `send_here` answers on the local socket."""
+    def __init__(self, context: Context, doctor: Doctor, leave: Callable[[], None]) -> None:
+        """`leave` leaves the cluster; the agent ends after this turn."""
+        privileges, socket = context.privileges, context.socket
+        self._context = context
         self._privileges = privileges
-        self.doctor = doctor
-        self._spawn = spawn
-        self._settings = settings
-        self._nodes = Nodes(driver, privileges)
-        self._door_reports = DoorReports(is_connected, privileges.is_trusted)
+        self._doctor = doctor
+        self._leave = leave
+        self._nodes = Nodes(context.driver, privileges)
+        self._door_reports = DoorReports(socket.is_connected, privileges.is_trusted)
         self._examined: list[Caller] = []  # they wait for the examination in progress
-        self.monitors = LogStreams(loop=loop, send=send_here, listen=logs.listen)
+        self.monitors = LogStreams(loop=context.loop, send=socket.send, listen=logs.listen)
+        context.server.add(self.handlers(context.server))
 
     def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
         """Return the handler of each operation."""
@@ -61,6 +53,11 @@ class Operator:
             self._door_reports.replace(caller, call)
             replies.answer(caller, {})
 
+        def leave(caller: Caller, _: operations.LeaveCall) -> None:
+            self._privileges.check_operator(caller.asker, "leave")
+            self._leave()
+            replies.answer(caller, {})
+
         return {
             **self._nodes.handlers(replies),
             operations.LogLevelCall: log_level,
@@ -68,18 +65,24 @@ class Operator:
             operations.ExamineCall: lambda caller, _: self._examine(caller, replies),
             operations.DoorTroublesCall: door_troubles,
             operations.SettingsCall: settings,
+            operations.LeaveCall: leave,
         }
+
+    def _settings(self) -> dict[str, Any]:
+        settings = asdict(self._context.config)
+        doors = guarded("the settings of the doors", settings.pop("find_doors"))
+        return settings | {"doors": list(doors)}
 
     def _examine(self, caller: Caller, replies: Replies) -> None:
         """Answer all requests of a moment together, for an examination dials many ports."""
         self._examined.append(caller)
         if len(self._examined) == 1:
-            self._spawn(self._examination(replies))
+            self._context.lifecycle.spawn(self._examination(replies))
 
     async def _examination(self, replies: Replies) -> None:
         reply: Callable[[Caller], None]
         try:
-            found = [*await self.doctor.examine(), *self._door_reports.findings()]
+            found = [*await self._doctor.examine(), *self._door_reports.findings()]
             reply = partial(replies.answer, body={"diagnoses": found})
         except Exception as error:  # noqa: BLE001 - the exception is the answer
             reply = partial(replies.fail, error=error)

@@ -1,23 +1,21 @@
-"""The identity and the status of this agent, for `hello` and `status`."""
+"""The identity and the status of this agent, for `hello`, `ping` and `status`."""
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from discoagent import __version__
-from discoagent.agent.driver import Driver
-from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.local_api.replies import Readiness
+from discoagent.agent.broadcast.messaging import Messaging
+from discoagent.agent.context import Context
+from discoagent.agent.local_api import operations
+from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.peers.peers import Peers
+from discoagent.agent.remote.datacenters import Datacenters
 from discoagent.api.protocol import API_VERSION
 from discoagent.api.rules import WAIT_MS_MAX
-from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.instance import rfc3339
-from discoagent.store.store import Store
 from discoagent.wire.codec import WIRE_VERSION
-
-if TYPE_CHECKING:  # an agent has no other use for that module
-    from discoagent.model.results import SeedSource
 
 Counters = Mapping[Any, int]
 
@@ -26,43 +24,43 @@ class AgentStatus:
     """The status of the agent, computed when it is requested."""
 
     def __init__(
-        self,
-        *,
-        driver: Driver,
-        queries: Queries,
-        readiness: Readiness,
-        reported_down_by: Callable[[], Sequence[str]],
-        bound: str,
-        socket: str,
-        keys: Callable[[], Sequence[ClusterKey | None]],
-        store: Store,
-        counters: Mapping[str, Counters],
-        hide_after: Callable[[], float],
-        sources: Callable[[], Sequence["SeedSource"]],
-        datacenter: str | None = None,
+        self, context: Context, peers: Peers, datacenters: Datacenters, messaging: Messaging
     ) -> None:
-        """`reported_down_by` returns the peers that consider this node down.
+        self._context = context
+        self._driver = context.driver
+        self._replica = context.driver.replica
+        self._queries = context.queries
+        self._readiness = context.readiness
+        self._store = context.store
+        self._replies: Replies = context.server
+        self._peers = peers
+        self._counters: Mapping[str, Counters] = {
+            "local": context.socket.counters,
+            "mesh": context.transport.counters,
+            "received": self._driver.received,
+            "replica": self._replica.counters,
+            "remote": datacenters.counters,
+            "broadcast": messaging.counters,
+        }
+        self._began = self._driver.now()
+        context.server.add(
+            {
+                operations.HelloCall: self._hello,
+                operations.PingCall: self._ping,
+                operations.StatusCall: self._status,
+            }
+        )
 
-        `keys`: see `mesh.curve.Keys`. `hide_after` returns that setting of `[remote]`, and
-        `sources` what the sources in `join` have found.
+    def _hello(self, caller: Caller, _: operations.HelloCall) -> None:
+        self._replies.answer(caller, self.hello())
 
-        `bound` and `socket` are the addresses on which it listens; `counters` has the counters of
-        each part.
-        """
-        self._driver = driver
-        self._replica = driver.replica
-        self._queries = queries
-        self._readiness = readiness
-        self._reported_down_by = reported_down_by
-        self._bound = bound
-        self._socket = socket
-        self._keys = keys
-        self._store = store
-        self._counters = counters
-        self._datacenter = datacenter
-        self._hide_after = hide_after
-        self._sources = sources
-        self._began = driver.now()
+    def _ping(self, caller: Caller, _: operations.PingCall) -> None:
+        self._replies.answer(caller, {"node": self.hello()["node"]})
+
+    def _status(self, caller: Caller, call: operations.StatusCall) -> None:
+        self._replies.when_ready(
+            caller, call.ready_ms, lambda: self._replies.answer(caller, self.report())
+        )
 
     def hello(self) -> dict[str, Any]:
         """Return the identity of this agent."""
@@ -88,22 +86,22 @@ class AgentStatus:
             "wire": WIRE_VERSION,
             "ready": self._readiness.ready,
             "alone": self._readiness.alone,
-            "join": list(self._sources()),
+            "join": self._peers.sources.reports() if self._peers.sources else [],
             **self._isolation(),
             **self._overload(),
-            "bind": self._bound,
+            "bind": str(self._context.bound),
             "advertise": self._replica.endpoint,
-            "reported_down_by": list(self._reported_down_by()),
-            "socket": self._socket,
+            "reported_down_by": list(self._peers.reachability.reported_by),
+            "socket": self._context.socket.path,
             "pid": os.getpid(),
             "uptime_ms": round((self._driver.now() - self._began) * 1000),
-            "secure": None not in self._keys(),
+            "secure": None not in self._context.keyring.keys.cluster,
             "key": self._key(),
             "state_error": self._store.error,
             "state_unread": self._store.recall.is_unread,
-            "datacenter": self._datacenter,
+            "datacenter": self._context.config.datacenter,
             "gateways": sorted(self._replica.gateways()),
-            "hide_after_ms": round(self._hide_after() * 1000),
+            "hide_after_ms": round(self._context.config.remote.hide_after * 1000),
             "timing": {
                 f"{name}_ms": round(seconds * 1000)
                 for name, seconds in asdict(self._replica.timing).items()
@@ -115,7 +113,8 @@ class AgentStatus:
 
     def _key(self) -> str | None:
         """Return the fingerprint of the cluster key in use."""
-        return next((key.fingerprint for key in self._keys() if key is not None), None)
+        keys = self._context.keyring.keys.cluster
+        return next((key.fingerprint for key in keys if key is not None), None)
 
     def when_ready(self, then: Callable[[], None]) -> None:
         """Call `then` once the agent is ready."""

@@ -1,1 +1,4 @@
-"""The other agents: discovery, reachability, acknowledgements, and validation of their entries."""
+"""The other agents: discovery, reachability, acknowledgements, and validation of their entries.
+
+`peers.py` is the subsystem, and builds the other parts.
+"""

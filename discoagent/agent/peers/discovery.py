@@ -37,6 +37,7 @@ class Discovery:
         *,
         loop: asyncio.AbstractEventLoop,
         driver: Driver,
+        readiness: Readiness,
         former: Collection[KnownPeer],
         ready_line: str,
         caught_up: Callable[[], None],
@@ -64,7 +65,7 @@ class Discovery:
         self._found: tuple[str, ...] = ()
         self._tried: tuple[str, ...] = ()
         self._joins = Joins(driver.join)
-        self.readiness = Readiness(loop)
+        self.readiness = readiness
         self.readiness.awaits_peers = bool(self._missed)
 
     def use(self, seeds: Iterable[str], sources: Iterable[str] = ()) -> None:

@@ -8,10 +8,11 @@ report it.
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from discoagent import endpoints
 from discoagent.agent.driver import Driver
+from discoagent.agent.lifecycle import AddressChanged
 from discoagent.agent.peers.address_choice import Reason, Undecided
 from discoagent.agent.peers.own_address import OwnAddress, Peers
 from discoagent.core.dispatch import PLACE_UNKNOWN
@@ -31,12 +32,6 @@ _WHY = {
     Reason.FOUND: "it is on the route to hosts that it has found",
     Reason.REPORT: "a peer could not reach the former one",
 }
-
-
-class AddressChanged(NamedTuple):
-    """The agent has chosen another address, which the next incarnation must advertise."""
-
-    found: tuple[str, ...] = ()  # the endpoints that the next incarnation should greet
 
 
 class Reachability:

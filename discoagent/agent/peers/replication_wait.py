@@ -7,8 +7,11 @@ everything are asked again in each round. A peer that is down or has left is no 
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.local_api import operations
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.core.effects import SeenBy
 from discoagent.core.entry import ReplicaId
 
@@ -87,6 +90,29 @@ class ReplicationWait:
         self._replica = driver.replica
         self._now = driver.now
         self._asked: dict[int, ReplicationQuestion] = {}
+
+    def handlers(self, replies: Replies) -> Handlers:
+        """Return the handler of each operation."""
+        return {
+            operations.SeenCall: partial(self._seen, replies),
+            operations.ConvergedCall: partial(self._converged, replies),
+        }
+
+    def _seen(self, replies: Replies, caller: Caller, call: operations.SeenCall) -> None:
+        def answer(found: ReplicationQuestion) -> None:
+            seen = [[node, took * 1000] for node, took in sorted(found.seen.items())]
+            replies.answer(caller, {"seen": seen, "missing": found.missing})
+
+        is_waiting = partial(replies.is_waiting, caller)
+        self.ask_own(call.nodes, call.wait_ms / 1000, is_waiting, answer)
+
+    def _converged(self, replies: Replies, caller: Caller, call: operations.ConvergedCall) -> None:
+        def answer(found: ReplicationQuestion) -> None:
+            nodes = [[node, *found.standing(node)] for node in sorted(found.here)]
+            replies.answer(caller, {"nodes": nodes, **replies.quality()})
+
+        is_waiting = partial(replies.is_waiting, caller)
+        self.ask_all(call.wait_ms / 1000, is_waiting, answer)
 
     def ask_own(
         self,

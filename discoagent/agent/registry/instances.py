@@ -94,7 +94,8 @@ class Instances:
         This is the fast path for the most frequent request, with the result and the errors of
         `register`. It returns None, without any effect, for all other registrations.
 
-        It saves about 3 % of the time that a change takes to reach another node's watcher.
+        Without it, the handler of such a request takes 2.7 times the CPU time. The saving is about
+        3 % of the time that a change takes to reach another node's watcher.
         A test compares it with `register`. Add another fast path only for a gain that users notice.
         """
         if call[_OPTIONS] != _NO_OPTIONS or self._admission.restricts or any(self._node.copy):

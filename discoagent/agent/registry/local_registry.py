@@ -1,10 +1,11 @@
 """The registry of this node's own entries: its parts, connected to each other."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+import os
+from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
+from discoagent.agent.context import Context
 from discoagent.agent.driver import Driver
 from discoagent.agent.health import targets
 from discoagent.agent.health.checker import Checker
@@ -12,7 +13,7 @@ from discoagent.agent.health.schedule import Hurry
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.lifetimes import Lifetimes
 from discoagent.agent.local_api.queries import Queries
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Handlers, Replies
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
@@ -20,6 +21,7 @@ from discoagent.agent.registry.maintenance import Maintenance
 from discoagent.agent.registry.named_checks import NamedChecks
 from discoagent.agent.registry.node_checks import NodeChecks
 from discoagent.agent.registry.node_state import NodeState
+from discoagent.agent.registry.requests import ChangeRequests
 from discoagent.agent.registry.service_files import Reloads, ServiceFiles
 from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.agent.stored.local_state import LocalState
@@ -111,10 +113,30 @@ class LocalRegistry:
             reload=reload,
         )
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
-        """Return the handlers of the operations for checks, for the node and for service files."""
-        parts = (self.maintenance, self._node_checks, self._named_checks, self.services)
-        return {call: it for part in parts for call, it in part.handlers(replies).items()}
+    @classmethod
+    def of(cls, context: Context, reload: Reloads) -> "LocalRegistry":
+        """Build the registry of a running agent, and add its operations to the API server."""
+        registry = cls(
+            loop=context.loop,
+            driver=context.driver,
+            queries=context.queries,
+            uid=os.geteuid(),
+            privileges=context.privileges,
+            boot=context.boot,
+            socket=context.socket.path,
+            services_dir=context.config.services_dir,
+            reload=reload,
+            adopts=True,
+        )
+        context.server.add(registry.handlers(context.server))
+        return registry
+
+    def handlers(self, replies: Replies) -> Handlers:
+        """Return the handlers of the operations for entries, checks, the node and service files."""
+        handlers = dict(ChangeRequests(replies, self.instances, self.tracked).handlers())
+        for part in (self.maintenance, self._node_checks, self._named_checks, self.services):
+            handlers.update(part.handlers(replies))
+        return handlers
 
     def revive_node(self) -> None:
         """Continue the checks and the maintenance of the node from the previous incarnation."""

@@ -1,6 +1,6 @@
-"""Passes the requests about other datacenters to `remote/`.
+"""Passes the requests about other datacenters to the rest of this package.
 
-A gateway loads that package at its start. Any other agent loads it when a request first needs it.
+A gateway loads those modules at its start. Any other agent loads them when a request needs them.
 `discoagent/datacenters/README.md` follows a query step by step.
 """
 
@@ -8,12 +8,12 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any
 
-from discoagent.agent.driver import Driver
+from discoagent.agent.context import Context
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.findings import Finding
 from discoagent.agent.local_api.operations import ListCall, WatchCall
-from discoagent.agent.local_api.queries import Queries, Scope
-from discoagent.agent.local_api.replies import Caller, Later, Quality, Readiness, Reading, Replies
+from discoagent.agent.local_api.queries import Scope
+from discoagent.agent.local_api.replies import Caller, Later, Quality, Reading, Replies
 from discoagent.config.config import Config
 from discoagent.core.entry import Kind
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
@@ -24,27 +24,18 @@ if TYPE_CHECKING:
 
 
 class Datacenters:
-    """Passes requests on to `remote/`; in a mesh without a gateway it answers them itself."""
+    """Passes requests on; in a mesh without a gateway it answers them itself."""
 
-    def __init__(
-        self,
-        config: Config,
-        *,
-        driver: Driver,
-        readiness: Readiness,
-        queries: Queries,
-        watches: Watches,
-        at_once: Callable[[Callable[[Any], None], Any], None],
-    ) -> None:
-        """`at_once` calls a function, and then sends the events and answers that it caused."""
+    def __init__(self, context: Context, watches: Watches) -> None:
+        config = context.config
         self.counters: Counter[tuple[str, ...]] = Counter()
         self._name = config.datacenter or DEFAULT_DATACENTER
         self._config = config
-        self._driver = driver
-        self._readiness = readiness
-        self._queries = queries
+        self._driver = context.driver
+        self._readiness = context.readiness
+        self._queries = context.queries
         self._watches = watches
-        self._at_once = at_once
+        self._at_once = context.socket.serve_after
         self._remote: RemoteRequests | None = None
 
     def reconfigure(self, config: Config) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.local_api.replies import Readiness
 from discoagent.agent.peers import discovery as module
 from discoagent.agent.peers.discovery import Discovery
 from discoagent.core.messages import Hello
@@ -25,6 +26,7 @@ def finding_of(cluster: Cluster, caught_up: Callable[[], None]) -> Discovery:
     return Discovery(
         loop=asyncio.get_running_loop(),
         driver=Driver(a, VirtualClock(lambda: cluster.now)),
+        readiness=Readiness(asyncio.get_running_loop()),
         former=[*FORMER, LONG_GONE],
         ready_line="ready",
         caught_up=caught_up,

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.lifecycle import AddressChanged
 from discoagent.agent.peers.own_address import OwnAddress
-from discoagent.agent.peers.reachability import REPORT_LIFE, AddressChanged, Reachability
+from discoagent.agent.peers.reachability import REPORT_LIFE, Reachability
 from discoagent.config.config import Config
 from discoagent.core.effects import ReportedDown
 from discoagent.system import network

@@ -5,7 +5,7 @@ It sends many of each, whether or not they are asked for.
 
 import msgpack
 
-from discoagent.agent import incarnation
+from discoagent.agent import context
 from discoagent.agent.command import main
 from discoagent.core.messages import PackedBatch
 from discoagent.mesh.transport import Transport
@@ -24,5 +24,5 @@ class Lying(Transport):
 
 
 if __name__ == "__main__":
-    vars(incarnation)["Transport"] = Lying
+    vars(context)["Transport"] = Lying
     main()

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Iterable
 
-from discoagent.agent import incarnation
+from discoagent.agent import context
 from discoagent.agent.command import main
 from discoagent.core.messages import DeltaMessage, Heartbeat, Message
 from discoagent.mesh.transport import Transport
@@ -38,5 +38,5 @@ def _lose(number: int, _: object) -> None:
 if __name__ == "__main__":
     signal.signal(signal.SIGUSR1, _lose)
     signal.signal(signal.SIGUSR2, _lose)
-    vars(incarnation)["Transport"] = LossyTransport  # the agent's transport to its peers
+    vars(context)["Transport"] = LossyTransport  # the agent's transport to its peers
     main()

@@ -1,6 +1,6 @@
 """An agent whose Hellos are all lost. It answers those of others."""
 
-from discoagent.agent import incarnation
+from discoagent.agent import context
 from discoagent.agent.command import main
 from discoagent.core.messages import Hello
 from discoagent.mesh.transport import Transport
@@ -13,5 +13,5 @@ class WithoutHellos(Transport):
 
 
 if __name__ == "__main__":
-    vars(incarnation)["Transport"] = WithoutHellos
+    vars(context)["Transport"] = WithoutHellos
     main()

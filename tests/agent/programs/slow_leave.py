@@ -10,7 +10,7 @@ from discoagent.core.timing import TICK
 
 
 def _leave(self: Incarnation) -> None:
-    self._settling._settle_after(TICK)
+    self.recovery._settling._settle_after(TICK)
     time.sleep(TICK)
     asyncio.get_running_loop().call_soon(self.stop, Parting.LEAVE)  # just before the timer
 

@@ -8,10 +8,10 @@ import sys
 import time
 from pathlib import Path
 
-from discoagent.agent.api_server import ApiServer
 from discoagent.agent.command import main
 from discoagent.agent.events import watches
 from discoagent.agent.health import checker
+from discoagent.agent.reads import Reads
 from discoagent.agent.recovery import restore
 from discoagent.agent.registry import quotas
 from discoagent.api import protocol
@@ -35,5 +35,5 @@ if __name__ == "__main__":
     quotas.ENTRIES_PER_USER_MAX, watches.WATCHES_PER_USER_MAX = ENTRIES, 1
     vars(protocol).update(WATCH_CREDIT=1, WATCH_PENDING_MAX=2, CONNECTIONS_MAX=8)
     checker.LANES["exec"], checker.STARVED_SECONDS = 1, 0.1
-    ApiServer._topics, restore._bound = fail, lack_files
+    Reads._topics, restore._bound = fail, lack_files
     main()

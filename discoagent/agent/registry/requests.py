@@ -1,0 +1,114 @@
+"""The operations that change this node's instances and metas, from `register` to `untrack`."""
+
+from collections.abc import Callable
+from functools import partial
+
+from discoagent.agent.health.port_check import Look
+from discoagent.agent.local_api import operations
+from discoagent.agent.local_api.replies import (
+    Caller,
+    Handlers,
+    Replies,
+)
+from discoagent.agent.registry.instances import Instances
+from discoagent.agent.registry.tracked import TrackedMetas
+from discoagent.model.rows import Row
+
+
+class ChangeRequests:
+    """Executes each change, and decides whether its answer must wait until it is durable."""
+
+    def __init__(self, replies: Replies, instances: Instances, tracked: TrackedMetas) -> None:
+        self._replies = replies
+        self._instances = instances
+        self._tracked = tracked
+
+    def handlers(self) -> Handlers:
+        """Return the handler of each operation."""
+        return {
+            operations.RegisterCall: self._register,
+            operations.UpdateCall: self._update,
+            operations.RenewCall: self._renew,
+            operations.TtlCall: self._ttl,
+            operations.DeregisterCall: self._deregister,
+            operations.TrackCall: self._track,
+            operations.RetrackCall: self._retrack,
+            operations.UntrackCall: self._untrack,
+        }
+
+    def _register(self, caller: Caller, call: operations.RegisterCall) -> None:
+        if (row := self._instances.register_plain(call, caller.asker)) is not None:
+            self._replies.answer(caller, {"row": row, "adopted": False})
+            return
+        if call.dry_run:
+            self._instances.validate(call, caller.asker)
+            self._replies.answer(caller, {})
+            return
+
+        def begin(port_check: Look | None) -> None:
+            on_checked = partial(self._replies.attempt, caller, register, port_check)
+            if not self._instances.defer_until_checked(call, caller.asker, on_checked, port_check):
+                register(port_check)
+
+        def register(port_check: Look | None) -> None:
+            self._answer_made(
+                caller, call, *self._instances.register(call, caller.asker, port_check)
+            )
+
+        self._after_port_check(caller, call, begin)
+
+    def _track(self, caller: Caller, call: operations.TrackCall) -> None:
+        self._answer_made(caller, call, *self._tracked.track(call, caller.asker))
+
+    def _answer_made(
+        self,
+        caller: Caller,
+        call: operations.RegisterCall | operations.TrackCall,
+        row: Row,
+        adopted: bool,  # noqa: FBT001 - as returned by the registry
+    ) -> None:
+        # A process that registers itself or wraps another one repeats a lost registration. So there
+        # is no need to wait, and the client has its answer even if the agent is killed now.
+        itself = call.lifetime.kind == "process" and call.lifetime.pid in (None, caller.asker.pid)
+        again = itself or call.wrapper is not None
+        answer = self._replies.answer if again else self._replies.answer_change
+        answer(caller, {"row": row, "adopted": adopted})
+
+    def _update(self, caller: Caller, call: operations.UpdateCall) -> None:
+        def update(port_check: Look | None) -> None:
+            row = self._instances.update(call, caller.asker, port_check)
+            self._replies.answer_change(caller, {"row": row})
+
+        self._after_port_check(caller, call, update)
+
+    def _after_port_check(
+        self,
+        caller: Caller,
+        call: operations.RegisterCall | operations.UpdateCall,
+        then: Callable[[Look | None], None],
+    ) -> None:
+        """Make a change immediately, or after checking whether a process listens on its port."""
+        port_check = self._instances.start_port_check(call, caller.asker)
+        if port_check is None:
+            then(None)
+        else:
+            port_check.add_done_callback(
+                lambda port_check: self._replies.attempt(caller, then, port_check)
+            )
+
+    def _renew(self, caller: Caller, call: operations.RenewCall) -> None:
+        self._replies.answer(caller, {"row": self._instances.renew(call, caller.asker)})
+
+    def _ttl(self, caller: Caller, call: operations.TtlCall) -> None:
+        self._replies.answer_change(caller, {"row": self._instances.ttl(call, caller.asker)})
+
+    def _deregister(self, caller: Caller, call: operations.DeregisterCall) -> None:
+        self._replies.answer_change(caller, {"row": self._instances.deregister(call, caller.asker)})
+
+    def _retrack(self, caller: Caller, call: operations.RetrackCall) -> None:
+        row = self._tracked.retrack(call, caller.asker)
+        answer = self._replies.answer if call.meta is None else self._replies.answer_change
+        answer(caller, {"row": row})
+
+    def _untrack(self, caller: Caller, call: operations.UntrackCall) -> None:
+        self._replies.answer_change(caller, {"row": self._tracked.untrack(call, caller.asker)})
