@@ -13,7 +13,7 @@ import pytest
 
 from discoagent import Disco, InvalidRequest
 from discoagent.cli import main
-from discoagent.cli.template import weighted
+from discoagent.cli.commands.render.template import weighted
 from discoagent.client.choice import Shares, choose, in_order, shuffled
 from tests.agent.harness import Cluster
 from tests.cli.ctl import started

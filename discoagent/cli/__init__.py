@@ -1,4 +1,15 @@
-"""`discoctl`. `app.py` has the table of its commands, each of which is in the file of its group."""
+"""`discoctl`. The commands are in `commands/`; the other modules have what they share.
+
+app           the table of all commands, and the handling of errors
+command       global options, types of values, exit codes, `--help`
+completion    shell completion
+output        the formats of `-o`
+views         the columns and lines of the human formats
+child         child processes, their signals and their registration
+inheritance   the environment of a wrapped command
+absent_agent  `--wait-for-agent`
+programs      where the programs of this installation are
+"""
 
 from discoagent.cli.app import main
 

@@ -57,8 +57,8 @@ GROUPS: dict[str, dict[str, str]] = {
         "untrack": "presence:untrack",
     },
     "Message": {
-        "broadcast": "broadcast:broadcast",
-        "listen": "broadcast:listen",
+        "broadcast": "broadcast.command:broadcast",
+        "listen": "broadcast.command:listen",
     },
     "Cluster": {
         "members": "cluster:members",
@@ -84,15 +84,15 @@ GROUPS: dict[str, dict[str, str]] = {
         "reload": "operate:reload",
         "keygen": "keys:keygen",
         "keys": "keys:keys",
-        "render": "render:render",
-        "init": "init:init",
-        "install-units": "units:install_units",
-        "uninstall-units": "units:uninstall_units",
+        "render": "render.command:render",
+        "init": "install.init:init",
+        "install-units": "install.units:install_units",
+        "uninstall-units": "install.units:uninstall_units",
     },
     "Tools": {
-        "dev": "dev:dev",
+        "dev": "dev.command:dev",
         "sim": "tools:sim",
-        "manual": "manual:manual",
+        "manual": "manual.command:manual",
         "schema": "schema:schema",
         "completion": "tools:completion",
         "version": "tools:version",
@@ -152,7 +152,9 @@ class Discoctl(BaseCommand, click.Group):
         if cmd_name not in COMMANDS:
             return None
         module, _, attribute = COMMANDS[cmd_name].partition(":")
-        command: click.Command = getattr(import_module(f"discoagent.cli.{module}"), attribute)
+        command: click.Command = getattr(
+            import_module(f"discoagent.cli.commands.{module}"), attribute
+        )
         return command
 
     def resolve_command(

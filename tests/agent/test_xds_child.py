@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from discoagent.cli.dev_doors import DoorPort
+from discoagent.cli.commands.dev.doors import DoorPort
 from discoagent.doors.xds.messages import ENDPOINTS
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.doors.xds.ads import Ads

@@ -9,7 +9,7 @@ from typing import Any
 from jsonschema import Draft202012Validator
 from referencing import Registry, Resource
 
-from discoagent.cli import schema
+from discoagent.cli.commands import schema
 
 
 @functools.cache

@@ -4,6 +4,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import click
@@ -290,13 +291,16 @@ def test_a_query_loads_no_more_than_it_needs() -> None:
     )
     loaded = set(ran.stdout.split())
 
-    assert "discoagent.cli.find" in loaded
-    assert not loaded & {
+    assert "discoagent.cli.commands.find" in loaded
+    commands = ("register", "dev", "watch", "cluster", "broadcast")
+    unwanted = {
         *("asyncio", "ctypes", "subprocess", "logging.handlers", "discoagent.wire", "tempfile"),
         *("discoagent.model.filters", "discoagent.client.choice", "click.shell_completion"),
-        *(f"discoagent.cli.{name}" for name in ("register", "dev", "child", "watch", "cluster")),
-        *("discoagent.cli.broadcast", "discoagent.client.listening", "discoagent.model.message"),
+        *(f"discoagent.cli.commands.{name}" for name in commands),
+        *("discoagent.cli.child", "discoagent.client.listening", "discoagent.model.message"),
     }
+    assert all(map(find_spec, unwanted)), "a module has moved"
+    assert not loaded & unwanted
 
 
 def test_the_help_loads_nothing_for_messages() -> None:
@@ -304,7 +308,9 @@ def test_the_help_loads_nothing_for_messages() -> None:
     loaded = ctl("--help", env={"PYTHONPROFILEIMPORTTIME": "1"}).err
 
     assert "discoagent.cli.views" in loaded
-    for name in ("cli.handler", "cli.payload", "client.listening", "model.message"):
+    of_cli = ("cli.commands.broadcast.handler", "cli.commands.broadcast.payload")
+    for name in (*of_cli, "client.listening", "model.message"):
+        assert find_spec(f"discoagent.{name}"), "it has moved"
         assert f"discoagent.{name}" not in loaded
 
 

@@ -12,7 +12,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from discoagent.cli.app import COMMANDS
-from discoagent.cli.schema import ARRAY, LINES, ONE, OUTPUTS, page, schema_of
+from discoagent.cli.commands.schema import ARRAY, LINES, ONE, OUTPUTS, page, schema_of
 from discoagent.client import Disco
 from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults, schemas

@@ -11,7 +11,7 @@ from jsonschema import Draft202012Validator
 from discoagent import DatacenterUnreachable, Disco, InvalidRequest, NoInstance, TimeoutExpired
 from discoagent.cli import completion, main
 from discoagent.cli.command import COMPLETE_VARIABLE, GlobalOptions
-from discoagent.cli.schema import schema_of
+from discoagent.cli.commands.schema import schema_of
 from discoagent.client import Spec
 from tests.agent.sites import Sites
 from tests.cli.ctl import ANSWER_SECONDS, line, remark, started

@@ -16,7 +16,13 @@ import dns.message
 import dns.query
 import pytest
 
-from discoagent.cli.dev_doors import USUAL_PORTS, DoorPort, dns_lists, http_lists, xds_serves
+from discoagent.cli.commands.dev.doors import (
+    USUAL_PORTS,
+    DoorPort,
+    dns_lists,
+    http_lists,
+    xds_serves,
+)
 from discoagent.client import Disco
 from discoagent.testing.scratch import Scratch
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, ctl, ended, environment, line, remark, started

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from discoagent.cli import handler, output
+from discoagent.cli import output
+from discoagent.cli.commands.broadcast import handler
 from tests.cli.ctl import ANSWER_SECONDS, ended, line, remark, started
 from tests.waiting import wait_until
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from discoagent.cli import keys
+from discoagent.cli.commands import keys
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.keyed import KEY, KeyedCluster
 from tests.cli.ctl import Answer, Ask

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.cli import output, views
-from discoagent.cli.doctor import DIAGNOSES
+from discoagent.cli.commands.doctor import DIAGNOSES
 from discoagent.cli.output import Printer, fit
 from discoagent.cli.views import INSTANCES, JOINS, MEMBERS, SERVICES, Column, When
 from discoagent.client import Diagnosis

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.cli import installation, programs
+from discoagent.cli import programs
+from discoagent.cli.commands.install import installation
 
 UNITS, PACKAGED = "etc/systemd/system", "/usr/lib/systemd/system"
 CONFIG, RULES = "etc/discoagent/agent.toml", "etc/tmpfiles.d/discoagent.conf"

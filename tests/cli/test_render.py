@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from discoagent.cli.rendering import APART_SECONDS, RenderSchedule, RetrySchedule
+from discoagent.cli.commands.render.rendering import APART_SECONDS, RenderSchedule, RetrySchedule
 from discoagent.client import Disco
 from discoagent.system.proc import stat_of
 from tests.cli.agents import Agent
@@ -397,7 +397,8 @@ def test_a_failed_check_is_repeated(disco: Disco, out: Path) -> None:
 
 
 IMPATIENT = """
-from discoagent.cli import main, rendering
+from discoagent.cli import main
+from discoagent.cli.commands.render import rendering
 rendering.COMMAND_SECONDS = 0.5
 main()
 """

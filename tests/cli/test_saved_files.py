@@ -2,7 +2,8 @@
 
 import pytest
 
-from discoagent.cli import init, keys
+from discoagent.cli.commands import keys
+from discoagent.cli.commands.install import init
 from discoagent.errors import Conflict, InvalidRequest
 from discoagent.model.cluster_key import ClusterKey
 

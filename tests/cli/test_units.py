@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.cli import init, install_steps, installation, programs, units
+from discoagent.cli import programs
+from discoagent.cli.commands.install import init, installation, units
+from discoagent.cli.commands.install import steps as install_steps
 from discoagent.config import settings
 from discoagent.config.config import Config, _flat, load
 from discoagent.config.datacenters import GatewaySettings

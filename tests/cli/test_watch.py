@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from discoagent.api.token import TEXT_CHARACTERS
-from discoagent.cli.watch import Backlog, Hook, TokenFile
+from discoagent.cli.commands.watch import Backlog, Hook, TokenFile
 from discoagent.client import Disco
 from discoagent.model.check import Check
 from tests.cli.agents import Agent
@@ -369,7 +369,7 @@ def test_only_events_that_keep_failing_are_given_up(
     events_max: int,
     handled: list[str],
 ) -> None:
-    monkeypatch.setattr("discoagent.cli.watch.FAILED_EVENTS_MAX", events_max)
+    monkeypatch.setattr("discoagent.cli.commands.watch.FAILED_EVENTS_MAX", events_max)
     noted, file = tmp_path / "notes", tmp_path / "at"
     script = f'events=$(cat); ! {fails_if} && echo "$events" >> "$0"'
     hook = Hook(("sh", "-c", script, str(noted)), quiet=False)

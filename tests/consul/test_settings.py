@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from discoagent.cli.manual_pages import read
+from discoagent.cli.commands.manual.pages import read
 from discoagent.consul import files
 from discoagent.consul.settings import REPLACEMENTS
 

@@ -97,7 +97,6 @@ def test_no_import_runs_in_a_circle() -> None:
     paths = {module_name(path): path for path in python_files("discoagent")}
     imported = {name: imports(path) & set(paths) - {name} for name, path in paths.items()}
     imported["discoagent.client.calls"] -= {"discoagent.client"}  # only the alias `Spec` of 0.1.0
-    imported["discoagent.cli.app"] -= {"discoagent.cli"}  # the prefix in its `import_module`
 
     assert [name for name in paths if name in _reached(name, imported)] == []
 

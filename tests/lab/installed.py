@@ -17,7 +17,7 @@ from typing import Any
 
 import msgpack
 
-from discoagent.cli.installation import place_of
+from discoagent.cli.commands.install.installation import place_of
 from discoagent.system.unit_files import HIDDEN
 from tests.house.project import ROOT
 from tests.lab.booted import Booted

@@ -28,7 +28,7 @@ from tempfile import TemporaryDirectory
 from types import TracebackType
 from typing import NamedTuple, Self
 
-from discoagent.cli.manual_pages import CONFIGURATION, OUTPUTS, PAGES
+from discoagent.cli.commands.manual.pages import CONFIGURATION, OUTPUTS, PAGES
 from tests.house.project import ROOT
 from tests.processes import Running, clean_environment, judge_logs
 from tests.waiting import DEADLINE

@@ -4,7 +4,13 @@ import re
 
 import pytest
 
-from discoagent.cli.manual_pages import PAGES, command_for, find_section, sections, split_target
+from discoagent.cli.commands.manual.pages import (
+    PAGES,
+    command_for,
+    find_section,
+    sections,
+    split_target,
+)
 from tests.house.project import PACKAGE, ROOT, shown
 from tests.manual.documents import BLOCK, MANUAL, WRITTEN
 

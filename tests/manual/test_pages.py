@@ -4,8 +4,8 @@ import click
 import pytest
 
 from discoagent.cli import output
-from discoagent.cli.manual_layout import lay_out
-from discoagent.cli.manual_pages import PAGES, read, sections
+from discoagent.cli.commands.manual.layout import lay_out
+from discoagent.cli.commands.manual.pages import PAGES, read, sections
 from tests.tools.man_pages import PAGES as MAN_PAGES
 from tests.tools.man_pages import pages
 

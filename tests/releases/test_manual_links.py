@@ -5,14 +5,17 @@ import sys
 
 import pytest
 
-from discoagent.cli.manual_pages import PAGES, find_section
+from discoagent.cli.commands.manual.pages import PAGES, find_section
 from tests.releases.known import RELEASES
 
 pytestmark = pytest.mark.releases
 
 ANCHORS = """
 import json
-from discoagent.cli.manual_pages import PAGES, read, sections
+try:
+    from discoagent.cli.manual_pages import PAGES, read, sections  # up to 0.8.0
+except ImportError:
+    from discoagent.cli.commands.manual.pages import PAGES, read, sections
 print(json.dumps([(page, it.anchor) for page in PAGES for it in sections(read(page))]))
 """
 

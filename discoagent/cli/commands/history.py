@@ -15,7 +15,7 @@ from discoagent.cli.command import (
     finish,
     subcommand,
 )
-from discoagent.cli.find import list_command
+from discoagent.cli.commands.find import list_command
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, check_line, owner, plain, span
 from discoagent.errors import DiscoError, NoInstance

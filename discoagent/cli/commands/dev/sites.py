@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from discoagent.cli.dev_doors import reserve_port
+from discoagent.cli.commands.dev.doors import reserve_port
 from discoagent.model.cluster_key import ClusterKey, write_new
 
 GATEWAYS = 2  # of each datacenter, if it has as many agents

@@ -18,7 +18,7 @@ import click
 from discoagent import endpoints
 from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, files, subcommand, usage
-from discoagent.cli.install_steps import STEPS, key_step, taken, writing
+from discoagent.cli.commands.install.steps import STEPS, key_step, taken, writing
 from discoagent.errors import Conflict
 from discoagent.system import network, output_files, toml_files, unit_checks
 from discoagent.system.text_files import TextFileError, read_text

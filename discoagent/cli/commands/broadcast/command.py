@@ -11,9 +11,9 @@ import click
 from discoagent.api import rules  # pure: the rules that the agent applies
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, completes, subcommand, usage, whole_number
+from discoagent.cli.commands.watch import reconnecting, timed_out
 from discoagent.cli.output import Printer, info
 from discoagent.cli.views import plain, plain_json
-from discoagent.cli.watch import reconnecting, timed_out
 
 if TYPE_CHECKING:
     from discoagent.model.message import Message
@@ -43,7 +43,7 @@ def broadcast(options: GlobalOptions, *, topic: str, event: str, payload: str | 
     {}; - reads it from stdin. The message is not stored, and stays in this datacenter. Nothing is
     printed, except with -o json or jsonl.
     """
-    from discoagent.cli.payload import from_argument, from_stdin
+    from discoagent.cli.commands.broadcast.payload import from_argument, from_stdin
 
     printer = options.printer()
     if payload is None and (event in ("-", "{}") or "".join(event.split()).startswith('{"')):
@@ -164,7 +164,7 @@ def _run(
     run_missed: bool,
 ) -> None:
     """Run CMD for each message. Raises TimeoutExpired after `--timeout`."""
-    from discoagent.cli.handler import handle
+    from discoagent.cli.commands.broadcast.handler import handle
 
     report = partial(info, quiet=options.quiet)
     deadline = None if options.timeout is None else time.monotonic() + options.timeout

@@ -241,7 +241,7 @@ def resolve(
     printer = options.printer()
     with options.disco(waits=wait is not None) as disco:
         if wait is not None:
-            from discoagent.cli.watch import wait_remote, wait_until
+            from discoagent.cli.commands.watch import wait_remote, wait_until
 
             asked = calls.candidates(service, tag=tag, dc=dc, failover=failover)
             remotely = partial(wait_remote, asked=asked, stale_ok=stale_ok)

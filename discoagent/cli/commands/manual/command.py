@@ -10,8 +10,8 @@ import click
 from discoagent.cli import output
 from discoagent.cli.app import COMMANDS
 from discoagent.cli.command import GlobalOptions, subcommand
-from discoagent.cli.manual_layout import lay_out
-from discoagent.cli.manual_pages import (
+from discoagent.cli.commands.manual.layout import lay_out
+from discoagent.cli.commands.manual.pages import (
     PAGES,
     command_for,
     find_section,
@@ -19,7 +19,7 @@ from discoagent.cli.manual_pages import (
     section_targets,
     split_target,
 )
-from discoagent.cli.manual_search import search
+from discoagent.cli.commands.manual.search import search
 from discoagent.cli.output import Printer
 from discoagent.cli.views import Column, TableView, plain
 from discoagent.errors import NoInstance

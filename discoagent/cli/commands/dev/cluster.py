@@ -27,8 +27,14 @@ from discoagent.cli.child import (
     WrapperDisco,
     stop_all,
 )
-from discoagent.cli.dev_doors import USUAL_PORTS, DoorPort, dns_lists, http_lists, xds_serves
-from discoagent.cli.dev_sites import Sites
+from discoagent.cli.commands.dev.doors import (
+    USUAL_PORTS,
+    DoorPort,
+    dns_lists,
+    http_lists,
+    xds_serves,
+)
+from discoagent.cli.commands.dev.sites import Sites
 from discoagent.cli.output import info
 from discoagent.client import Spec
 from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired

@@ -88,7 +88,7 @@ def sd(options: GlobalOptions, system: str, file: Path | None) -> int:
 
 def _follow(options: GlobalOptions, disco: "Disco", file: Path) -> None:
     """Write the file after each change, until `--timeout` or a signal ends the command."""
-    from discoagent.cli.watch import batches, reconnecting
+    from discoagent.cli.commands.watch import batches, reconnecting
 
     target = OutputFile(file)
     found = WatchedInstances()

@@ -4,7 +4,7 @@ import click
 
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, completes, subcommand, usage
-from discoagent.cli.register import NOT_HERE, read_check
+from discoagent.cli.commands.register import NOT_HERE, read_check
 from discoagent.cli.views import NODE_CHECKS
 
 

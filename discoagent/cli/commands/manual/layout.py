@@ -10,7 +10,7 @@ from textwrap import wrap
 
 import click
 
-from discoagent.cli.manual_pages import EXAMPLE, PAGES, command_for, split_target
+from discoagent.cli.commands.manual.pages import EXAMPLE, PAGES, command_for, split_target
 from discoagent.cli.output import GAP, width
 
 CELL_LEAST = 16  # a narrower column has one word a line

@@ -124,9 +124,9 @@ def render(
     if problem := missing("jinja2"):
         usage(problem)
     from discoagent.cli import absent_agent
-    from discoagent.cli.remote_services import RemoteServices
-    from discoagent.cli.rendering import DONE, Rendering, RenderSchedule, attempts
-    from discoagent.cli.template import Template
+    from discoagent.cli.commands.render.remote_services import RemoteServices
+    from discoagent.cli.commands.render.rendering import DONE, Rendering, RenderSchedule, attempts
+    from discoagent.cli.commands.render.template import Template
 
     target = OutputFile(STDOUT if out == "-" else out, mode=mode, new_mode=FILE_MODE, links="any")
     if os.path.exists(target.path) and template.samefile(target.path):

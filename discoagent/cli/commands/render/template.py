@@ -13,7 +13,7 @@ import jinja2
 
 from discoagent import endpoints
 from discoagent.cli import views
-from discoagent.cli.remote_services import RemoteServices
+from discoagent.cli.commands.render.remote_services import RemoteServices
 from discoagent.client.choice import Shares, WatchedInstances
 from discoagent.model.instance import Instance, Json, Member
 from discoagent.system import text_files

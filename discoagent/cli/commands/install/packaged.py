@@ -9,8 +9,8 @@ import os
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from discoagent.cli import installation as files
-from discoagent.cli.install_steps import (
+from discoagent.cli.commands.install import installation as files
+from discoagent.cli.commands.install.steps import (
     InstallStep,
     redirecting,
     removing,

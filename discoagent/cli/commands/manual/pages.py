@@ -41,11 +41,11 @@ class Section(NamedTuple):
 def read(page: str) -> str:
     """Return the Markdown text of a page."""
     if page == OUTPUTS:
-        from discoagent.cli import schema
+        from discoagent.cli.commands import schema
 
         return schema.page()
     if page == CONFIGURATION:
-        from discoagent.cli.init import configuration
+        from discoagent.cli.commands.install.init import configuration
 
         return f"# Every setting of the agent and the doors\n\n```toml\n{configuration()}```\n"
     return (files("discoagent") / "manual" / f"{page}.md").read_text(encoding="utf-8")

@@ -17,7 +17,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from discoagent.cli import programs
-from discoagent.cli.install_steps import InstallStep, removing, running, unchanged, writing
+from discoagent.cli.commands.install.steps import InstallStep, removing, running, unchanged, writing
 from discoagent.errors import DiscoError
 from discoagent.system import file_rights
 from discoagent.system.unit_files import AGENT, BOOTED, OWN_UNITS, Unit
@@ -41,7 +41,7 @@ PRESETS_IGNORE_SINCE = 254  # the version of systemd
 
 def shipped() -> list[Path]:
     """Return the files to install. Raises DiscoError if the package lacks them."""
-    package = Path(__file__).parents[1]
+    package = Path(__file__).parents[3]
     for directory in (package / BESIDE, package.parent / CHECKOUT):
         if directory.is_dir():
             found = (*directory.iterdir(), *(package / MAN_PAGES).iterdir())

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from discoagent.cli.manual_pages import OUTPUTS, PAGES, Section, read, sections
+from discoagent.cli.commands.manual.pages import OUTPUTS, PAGES, Section, read, sections
 
 _WORD = re.compile(r"[^\W_]+")
 _ENDING = re.compile(r"(?<=\w{3})(?:ing|ie[sd]|e[sd]|[ey]|(?<!s)s)$")

@@ -20,7 +20,7 @@ from discoagent.cli.child import (
     not_ignored,
 )
 from discoagent.cli.command import GlobalOptions, subcommand, usage, whole_number
-from discoagent.cli.dev_cluster import AGENTS_MAX, XDS_CONFIG, DevCluster, StoppedError
+from discoagent.cli.commands.dev.cluster import AGENTS_MAX, XDS_CONFIG, DevCluster, StoppedError
 from discoagent.cli.output import Printer, info, next_steps
 from discoagent.client import Disco
 from discoagent.system.extras import OF_DOORS, missing

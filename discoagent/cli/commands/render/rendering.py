@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from discoagent.cli.remote_services import RemoteServices
-from discoagent.cli.shell import run_script
-from discoagent.cli.template import NAMES_SECONDS, Template
+from discoagent.cli.commands.render.remote_services import RemoteServices
+from discoagent.cli.commands.render.shell import run_script
+from discoagent.cli.commands.render.template import NAMES_SECONDS, Template
 from discoagent.client.choice import WatchedInstances
 from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired
 from discoagent.system.output_files import OutputFile

@@ -6,11 +6,24 @@ from pathlib import Path
 
 import click
 
-from discoagent.cli import output, packaged, programs
+from discoagent.cli import output, programs
 from discoagent.cli.command import Completer, GlobalOptions, files, subcommand, usage
-from discoagent.cli.init import CONFIG, KEY, configuration, is_unset, starting
-from discoagent.cli.install_steps import STEPS, InstallStep, key_step, taken, unchanged, writing
-from discoagent.cli.installation import installation, removal, shipped_doors, shipped_drop_ins
+from discoagent.cli.commands.install import packaged
+from discoagent.cli.commands.install.init import CONFIG, KEY, configuration, is_unset, starting
+from discoagent.cli.commands.install.installation import (
+    installation,
+    removal,
+    shipped_doors,
+    shipped_drop_ins,
+)
+from discoagent.cli.commands.install.steps import (
+    STEPS,
+    InstallStep,
+    key_step,
+    taken,
+    unchanged,
+    writing,
+)
 from discoagent.system import extras
 from discoagent.system.text_files import TextFileError, read_text
 from discoagent.system.unit_files import AGENT, Unit

@@ -1,0 +1,1 @@
+"""`broadcast` and `listen`: messages on topics."""

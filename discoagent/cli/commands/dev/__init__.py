@@ -1,0 +1,1 @@
+"""`dev`: a temporary cluster on this machine."""

@@ -1,0 +1,1 @@
+"""`init`, `install-units` and `uninstall-units`: the setup of a host."""

@@ -1,0 +1,1 @@
+"""`manual`: its pages, their layout in a terminal, and the search."""

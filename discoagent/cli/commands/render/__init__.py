@@ -1,0 +1,1 @@
+"""`render`: configuration files from templates."""
