@@ -10,7 +10,11 @@ from tests.house.project import ROOT
 from tests.tiers import DEAR, TESTS
 
 # One slow file with a quick test, one without, and a cheap one.
-FILES = ("tests/cli/test_dev.py", "tests/sim/test_guard.py", "tests/model/test_duration.py")
+FILES = (
+    "tests/cli/commands/test_dev.py",
+    "tests/sim/test_guard.py",
+    "tests/model/test_duration.py",
+)
 
 
 def collected(*words):

@@ -8,6 +8,7 @@ from tests.house.project import PACKAGE, ROOT, python_files, shown
 
 ALL_PYTHON = python_files("discoagent", "tests", "examples")
 FUNCTION = re.compile(r"`([\w/]+\.py):(\w+)`")  # as documents refer to one
+PATH = re.compile(r"`((?:discoagent|tests|systemd|examples)/[\w./-]*|\w+/[\w/]+\.py)[`:]")
 # The brackets hide this line from the rule.
 UNFINISHED = re.compile(r"\b(?:TO[D]O|FIX[M]E|XX[X]|HA[C]K)\b|pragma: no[ ]cover|unittest[.]mock")
 
@@ -26,6 +27,18 @@ def test_documents_refer_to_functions_that_exist() -> None:
             source = next((_text(place) for place in places if place.exists()), "")
             if not re.search(rf"^ *(?:async )?def {function}\b", source, re.MULTILINE):
                 missing.append(f"{shown(document)}: {file}:{function}")
+
+    assert missing == []
+
+
+def test_documents_refer_to_paths_that_exist() -> None:
+    documents = (*ROOT.glob("*.md"), *PACKAGE.rglob("*.md"), *ROOT.glob("tests/*/README.md"))
+    missing = [
+        f"{shown(document)}: {path}"
+        for document in documents
+        for path in PATH.findall(_text(document))
+        if not any((folder / path).exists() for folder in (document.parent, PACKAGE, ROOT))
+    ]
 
     assert missing == []
 

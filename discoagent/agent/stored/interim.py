@@ -1,6 +1,6 @@
 """The interim: the time in which an agent serves without its stored state, which it cannot read.
 
-The requests of that time are recorded here. `merging.py` applies them when the state has been read.
+The requests of that time are recorded here. `recovery/merging.py` applies them to that state.
 """
 
 from collections.abc import Callable

@@ -9,8 +9,8 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.member_reports import MemberView
 from discoagent.mesh.curve import WRONG_KEY, Keys, NodeKey, refused_inbound
 from tests.agent.keyed import KeyedCluster
+from tests.agent.keys.test_rotation import NEW, OLD, change
 from tests.agent.peers.test_known_peers import wait_until_stored
-from tests.agent.test_rotation import NEW, OLD, change
 from tests.waiting import wait_until
 
 NAMED, UNNAMED = (refused_inbound(host, WRONG_KEY, NEW) for host in ("10.0.0.2", None))

@@ -13,7 +13,7 @@ from discoagent.model.cluster_key import write_new
 from discoagent.store.rows import PEERS_KEPT
 from tests.agent.harness import Cluster, start_agent
 from tests.agent.keyed import KEY, KeyedCluster
-from tests.agent.test_rotation import NEW, replace_key
+from tests.agent.keys.test_rotation import NEW, replace_key
 from tests.cli.ctl import ctl
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
