@@ -1,0 +1,85 @@
+"""An installed release whose files can be replaced with today's while its programs run."""
+
+import ast
+import shutil
+from pathlib import Path
+
+from tests.releases.known import ROOT
+from tests.releases.running import Code
+
+# Logs the real path of each module that a process executes, and of the HTML files that it opens.
+SITECUSTOMIZE = """
+import os, sys
+
+HERE = os.path.dirname(__file__)
+
+def log(event, arguments):
+    if event == "exec":
+        path = getattr(arguments[0], "co_filename", "")
+    elif event == "open" and str(arguments[0]).endswith(".html"):
+        path = str(arguments[0])
+    else:
+        return
+    if path.startswith(f"{HERE}/discoagent/"):
+        with open(f"{HERE}/{os.getpid()}.loaded", "a", encoding="utf-8") as file:
+            file.write(f"{os.path.realpath(path)}\\n")
+
+sys.addaudithook(log)
+"""
+
+
+class Installation:
+    """`code` runs the release until `upgrade`. Module names omit the prefix `discoagent.`."""
+
+    def __init__(self, directory, release):
+        directory.mkdir()
+        self._old, self._new = release.root.resolve() / "discoagent", ROOT / "discoagent"
+        self._link = directory / "discoagent"
+        self._link.symlink_to(self._old)
+        shutil.copy(release.root / "pyproject.toml", directory)
+        (directory / "sitecustomize.py").write_text(SITECUSTOMIZE, encoding="ascii")
+        self.code = Code(directory, release.version)
+
+    def upgrade(self):
+        """Replace all files atomically."""
+        link = self._link.with_name("next")
+        link.symlink_to(self._new)
+        link.replace(self._link)
+
+    def old(self, pid):
+        """Return the modules that a process has loaded from the release."""
+        return set(self._loaded(pid, self._old))
+
+    def new(self, pid):
+        """Return the modules that a process has loaded from today's files."""
+        return set(self._loaded(pid, self._new))
+
+    def pending(self, pid):
+        """Return the modules that the old code in a process may still import in its functions."""
+        old = self._loaded(pid, self._old)
+        assert old, f"process {pid} has loaded nothing from the release"
+        named = {name for path in old.values() for name in _lazy_imports(path)}
+        modules = {_name(it.relative_to(self._old)) for it in self._old.rglob("*.py")}
+        return (named & modules) - old.keys() - self.new(pid)
+
+    def _loaded(self, pid, package):
+        lines = self._link.with_name(f"{pid}.loaded").read_text(encoding="utf-8").splitlines()
+        paths = (it for it in map(Path, lines) if it.is_relative_to(package))
+        return {_name(it.relative_to(package)): it for it in paths}
+
+
+def _name(path):
+    return ".".join(path.parts).removesuffix(".py").removesuffix(".__init__")
+
+
+def _lazy_imports(path):
+    """Yield the dotted names that the functions of a file import from the package."""
+    source = path.read_bytes()
+    if b"    from discoagent" not in source:  # parsing all files would take seconds
+        return
+    for function in ast.walk(ast.parse(source)):
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            for node in ast.walk(function):
+                if isinstance(node, ast.ImportFrom) and node.module.startswith("discoagent"):
+                    names = [node.module, *(f"{node.module}.{it.name}" for it in node.names)]
+                    yield from (it.removeprefix("discoagent.") for it in names)

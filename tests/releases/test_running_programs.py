@@ -1,0 +1,342 @@
+"""Running programs of the last release survive the replacement of their files with today's.
+
+Their lazy imports then run new modules against the old ones that are already loaded. If an
+assertion on `pending` fails after a release, use the feature that imports the reported module.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from discoagent import Check, Disco
+from discoagent.model.cluster_key import ClusterKey, write_new
+from tests.agent.harness import NO_DOORS, Raw, own_loopback
+from tests.doors.beside_consul.systems import own_network
+from tests.doors.tls_door import TlsDoor
+from tests.processes import Running, command_line
+from tests.releases.installation import Installation
+from tests.releases.known import RELEASES
+from tests.releases.running import TODAY, Site
+from tests.waiting import DEADLINE, wait_until
+
+pytestmark = pytest.mark.releases
+
+STATIC = ["static"]
+WITHOUT_DOORS = [f"--set={key}={value}" for key, value in NO_DOORS.items()]
+
+
+@pytest.fixture
+def site():
+    with Site(keyed=True) as site:
+        yield site
+        for title, lines in site.logs:  # shown if the test has failed
+            print(f"--- log of {title}", *lines, sep="\n")
+
+
+@pytest.fixture
+def installed(site, code_of, monkeypatch):
+    monkeypatch.setenv("PYTHONSAFEPATH", "1")  # or `python -m` would import from the clone
+    return Installation(site.directory / "installed", code_of(RELEASES[-1]))
+
+
+@pytest.fixture
+def host(site):
+    """Today's agent, with an instance of `web`."""
+    host = site.host("a").start(TODAY)
+    host.ask("register", service="web", port=8080, lifetime=STATIC)
+    return host
+
+
+def start(site, code, argv):
+    program = site.enter_context(Running(argv, code.environment, subprocess.PIPE))
+    site.logs.append((f"process {program.process.pid}", program.lines))
+    return program
+
+
+def discoctl(site, code, host, *words):
+    return start(site, code, [*code.command("discoctl"), "--socket", host.socket, *words])
+
+
+def reload(site, host, files):
+    for name, text in files.items():
+        path = site.directory / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+    assert host.ask("reload")["problems"] == []
+
+
+def restart_without_state(host):
+    """Restart the agent so that its clients have to register again."""
+    host.stop()
+    shutil.rmtree(host.state)
+    host.start(TODAY)
+
+
+def use_exec_source(site, host, peer):
+    reload(site, host, {"agent.d/join.toml": f'join = ["exec=echo {peer.bind}"]'})
+    wait_until(lambda: all(len(it.ask("members")["members"]) == 2 for it in (host, peer)))
+    assert [it["addresses"] for it in host.ask("status")["join"]] == [[peer.bind]]
+
+
+def use_broadcasts(*clients):
+    for sender, receiver in (clients, reversed(clients)):
+        with receiver.listen("news", timeout=DEADLINE) as listener:
+            sender.broadcast("news", "said", {"text": "hello"})
+            assert next(listener).payload == {"text": "hello"}
+
+
+def use_consul_files(site, host, disco):
+    files = {
+        "services.d/mail.json": '{"service": {"name": "mail", "port": 25}}',
+        "services.d/cache.hcl": 'service {\n  name = "cache"\n  check { ttl = "30m" }\n}\n',
+    }
+    reload(site, host, files)
+    assert len(disco.list("mail", "cache", all=True)) == 2
+
+
+def use_grpc_check(site, disco):
+    server = start(site, TODAY, [sys.executable, "-m", "tests.agent.health.grpc_server"])
+    port = int(server.line(r"^ports (\d+)")[1])
+    check = Check.grpc(f"127.0.0.1:{port}", interval="100ms", timeout="20s")
+    disco.register("rpc", port=port, check=check, static=True, hold=False)
+    assert disco.wait("rpc", timeout=DEADLINE)
+
+
+def use_gateway(site, host, disco):
+    key = site.directory / "wan.key"
+    write_new(key, ClusterKey.new())
+    addresses = {"east": f"{own_loopback()}:7802", "west": f"{own_loopback()}:7803"}
+
+    def gateway(own, other):
+        table = f"""[gateway]
+            listen = "{addresses[own]}"
+            key_file = "{key}"
+            export = ["*"]
+            remote = [{{ name = "{other}", addresses = ["{addresses[other]}"] }}]
+        """
+        return {"agent.d/gateway.toml": table}
+
+    abroad = site.enter_context(Site())
+    west = abroad.host("w").start(TODAY, "--set=datacenter=west")
+    west.ask("register", service="db", port=5432, lifetime=STATIC)
+    reload(abroad, west, gateway("west", "east"))
+    reload(site, host, gateway("east", "west"))
+    with Disco(west.socket, timeout=DEADLINE) as there:
+        wait_until(lambda: all(it.datacenters()[-1].state == "reachable" for it in (disco, there)))
+        assert there.resolve("mail", dc="east").port == 25
+    assert [it.port for it in disco.list("db", dc="west")] == [5432]
+    assert [it.port for it in disco.list("db", failover=True)] == [5432]
+    with disco.watch("db", dc="west", timeout=DEADLINE) as events:
+        assert next(events).instance.port == 5432
+
+
+@pytest.mark.parametrize("partly_loaded", [False, True], ids=["idle", "partly-loaded"])
+def test_an_agent(site, installed, partly_loaded):
+    site.flags += ["--set=datacenter=east", *WITHOUT_DOORS]
+    host, peer = site.host("a").start(installed.code), site.host("b").start(TODAY)
+    disco, at_peer = (site.enter_context(Disco(it.socket, timeout=DEADLINE)) for it in (host, peer))
+    pid = host.agent.process.pid
+    if partly_loaded:  # these two lazy modules have lazy imports of their own
+        reload(site, host, {"agent.d/join.toml": 'join = ["exec=true"]'})
+        with Raw(host.socket) as raw:
+            raw.watch("other", dc="north", resumed=True)  # not west: the failure is cached
+            raw.ask("ping")
+        assert installed.old(pid) >= {"agent.join.sources", "agent.remote.driver"}
+    installed.upgrade()
+
+    use_exec_source(site, host, peer)
+    use_broadcasts(disco, at_peer)
+    use_consul_files(site, host, disco)
+    use_grpc_check(site, disco)
+    use_gateway(site, host, disco)
+    assert ("restart", "ok") in {(it.subject, it.state) for it in disco.examine()}
+    with disco.listen("news", timeout=DEADLINE) as listener:  # the old agent stores it at its stop
+        host.stop()
+        host.start(TODAY).ask("broadcast", topic="news", event="restarted")
+        assert next(listener).event == "restarted"
+
+    assert installed.new(pid) >= {"agent.next_start", "agent.remote.wan"}
+    # The first is only for `--check-config`, and the next test covers the second.
+    assert installed.pending(pid) <= {"agent.check_config", "agent.join.beacon"}
+
+
+@pytest.mark.root
+def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
+    """An agent on loopback refuses `beacon`, so this needs network namespaces."""
+
+    def ip(*lines):
+        subprocess.run(["ip", "-batch", "-"], input="\n".join(lines), text=True, check=True)
+
+    host, peer = site.host("a"), site.host("b")
+    host.bind, peer.bind = "192.0.2.1:7800", "192.0.2.2:7800"
+    with own_network():
+        holder = start(site, TODAY, ["cat"]).process.pid  # identifies the outer namespace
+        with own_network():
+            ip(f"link add far type veth peer name near netns {holder}")
+            ip("address add 192.0.2.2/24 dev far", "link set far up")
+            peer.start(TODAY)
+        ip("address add 192.0.2.1/24 dev near", "link set near up")
+        host.start(installed.code, *WITHOUT_DOORS)
+    # The new beacon must also fit the old modules that all sources share.
+    reload(site, host, {"agent.d/join.toml": 'join = ["exec=true"]'})
+    installed.upgrade()
+
+    for each in (host, peer):
+        reload(site, each, {"agent.d/join.toml": 'join = ["beacon"]'})
+
+    wait_until(lambda: len(host.ask("members")["members"]) == 2)
+    assert any(it[2].startswith("beacon: sent") for it in host.ask("examine")["diagnoses"])
+    assert "agent.join.beacon" in installed.new(host.agent.process.pid)
+
+
+def children(pid, word):
+    """Return the child processes whose command line contains the word."""
+    found = []
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):  # the process has ended
+            if int(stat.read_bytes().rpartition(b")")[2].split()[1]) == pid:
+                found.append(int(stat.parent.name))
+    return [it for it in found if word in command_line(it)]
+
+
+def test_the_first_exec_check_ends_with_a_killed_agent(site, installed):
+    host = site.host("a").start(installed.code)
+    pid = host.agent.process.pid
+    assert not children(pid, "group_killer.py")
+    installed.upgrade()
+
+    def register(service, *command):
+        check = Check.exec(command, "100ms", "1m").packed()
+        host.ask("register", service=service, port=80, checks=[check], lifetime=STATIC)
+
+    register("slow", "sleep", str(2 * DEADLINE))
+    (command,) = wait_until(lambda: children(pid, "sleep"))
+    register("quick", "true")
+    with Disco(host.socket) as disco:
+        assert disco.wait("quick", timeout=DEADLINE)
+    (killer,) = children(pid, "group_killer.py")
+    host.stop(signal.SIGKILL)
+
+    wait_until(lambda: not command_line(command) and not command_line(killer))
+
+
+def test_an_agent_restarts_its_doors(site, installed):
+    doors = ("http", "dns", "xds")
+    host = site.host("a").start(installed.code, *(f"--{it}=127.0.0.1:0" for it in doors))
+    agent, ready = host.agent, "ready listen="
+    wait_until(lambda: sum(ready in it for it in agent.lines) == len(doors))
+    installed.upgrade()
+
+    for door in doors:
+        (old,), seen = children(agent.process.pid, f"doors.{door}"), len(agent.lines)
+        os.kill(old, signal.SIGKILL)
+        agent.line(ready, after=seen)
+        (new,) = children(agent.process.pid, f"doors.{door}")
+        assert f"doors.{door}.__main__" in installed.old(old) & installed.new(new)
+    host.stop()
+
+
+def test_the_http_door(site, installed, host):
+    door = TlsDoor(
+        host.socket, site.directory, {"write": True}, variables=installed.code.environment
+    )
+    site.enter_context(door)
+    wait_until(lambda: door.ask("/v1/instances").status == 200)
+    installed.upgrade()
+
+    assert b"<script>" in door.ask("/ui").body
+    assert b"# TYPE " in door.ask_tls("/metrics").body
+    for method, path, body in (
+        ("PUT", "/v1/instances/api/one", {"ttl": "1h", "port": 80, "checks": [{"ttl": "1h"}]}),
+        ("PUT", "/v1/agent/service/register", {"Name": "mail", "Check": {"TTL": "1h"}}),
+        ("POST", "/v1/broadcast", {"topic": "news", "event": "said"}),
+        ("GET", "/v1/resolve/web?key=alice", None),
+        ("GET", "/v1/catalog/datacenters", None),
+    ):
+        answer = door.ask(path, method, body)
+        assert answer.status < 300, (path, answer)
+
+    assert "doors.page.html" in installed.new(door.process.pid)
+    # `test_an_application` covers the rest of the client library.
+    pending = {it for it in installed.pending(door.process.pid) if not it.startswith("client.")}
+    assert pending == {"doors.check_config"}  # only for `--check-config`
+
+
+@pytest.mark.parametrize(
+    ("flavour", "early"),
+    [
+        ("blocking", "ping"),
+        ("blocking", "register"),
+        ("blocking", "watch"),
+        ("asyncio", "register"),
+    ],
+)
+def test_an_application(site, installed, host, flavour, early):
+    """What it has used before the upgrade decides which of its modules are old."""
+    script = str(Path(__file__).with_name("lazy_application.py"))
+    program = start(site, installed.code, [sys.executable, script, host.socket, flavour, early])
+    program.line("^started$")
+    installed.upgrade()
+
+    print(file=program.process.stdin, flush=True)
+    program.line("^used$")
+    restart_without_state(host)
+    wait_until(lambda: "held/held-80@a" in host.names())
+    print(file=program.process.stdin, flush=True)
+
+    assert program.code() == 0
+    assert "client.prometheus" in installed.new(program.process.pid)
+    assert installed.pending(program.process.pid) <= {"syscalls"}  # only doors use `agent_uid`
+
+
+def test_discoctl_run_registers_again_and_drains(site, installed, host):
+    words = ["run", "api", "--port=80", "--drain=10m", "--", "cat"]
+    run = discoctl(site, installed.code, host, *words)
+    wait_until(lambda: "api/api-80@a" in host.names())
+    installed.upgrade()
+
+    restart_without_state(host)
+    with Disco(host.socket, timeout=DEADLINE) as disco:
+        disco.wait("api", timeout=DEADLINE)
+        run.signal(signal.SIGTERM)
+        wait_until(lambda: disco.get("api-80").state == "draining")
+    run.process.stdin.close()
+
+    assert run.code() == 0
+    assert host.names() == set()
+    assert "cli.child" in installed.old(run.process.pid)
+
+
+def has_socket(pid):
+    with suppress(FileNotFoundError):  # a file was closed meanwhile
+        return any(it.is_socket() for it in Path(f"/proc/{pid}/fd").iterdir())
+    return False
+
+
+@pytest.mark.parametrize(
+    ("command", "lazy"),
+    [
+        ("watch web --count=0 -- cat", "cli.child"),
+        ("render {template} - --once --wait-for-agent", "client.view"),
+    ],
+    ids=["watch", "render"],
+)
+def test_a_command_that_waits_for_its_agent(site, installed, host, command, lazy):
+    template = site.directory / "template"
+    template.write_text('{{ service("web")[0].port }}')
+    host.agent.signal(signal.SIGSTOP)
+    program = discoctl(site, installed.code, host, *command.format(template=template).split())
+    wait_until(lambda: has_socket(program.process.pid))
+    installed.upgrade()
+
+    host.agent.signal(signal.SIGCONT)
+
+    assert program.code() == 0
+    assert program.line("8080")
+    assert lazy in installed.new(program.process.pid)
