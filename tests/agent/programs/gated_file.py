@@ -10,7 +10,7 @@ from pathlib import Path
 from discoagent.agent.command import main
 from discoagent.agent.events import event_stream
 from discoagent.agent.stored import persistence
-from discoagent.store import ledger
+from discoagent.store import database, ledger
 from discoagent.store.store import Store
 
 LONG = 3600.0
@@ -31,4 +31,5 @@ if __name__ == "__main__":
 
     Store._write, Store._ledgered = write_behind_gate, ledgered_if_allowed
     persistence.PATIENCE = event_stream.STORE_SECONDS = ledger.SLOW_SECONDS = LONG
+    database.STALL_SECONDS = LONG  # on a stalled disk, the agent answers without waiting
     main()
