@@ -49,8 +49,8 @@ class Context:
     ) -> None:
         """Open the local socket and the ports, but read nothing from them yet.
 
-        Peers reach this node at `host`. `former` has the data of the previous incarnation. Raises
-        DiscoError if the socket or a port is not available.
+        Peers reach this node at `host`. `former` has the data of the previous incarnation; the
+        start empties its `entries`. Raises DiscoError if the socket or a port is not available.
         """
         self.config, self.store, self.former, self.keyring = config, store, former, keyring
         self._clock, self.began = clock, clock.now()

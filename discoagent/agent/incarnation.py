@@ -43,10 +43,13 @@ class Incarnation:
         next_start: Callable[[], Awaitable[Collection[Finding]]],
         may_rise: Callable[[], bool],
     ) -> None:
-        """Build the subsystems. The keyword arguments are the supervisor's, which outlives them."""
+        """Build the subsystems. The supervisor owns the keyword arguments, which outlive them.
+
+        `Peers`, `Recovery`, `LocalRegistry` and `Doctor` describe those that they get.
+        """
         self.context = context
         self.registry = registry = LocalRegistry.of(context, reload)
-        self.events = events = EventStream(context, registry)
+        self.events = events = EventStream(context, registry)  # must subscribe first
         self._messaging = messaging = Messaging(context)
         self._datacenters = datacenters = Datacenters(context, events.watches)
         self._peers = peers = Peers(
@@ -96,12 +99,14 @@ class Incarnation:
         self.recovery.use_found_state()  # it may have been read during the wait for the network
 
     def _tick(self) -> float:
+        """Run the protocol's timers; return the seconds until the next call."""
         next_tick = self._peers.tick()
         self.context.socket.keep_reachable()
         self.events.record_positions()
         return next_tick
 
     def _maintain(self) -> float:
+        """Run the slower checks, at the interval at which missed keys are sent again."""
         self.recovery.check_disk()
         self._peers.maintain()
         return SEND_AGAIN

@@ -5,9 +5,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any, NamedTuple
 
-from discoagent.core.effects import (
-    IncarnationTooLow,
-)
+from discoagent.core.effects import IncarnationTooLow
 
 _log = logging.getLogger("discoagent")
 

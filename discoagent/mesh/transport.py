@@ -124,7 +124,7 @@ class Transport:
         messages_per_second: int = DEFAULT_BUDGETS.node_messages,
         wall_ms: Callable[[], int] | None = None,
     ) -> None:
-        """Listen, but read nothing before `start`. Raises ValueError, or as `Listeners`.
+        """Listen. Reading and `connect` need `start`. Raises ValueError, or as `Listeners`.
 
         Without `keys` every peer has access. `wall_ms` is included in answers to probes, so that
         peers can detect wrong clocks.

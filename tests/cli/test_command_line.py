@@ -291,16 +291,14 @@ def test_a_query_loads_no_more_than_it_needs() -> None:
     )
     loaded = set(ran.stdout.split())
 
-    assert "discoagent.cli.commands.find" in loaded
-    commands = ("register", "dev", "watch", "cluster", "broadcast")
     unwanted = {
         *("asyncio", "ctypes", "subprocess", "logging.handlers", "discoagent.wire", "tempfile"),
         *("discoagent.model.filters", "discoagent.client.choice", "click.shell_completion"),
-        *(f"discoagent.cli.commands.{name}" for name in commands),
         *("discoagent.cli.child", "discoagent.client.listening", "discoagent.model.message"),
     }
     assert all(map(find_spec, unwanted)), "a module has moved"
     assert not loaded & unwanted
+    assert {it for it in loaded if ".cli.commands." in it} == {"discoagent.cli.commands.find"}
 
 
 def test_the_help_loads_nothing_for_messages() -> None:

@@ -1,7 +1,7 @@
 """The log of what the replica does: its effects, and the peers and messages that are refused.
 
 Each effect is logged once, with an appropriate level. A faulty peer may cause thousands of errors a
-second, under many names, so these are `Troubles`. For the states of peers, see `state_log`.
+second, under many names, so these are `Troubles`. For the states of peers, see `states.py`.
 """
 
 import logging

@@ -5,11 +5,7 @@ from functools import partial
 
 from discoagent.agent.health.port_check import Look
 from discoagent.agent.local_api import operations
-from discoagent.agent.local_api.replies import (
-    Caller,
-    Handlers,
-    Replies,
-)
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.tracked import TrackedMetas
 from discoagent.model.rows import Row

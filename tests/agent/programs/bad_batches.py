@@ -24,5 +24,6 @@ class Lying(Transport):
 
 
 if __name__ == "__main__":
+    assert context.Transport is Transport
     vars(context)["Transport"] = Lying
     main()

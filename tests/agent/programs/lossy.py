@@ -38,5 +38,6 @@ def _lose(number: int, _: object) -> None:
 if __name__ == "__main__":
     signal.signal(signal.SIGUSR1, _lose)
     signal.signal(signal.SIGUSR2, _lose)
+    assert context.Transport is Transport
     vars(context)["Transport"] = LossyTransport  # the agent's transport to its peers
     main()

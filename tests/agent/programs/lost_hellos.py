@@ -13,5 +13,6 @@ class WithoutHellos(Transport):
 
 
 if __name__ == "__main__":
+    assert context.Transport is Transport
     vars(context)["Transport"] = WithoutHellos
     main()
