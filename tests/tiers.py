@@ -193,6 +193,7 @@ DEAR = {
     "releases/test_surface.py": (),
     "scenarios/test_scenarios.py": (),
     "sim/test_addresses.py": (),
+    "sim/test_busy.py": (),
     "sim/test_copies.py": (),
     "sim/test_datacenter_seeds.py": (),
     "sim/test_datacenters.py": (),

@@ -7,7 +7,8 @@ in the `Ready` of etcd's raft:
 
 1. Events are published (recorded for the store, queued for watches) before any other effect runs.
 2. At the end of a turn the changes of this node's entries become durable first. Then one delta is
-sent to the peers, and the callers that wait get their answers.
+sent to the peers, and the callers that wait get their answers. In a busy cluster, the delta of
+presence changes may wait for a later turn (`core/batching.py`); the answers do not.
 
 So an agent that is killed at any moment has acknowledged and pushed nothing that its next
 incarnation does not know.
@@ -30,7 +31,7 @@ from discoagent.core.evidence import Explanation
 from discoagent.core.isolation import Isolation
 from discoagent.core.local_health import Overload
 from discoagent.core.member_reports import MemberView
-from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting, SyncRequest
+from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting, Seen, SyncRequest
 from discoagent.core.replica import Replica
 
 PUSH_SHARE = 0.1  # of the time, at most, while changes follow one another: each peer needs as much
@@ -104,6 +105,7 @@ class Driver:
         self._in_turn = False
         self._turn: asyncio.Handle | None = None
         self._next_push: asyncio.TimerHandle | None = None
+        self._batch_due: asyncio.TimerHandle | None = None  # while presence changes are held back
         self._pushing = False
         self._more = False  # a turn has ended while a push waited for the disk
         self._pace = PushPace(PUSH_SHARE, PUSH_BURST)
@@ -130,7 +132,7 @@ class Driver:
 
     def close(self) -> None:
         """End the last turn without a push."""
-        for handle in (self._turn, self._next_push):
+        for handle in (self._turn, self._next_push, self._batch_due):
             if handle is not None:
                 handle.cancel()
         self._answer()
@@ -160,6 +162,12 @@ class Driver:
     def settle(self, cause: Cause, ended: Mapping[Key, Cause] = MappingProxyType({})) -> None:
         """Declare that all entries that continue from the previous incarnation are registered."""
         self._perform(self.replica.settle(cause, self.now(), ended))
+
+    def push_topic(self, topic: str) -> None:
+        """Stop holding changes back, if one of them belongs to this topic."""
+        if self.replica.batching.holds(topic):
+            self.replica.batching.release()
+            self._push()
 
     def depart(self, parting: Parting, cause: Cause) -> None:
         """Send the farewell to every peer immediately."""
@@ -198,7 +206,8 @@ class Driver:
             self._persistence.when_durable(partial(self.run, effects))
         else:
             self.run(effects)
-        if self._at_end is not None:  # no message changes our own chain: nothing is to be pushed
+        # No message changes our own chain, but a `Seen` may release the changes that are held back.
+        if self._at_end is not None or type(envelope.message) is Seen:
             self._end_turn_soon()
 
     def hear(self, heartbeats: list[Heard]) -> None:
@@ -352,7 +361,7 @@ class Driver:
         if persistence is None or self._pushing or self._next_push is not None:
             self._more = self._pushing
             return
-        if not (changes := self.replica.unpushed):
+        if not (changes := self.replica.unpushed) or self._holds_back():
             persistence.write_ahead()
             return
         if self._loop.time() < self._pace.next:
@@ -364,6 +373,21 @@ class Driver:
             return
         self._pushing = True
         persistence.when_durable(partial(self._pushed, effects, changes))
+
+    def _holds_back(self) -> bool:
+        """Return whether the changes wait for a batch; keep a timer for as long as they do."""
+        delay = self.replica.push_delay(self.now())
+        if delay and self._batch_due is None:
+            self._batch_due = self._loop.call_later(delay, self._push_batch)
+        elif not delay and self._batch_due is not None:
+            self._batch_due.cancel()
+            self._batch_due = None
+        return bool(delay)
+
+    def _push_batch(self) -> None:
+        self._batch_due = None
+        self.replica.batching.release()
+        self._push()
 
     def _push_now(self) -> None:
         self._next_push = None

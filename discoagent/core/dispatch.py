@@ -4,6 +4,7 @@ from typing import assert_never
 
 from discoagent.core.acks import AckTracker
 from discoagent.core.anti_entropy import AntiEntropy
+from discoagent.core.batching import PresenceBatching
 from discoagent.core.effects import (
     Answer,
     Effect,
@@ -14,7 +15,7 @@ from discoagent.core.effects import (
     Send,
     TopicPollReceived,
 )
-from discoagent.core.entry import CauseWord, ReplicaId
+from discoagent.core.entry import CauseWord, Kind, ReplicaId
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.handshake import Handshake
 from discoagent.core.identity import Identities
@@ -74,6 +75,7 @@ class Dispatcher:
         sync: Sync,
         anti_entropy: AntiEntropy,
         acks: AckTracker,
+        batching: PresenceBatching,
     ) -> None:
         self._members = members
         self._detector = detector
@@ -81,6 +83,7 @@ class Dispatcher:
         self._sync = sync
         self._anti_entropy = anti_entropy
         self._acks = acks
+        self._batching = batching
         self._third_party = ThirdPartyReports(members, detector, handshake, sync)
         self._identities = Identities(members, handshake)
         self._goals: dict[str, tuple[ReplicaId, int]] | None = None
@@ -181,7 +184,7 @@ class Dispatcher:
             case Probe():
                 return self._probe(message, sender, now)
             case Seen():
-                return self._acks.asked(message, sender, now)
+                return self._seen(message, sender, now)
             case SeenReply():
                 return self._acks.answered(message, sender)
             case ProbeReply():
@@ -260,11 +263,18 @@ class Dispatcher:
             if peer.quarantined or not self._members.fits(peer, *chain.extent_with(delta), now):
                 break
             segments += chain.join(delta) or ()
+        if any(map(_changes_presence, segments)):
+            self._batching.heard(sender.node, self._members.real)
         effects = self._members.joined(peer, segments, now)
         if chain.gap > chain.clock:
             self._sync.behind(peer, chain.gap, sender.node, now)
             effects += self._sync.pump(now)
         return effects
+
+    def _seen(self, seen: Seen, sender: ReplicaId, now: float) -> list[Effect]:
+        if any(replica == self._members.id for replica, _ in seen.goals):  # it is `converged`
+            self._batching.release()
+        return self._acks.asked(seen, sender, now)
 
     def _unknown(self, what: str) -> list[Effect]:
         """Count a message from an unknown node."""
@@ -400,3 +410,8 @@ class Dispatcher:
         for report in members:
             effects += self._third_party.apply(report, asked, sender.node, now)[1]
         return effects + self._sync.pump(now)
+
+
+def _changes_presence(segment: Segment) -> bool:
+    changes = (segment.added.values(), segment.gone.values())
+    return any(entry.kind is Kind.PRESENCE for some in changes for entry, _ in some)

@@ -14,6 +14,7 @@ from types import MappingProxyType
 
 from discoagent.core.acks import AckTracker
 from discoagent.core.anti_entropy import AntiEntropy
+from discoagent.core.batching import PresenceBatching
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.digest import mix
 from discoagent.core.dispatch import Dispatcher
@@ -80,6 +81,7 @@ class Replica:
         self._sync = Sync(self._members)
         self._acks = AckTracker(self._members)
         self._removal = MemberRemoval(self._members)
+        self.batching = PresenceBatching()
         self._dispatcher = Dispatcher(
             members=self._members,
             detector=self._detector,
@@ -87,6 +89,7 @@ class Replica:
             sync=self._sync,
             anti_entropy=AntiEntropy(self._members),
             acks=self._acks,
+            batching=self.batching,
         )
         self._ended_until = 0.0
         self._pushed = 0
@@ -134,6 +137,7 @@ class Replica:
         if before == entry:
             return []
         self.own.put(entry, cause)
+        self.batching.stepped(entry, cause)
         return emit(members.index.stepped(members.me, before, entry, cause))
 
     def restore(self, steps: Collection[tuple[Entry, Cause]], now: float) -> None:
@@ -148,6 +152,7 @@ class Replica:
         before = self.own.withdraw(key, cause)
         if before is None:
             return []
+        self.batching.stepped(before, cause)
         return emit(self._members.index.stepped(self._members.me, before, None, cause))
 
     def update_record(self, record: MemberRecord, cause: Cause, now: float) -> list[Effect]:
@@ -183,14 +188,19 @@ class Replica:
         """The number of steps for `flush` to push."""
         return self.own.clock - self._pushed
 
+    def push_delay(self, now: float) -> float:
+        """Return the seconds for which `flush` should wait. Ask again at the end of each turn."""
+        return self.batching.delay(self.unpushed, now)
+
     def flush(self, now: float) -> list[Effect]:
-        """Push all steps since the last flush to every peer. Call it at the end of each turn."""
+        """Push all steps since the last flush to every peer. Call it when `push_delay` is 0."""
         self._witness(now)
         if not self.unpushed:
             return []
         targets = self._members.targets()
         deltas = self.own.deltas_after(self._pushed)
         self._pushed = self.own.clock
+        self.batching.pushed(now)
         return [Send(targets, DeltaMessage(batch)) for batch in deltas] if targets else []
 
     def depart(self, parting: Parting, cause: Cause, now: float) -> list[Effect]:
@@ -338,6 +348,7 @@ class Replica:
     def _heartbeat_of_ours(self, now: float) -> Heartbeat:
         members, interval = self._members, self.timing.heartbeat_interval
         members.beat += 1
+        self.batching.release()  # or peers would request the steps up to the heartbeat's clock
         jitter = mix(members.me.hash ^ members.beat) / 2**64  # so that nodes do not send in step
         self._next_beat = now + interval * (0.9 + 0.1 * jitter)
         members.count_own()
@@ -381,6 +392,7 @@ class Replica:
         seconds. Returns the number of the question, the nodes that are asked, and the effects.
         """
         self._witness(now)
+        self.batching.release()
         return self._acks.ask(goals, patience, self._clock.now, nodes)
 
     def forget_seen(self, number: int) -> None:

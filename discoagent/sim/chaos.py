@@ -20,6 +20,7 @@ from discoagent.sim.timeline import Progress
 from discoagent.sim.world import Restore, World
 
 SERVICES = ("web", "db", "api")
+TOPIC = "room"
 INSTANCES = 4
 LETTERS = 26  # nodes with a single letter as their name
 SEEDS_ARE_ALL = 8  # in a world of up to this size, all earlier nodes are seeds
@@ -70,6 +71,7 @@ class Chaos:
             (world.profile.backups, self._back_up),
             (world.profile.moves, self._move),
             (world.profile.clones, self._clone),
+            (world.profile.presence, self.change_presence),
         )
 
     def run(self) -> None:
@@ -157,6 +159,17 @@ class Chaos:
                 world.update(node, key[1], key[2], kind=key[0])
             else:
                 world.withdraw(node, key[1], key[2], kind=key[0], cause=rng.choice(ENDINGS))
+
+    def change_presence(self) -> None:
+        """Let a user join, change or leave on one node."""
+        world, rng = self._world, self._rng
+        name, user = rng.choice(world.names), f"u{rng.randrange(INSTANCES)}"
+        if not world.hosts[name].awake:
+            return
+        if (Kind.PRESENCE, TOPIC, user) not in world.hosts[name].services:
+            world.register(name, TOPIC, user, kind=Kind.PRESENCE)
+        else:
+            rng.choice((world.update, world.withdraw))(name, TOPIC, user, kind=Kind.PRESENCE)
 
     def _outage(self, lasts: float | None) -> float:
         return self._rng.uniform(0.1, 1) * (lasts or self._world.profile.outage)

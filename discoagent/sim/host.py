@@ -82,6 +82,7 @@ class Cluster(Timeline):
         # The hosts of a large world share what they received, since no message is ever changed.
         self.decode = lru_cache(DECODED_FRAMES)(codec.decode)
         self.unread = 0  # messages of a kind that the receiving host does not know
+        self.batches = 0  # how often a host has held presence changes back
 
     def wall_us(self) -> int:
         """Return the true time, as a wall clock shows it, in microseconds."""
@@ -123,6 +124,7 @@ class Host(Station):
         self._store_ends: tuple[int, int] | None = None  # until the first Welcome
         self._tick_due = False
         self._flush_due = False
+        self._held_after: int | None = None  # the clock before the latest batch
         self.flushed = 0
         self.forget_requests: dict[Key, None] = {}  # the forget requests in its chain
         self.verify: Callable[[Replica, list[Effect]], None] = lambda *_: None  # after each step
@@ -285,6 +287,7 @@ class Host(Station):
         self.hearing.clear()
         self._overdue.clear()
         self._tick_due = self._flush_due = False
+        self._held_after = None
         self.flushed = 0
         self.forget_requests.clear()
         self.world.network.went(self.name)
@@ -535,9 +538,25 @@ class Host(Station):
             self._run(effect)
         self.verify(self.replica, effects)
         if self.life is not None and self.flushed != self.life.clock and not self._flush_due:
+            self._schedule_flush(self.replica)
+
+    def _schedule_flush(self, replica: Replica) -> None:
+        world = self.world
+        with world.profile.knobs.applied():
+            delay = replica.push_delay(self.clock())
+        if not delay:
             self._flush_due = True
             pacing = world.profile.pacing
             self.later(world.random.uniform(0, pacing) if pacing else 0.0, self._flush)
+        elif self._held_after != self.flushed:
+            self._held_after = self.flushed
+            world.batches += 1
+            self.later(delay / self.rate, partial(self._release_batch, replica, self.flushed))
+
+    def _release_batch(self, replica: Replica, after: int) -> None:
+        if self.flushed == after:  # else an urgent step has taken the batch with it
+            replica.batching.release()
+            self.done("releases its presence changes", [])
 
     def _note_dropped_requests(self) -> None:
         """Record the steps that the replica makes by itself: it removes expired forget requests."""

@@ -7,16 +7,17 @@ import functools
 import random
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import ModuleType
 
-from discoagent.core import chain, failure_detector, limits, ring, sync
+from discoagent.core import batching, chain, failure_detector, limits, ring, sync
 from discoagent.core.timing import Timing
 
 PATIENT = Timing()
 BRISK = Timing(restart_grace=7.0, forget_after=25.0)
 GRACELESS = Timing(restart_grace=0.0, forget_after=30.0)
 NEARBY = (0.0005, 0.003)  # minimum and maximum latency in seconds
+BUSY = 500_000  # from this seed up to `CROWDS`, all nodes keep changing their presence
 CROWDS = 1_000_000  # from this seed on, worlds have many nodes
 LARGE = 64  # a larger world begins with a complete mesh
 AS_THEY_ARE = nullcontext()
@@ -41,6 +42,7 @@ class Knobs:
     probed: int | None = None
     peer_rings_steps: int | None = None
     short_ring_steps: int | None = None
+    pushes_per_second: int | None = None
 
     def applied(self) -> AbstractContextManager[None]:
         """Return a context in which the core has these limits."""
@@ -82,6 +84,7 @@ def _settings(knobs: Knobs) -> Settings:
         (sync, "CHUNKS_PER_REQUEST", knobs.chunks),
         (chain, "TAIL_MAX", knobs.tail),
         (failure_detector, "PROBED_MAX", knobs.probed),
+        (batching, "PUSHES_PER_SECOND", knobs.pushes_per_second),
     )
     return tuple((module, name, value) for module, name, value in settings if value is not None)
 
@@ -95,6 +98,7 @@ class Profile:
     - `late`: heartbeats that were cut off arrive afterwards, all at once.
     - `clogs`: messages in one direction between two hosts are delayed, and then arrive together.
     - `pacing`: the maximum delay of a flush.
+    - `presence`: changes of presence alone, in addition to `writes`.
     - `racks`: a few hosts are cut off from a rack: many hosts with neighbouring names.
     - `for_good`: an agent that has ended does not return.
     - `wrong_clocks`: the maximum error of a host's wall clock, drawn at each start.
@@ -160,6 +164,7 @@ class Profile:
     keys: bool = True
     timing: Timing = PATIENT
     knobs: Knobs = Knobs()
+    presence: float = 0.0
 
     @classmethod
     def asked(
@@ -215,6 +220,8 @@ class Profile:
         """Draw a random profile. Most kinds of faults are absent from most worlds."""
         if seed >= CROWDS:
             return cls.crowd(seed)
+        if seed >= BUSY:
+            return cls.busy(seed)
         rng = random.Random(f"profile {seed}")
 
         def rarely(*values: float) -> float:
@@ -264,6 +271,14 @@ class Profile:
             two_addresses=_rare("two addresses", seed, 1) == 1,
             keys=_rare("insecure", seed, 1) == 0,
         )
+
+    @classmethod
+    def busy(cls, seed: int) -> "Profile":
+        """Draw a random profile whose nodes batch their presence, some as a large cluster does."""
+        rng, faults = random.Random(f"busy {seed}"), cls.swarm(seed - BUSY)
+        nodes = rng.choice((4, 5, 6))
+        knobs = replace(faults.knobs, pushes_per_second=rng.choice((None, 8, 1)))
+        return replace(faults, nodes=nodes, seconds=15.0, presence=4.0 * nodes, knobs=knobs)
 
     @classmethod
     def crowd(cls, seed: int) -> "Profile":

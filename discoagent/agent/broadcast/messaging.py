@@ -38,6 +38,7 @@ class Messaging:
         def broadcast(caller: Caller, call: BroadcastCall) -> None:
             try:
                 self._privileges.check_topics(caller.asker, "broadcast", (call.topic,), "topic")
+                self._driver.push_topic(call.topic)  # a user's join precedes their first message
                 self._loaded().post(caller.asker.uid, call, lambda: replies.answer(caller, {}))
             except DiscoError:
                 self.counters["refused"] += 1

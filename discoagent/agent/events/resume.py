@@ -20,11 +20,12 @@ from discoagent.agent.local_api import event_rows
 from discoagent.agent.local_api.queries import Scope, sifted
 from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api.token import Giver, Token, Vector, write
+from discoagent.core.batching import PAUSE_MAX
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica, Shown
 from discoagent.store.rows import LoggedEvent, Position
 
-REACH_SECONDS = 1.0  # to reach the clocks in a token of another agent
+REACH_SECONDS = PAUSE_MAX + 0.5  # to reach the clocks in another agent's token, even if held back
 LOOK_AGAIN = 0.02
 PASSED_PER_TURN = 200  # changes that a watch does not get, before other connections get a turn
 
