@@ -102,7 +102,7 @@ class Incarnation:
         """Run the protocol's timers; return the seconds until the next call."""
         next_tick = self._peers.tick()
         self.context.socket.keep_reachable()
-        self.events.record_positions()
+        self.events.tick()
         return next_tick
 
     def _maintain(self) -> float:

@@ -16,7 +16,8 @@ but the last `EVENTS_LEAST` events always stay, so that tokens remain valid.
 
 Only the events of instances count for the rows and bytes that stay. Chunks beyond these limits for
 events of any kind are *thinned*: they lose the events of metas. Earlier releases see gaps there,
-and ignore the table of *tallies*, which has the share of instances in each chunk.
+and ignore the table of *tallies*, which has the share of instances in each chunk. An agent without
+topic watches thins its events before it stores them.
 """
 
 import sqlite3
@@ -24,7 +25,8 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from itertools import chain
+from itertools import chain, groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar, get_type_hints
 from zlib import crc32
@@ -86,6 +88,7 @@ HOST_CODES = frozenset(  # errors that are no fault of the file
 WRITE_VERSION_AT, WRITE_VERSION_MAX = 18, 2  # in the header; above it SQLite only reads the file
 EVENTS_TOGETHER = 100  # in a chunk
 EVENTS_SLACK = 2_000  # further events after which the oldest are removed
+THINNED_EVENTS = 20  # that a thinned batch counts towards those, however many it stands for
 EVENT_BYTES = 4_096  # average size of an event, for the limit in bytes
 CHUNKS_READ = 20  # at a time, so that the writer does not wait for long
 CHUNKS_TOGETHER = 8  # in one statement, because they are large
@@ -269,7 +272,7 @@ class Log:
         """Append events of an incarnation."""
         self._db.execute(_TALLIES)
         self._insert(life, events, thin=False)
-        self._appended += len(events)
+        self._appended += len(events) + THINNED_EVENTS * any(it.skipped for it in events)
         if self._appended >= EVENTS_SLACK:
             self._appended = 0
             self._trim(events[-1].seen_ms)
@@ -342,21 +345,29 @@ class Log:
             "WHERE (life, first) < (?, ?) AND thinned IS NOT 1 ORDER BY life, first",
             whole,
         ).fetchall()
-        for life, first in chunks:
-            events = self._take_out(life, first)
-            before = self._db.execute(
-                "SELECT first, last FROM events WHERE life = ? AND first < ? "
-                "ORDER BY first DESC LIMIT 1",
-                (life, first),
-            ).fetchone()
-            if before is not None and before[1] == first - 1:  # or tiny chunks would pile up
-                events = self._take_out(life, before[0]) + events
-            self._insert(life, thinned(events), thin=True)
+        for life, of_life in groupby(chunks, itemgetter(0)):
+            self._thin_chunks(life, [first for _, first in of_life])
         self._db.execute(
             "DELETE FROM checkpoints WHERE (life, number) < (?, ? - 1) AND (life, number) NOT IN "
             "(SELECT life, max(number) FROM checkpoints GROUP BY life)",
             whole,
         )
+
+    def _thin_chunks(self, life: int, firsts: list[int]) -> None:
+        """Thin these chunks, and merge adjoining ones, or tiny chunks would pile up."""
+        run: list[LoggedEvent] = []
+        for first in firsts:
+            if not run or run[-1].number != first - 1 or len(run) > EVENTS_TOGETHER:
+                self._insert(life, run, thin=True)
+                before = self._db.execute(
+                    "SELECT first, last FROM events WHERE life = ? AND first < ? "
+                    "ORDER BY first DESC LIMIT 1",
+                    (life, first),
+                ).fetchone()
+                adjoins = before is not None and before[1] == first - 1
+                run = self._take_out(life, before[0]) if adjoins else []
+            run[-1:] = thinned(run[-1:] + self._take_out(life, first))
+        self._insert(life, run, thin=True)
 
     def _take_out(self, life: int, first: int) -> list[LoggedEvent]:
         """Remove a chunk, and return its events; none if it is damaged."""

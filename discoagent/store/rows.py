@@ -13,6 +13,7 @@ import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from io import BytesIO
+from itertools import zip_longest
 from typing import Any, NamedTuple
 
 import msgpack
@@ -69,6 +70,7 @@ class StoredEntry(NamedTuple):
     private: Sequence[dict[str, Any]] | None = None  # see `agent/stored/local_state.py`
     address_given: bool | None = None
     endpoint: str | None = None  # in the row of the member record: the advertised one
+    topics_watched_ms: int | None = None  # likewise: when a topic watch was last open
 
     @property
     def key(self) -> Key:
@@ -217,14 +219,30 @@ class LoggedEvent(NamedTuple):
         return {**(self.also or {}), self.event.node: self.position}
 
 
-def thinned(events: Iterable[LoggedEvent]) -> list[LoggedEvent]:
+def bytes_of(event: EntryEvent) -> int:
+    """Return the size of the entries in an event."""
+    size = 0
+    for entry in (event.entry, event.before):
+        if entry is not None and type(entry.body) is bytes:
+            size += len(entry.body)
+    return size
+
+
+def thinned(events: Sequence[LoggedEvent]) -> list[LoggedEvent]:
     """Drop each event of a meta that has a direct successor, which takes over its positions."""
     kept: list[LoggedEvent] = []
-    for each in events:
-        if kept and kept[-1].of_meta and kept[-1].number + 1 == each.first:
-            before = kept[-1]
-            also = {**before.moves, **(each.also or {})}
-            kept[-1] = each._replace(also=also, skipped=each.number - before.first)
+    moves: dict[str, Position | None] = {}  # of the events dropped since the last one kept
+    skipped = 0
+    for each, following in zip_longest(events, events[1:]):
+        if following is not None and each.number + 1 == following.first and each.of_meta:
+            if each.also:
+                moves.update(each.also)
+            moves[each.event.node] = each.position
+            skipped += each.skipped + 1
+        elif skipped:
+            moves.update(each.also or {})
+            kept.append(each._replace(also=moves, skipped=skipped + each.skipped))
+            moves, skipped = {}, 0
         else:
             kept.append(each)
     return kept

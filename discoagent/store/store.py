@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from discoagent.core.entry import Entry
-from discoagent.store.database import Reading
+from discoagent.store.database import STALL_SECONDS, Reading
 from discoagent.store.files import Files
 from discoagent.store.ledger import Ledger
 from discoagent.store.recall import FILE_ERRORS, READ_REMEDY, UNREAD_EFFECT, Recall, Recalled
@@ -47,8 +47,10 @@ from discoagent.store.rows import (
     PackedRows,
     StoredEntry,
     StoredIncarnation,
+    bytes_of,
     pack_key,
     pack_row,
+    thinned,
 )
 from discoagent.store.versions import LaterReleaseError
 from discoagent.system.safe_paths import ExposedError
@@ -59,6 +61,8 @@ RETRY_SECONDS_MAX = 30.0
 RETRY_SECONDS_UNREAD = 4.0  # at most, because instances may be missing meanwhile
 LOOK_SECONDS = 10.0  # between two checks that the file was not removed or replaced
 CLOSE_SECONDS = 5.0  # for which the process waits for the disk when it ends
+BATCH_BYTES_MAX = 1024 * 1024  # roughly; well below the room of the ledger and `EVENTS_WAITING`
+ROW_BYTES = 200  # that an event or a changed entry counts, beside its bodies
 _UNREADABLE = "unreadable"  # the key of that trouble
 
 _log = logging.getLogger("discoagent")
@@ -67,7 +71,8 @@ _log = logging.getLogger("discoagent")
 class Store(Reading):
     """The store of one agent, for all its incarnations in this process.
 
-    Call its methods in the thread of the event loop, except for those of `Reading`.
+    Call its methods in the thread of the event loop, except for `await_event` and
+    those of `Reading`.
     """
 
     def __init__(
@@ -104,6 +109,8 @@ class Store(Reading):
         self._insecure = 0  # the last change that is in no ledger, only in the file
         self._fresh: PackedRows = {}  # changes that are not in the ledger yet
         self._batch = Batch()
+        self._batch_bytes = 0
+        self.last_event = 0  # the number of the last one of this incarnation that was written
         self._empty = True
         self._retry = RETRY_SECONDS
         self.trouble: str | None = None  # the error because of which the file cannot be written
@@ -140,6 +147,13 @@ class Store(Reading):
         """True if changes are waiting for `hand_over`."""
         return not self._empty
 
+    @property
+    def is_urgent(self) -> bool:
+        """True if `hand_over` should not wait: the batch is large, or a restart needs its data."""
+        batch = self._batch
+        is_large = self._batch_bytes > BATCH_BYTES_MAX
+        return bool(is_large or batch.peers or batch.gone_peers or batch.checkpoint)
+
     # ---- in the event loop
 
     def begin(
@@ -174,7 +188,8 @@ class Store(Reading):
         a wrapper, need a row of their own.
         """
         for key, entry in changed.items():
-            self._fresh[pack_key(key)] = None if entry is None else pack_row(entry)
+            row = self._fresh[pack_key(key)] = None if entry is None else pack_row(entry)
+            self._batch_bytes += ROW_BYTES + len(row or b"")
         self._batch.live = live
 
     def replace_entries(self, rows: Iterable[StoredEntry]) -> None:
@@ -200,10 +215,20 @@ class Store(Reading):
         self._batch.peers.update((peer.endpoint, peer) for peer in peers)
         self._empty = False
 
-    def append_events(self, events: Iterable[LoggedEvent]) -> None:
-        """Append events with consecutive numbers to the log of this incarnation."""
-        self._batch.add_events(events)
+    def append_events(self, events: Iterable[LoggedEvent], *, metas: bool = True) -> int:
+        """Append events with consecutive numbers to the log of this incarnation.
+
+        Without `metas` they are thinned. Returns by how many events the log has grown.
+        """
+        new, waiting = list(events), self._batch.events
+        if not metas and waiting:
+            waiting[-1], *new = thinned([waiting[-1], *new])
+        elif not metas:
+            new = thinned(new)
+        self._batch.add_events(new)
+        self._batch_bytes += sum(ROW_BYTES + bytes_of(it.event) for it in new)
         self._empty = False
+        return len(new)
 
     def note(self, **fields: bytes | int | None) -> None:
         """Store these fields of the current incarnation, named as in `StoredIncarnation`."""
@@ -256,7 +281,7 @@ class Store(Reading):
         if self._empty:
             return
         batch, self._batch, self._empty = self._batch, Batch(), True
-        batch.number = self._next_number()
+        batch.number, self._batch_bytes = self._next_number(), 0
         with self._changed:
             if self._queue and batch.life is None:
                 self._queue[-1].merge(batch)
@@ -288,6 +313,15 @@ class Store(Reading):
         for ledger in filter(None, (self._ledger, self._next_ledger)):
             ledger.close()
         self._ledger = self._next_ledger = None
+
+    # ---- in a reader's thread
+
+    def await_event(self, number: int) -> None:
+        """Wait until an event that was handed over is written, unless the disk stalls."""
+        with self._changed:
+            self._changed.wait_for(
+                lambda: self.last_event >= number or self.stalled_for, STALL_SECONDS
+            )
 
     # ---- in the writer's thread
 
@@ -324,6 +358,8 @@ class Store(Reading):
             awaited = self._written < self._insecure
             with self._changed:
                 self._written = batch.number
+                if batch.events or batch.life is not None:
+                    self.last_event = batch.events[-1].number if batch.events else 0
                 self._changed.notify_all()
             if awaited:
                 self._on_written(batch.number)

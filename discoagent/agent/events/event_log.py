@@ -17,7 +17,7 @@ from discoagent.api.token import Giver, Vector, write
 from discoagent.core.digest import name_hash
 from discoagent.core.effects import EntryEvent
 from discoagent.core.replica import Replica
-from discoagent.store.rows import LoggedEvent, Position
+from discoagent.store.rows import LoggedEvent, Position, bytes_of
 
 EVENTS_KEPT = 10_000  # in memory
 BYTES_KEPT = 16 * 1024 * 1024  # of the entries in them
@@ -153,12 +153,3 @@ class EventLog:
         while len(self._log) > EVENTS_KEPT or self._bytes > BYTES_KEPT:
             self._bytes -= bytes_of(self._log.popleft().event)
         return logged
-
-
-def bytes_of(event: EntryEvent) -> int:
-    """Return the size of the entries in an event."""
-    size = 0
-    for entry in (event.entry, event.before):
-        if entry is not None and type(entry.body) is bytes:
-            size += len(entry.body)
-    return size

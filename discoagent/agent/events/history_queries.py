@@ -140,6 +140,7 @@ class HistoryQueries:
         incarnations, shown = self._log_store.incarnations(), self._replica.everything()
         since = since_of(self._days, self._wall_ms())
         tail = self._event_log.tail
+        await self._log_store.commit_upto(self._event_log.number - len(tail))
         return await asyncio.to_thread(
             lambda: read(
                 LogReader(self._store, CurrentState(incarnations, list(shown), tail, since))

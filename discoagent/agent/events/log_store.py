@@ -29,6 +29,7 @@ WRITE_AFTER = 0.1  # seconds until an event is passed to the store
 WRITE_AFTER_NODE = 0.0002  # additional seconds for each node, whose position is written as well
 CHECKPOINT_AFTER = 1.0  # seconds after the beginning of the log
 CHECKPOINT_EVENTS = EVENTS_LEAST // 2  # so that the stored events have one
+CHECKPOINT_SECONDS = 3_600.0  # at least, if most of those events were thinned out
 CHECKPOINT_SHARE = 100  # the pause after a checkpoint is this many times its duration
 INDEXED_TOGETHER = 1_000  # events; then other work gets a turn
 INDEX_SECONDS = 10.0  # for which watches that resume share the events that were read
@@ -64,10 +65,12 @@ class LogStore:
         write_ahead: Callable[[], object],
         wall_ms: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
+        stores_metas: Callable[[], bool] = lambda: True,
     ) -> None:
         """`shown` returns all visible entries with their nodes.
 
         `write_ahead` persists this node's entries: an event is never stored without its entry.
+        `stores_metas` returns whether the events of metas are needed on disk.
         """
         self._life = life
         self._event_log = event_log
@@ -77,9 +80,11 @@ class LogStore:
         self._write_ahead = write_ahead
         self._wall_ms = wall_ms
         self._loop = loop
+        self._stores_metas = stores_metas
         self._writing: asyncio.TimerHandle | None = None
         self._checkpoint_after: int | None = None  # the event of the last one, if any
         self._checkpoint_at = 0.0
+        self._stored_events = 0  # since the last one
         self._checkpointing: asyncio.Handle | asyncio.Task[None] | None = None
         self._indexes: dict[tuple[int, bool], LogIndex] = {}  # by incarnation and `metas`
         self._reading = asyncio.Lock()  # of `_indexes`
@@ -209,6 +214,7 @@ class LogStore:
             upto -= len(recent)
             if upto == number:
                 return recent
+            await self.commit_upto(upto)
         stored = await asyncio.to_thread(
             self._store.events_after, life, number, upto, metas=index.metas
         )
@@ -217,6 +223,13 @@ class LogStore:
         reached = stored[-1].number if stored else number
         return [*stored, *(it for it in recent if it.number > reached)]
 
+    async def commit_upto(self, number: int) -> None:
+        """Get the events up to this one into the file, for a reader that misses them in memory."""
+        if self._store.last_event < number:
+            self._write()
+            self._store.hand_over()
+            await asyncio.to_thread(self._store.await_event, number)
+
     async def checkpoint(self) -> None:
         """Store all visible entries, from which later incarnations can compute past states."""
         began = self._loop.time()
@@ -224,6 +237,7 @@ class LogStore:
         packed = await asyncio.to_thread(pack_checkpoint, shown)
         self._store.keep_checkpoint(Checkpoint(number, seen, packed))
         self._checkpoint_after, self._checkpointing = number, None
+        self._stored_events = 0
         ended = self._loop.time()
         self._checkpoint_at = ended + CHECKPOINT_SHARE * (ended - began)
         self._write()  # a checkpoint needs the events before it
@@ -238,7 +252,11 @@ class LogStore:
     def _look_at_checkpoint(self) -> None:
         if self._checkpoint_after is None or self._checkpointing is not None:
             return
-        if self._event_log.number - self._checkpoint_after >= CHECKPOINT_EVENTS:
+        events = self._event_log.number - self._checkpoint_after
+        # Thinned events must count in the end, or `history.days` would remove the last checkpoint.
+        if self._loop.time() < self._checkpoint_at + CHECKPOINT_SECONDS:
+            events = min(events, self._stored_events)
+        if events >= CHECKPOINT_EVENTS:
             self._checkpoint_later(max(self._checkpoint_at - self._loop.time(), 0.0))
 
     def _present_life(self) -> StoredIncarnation:
@@ -264,7 +282,7 @@ class LogStore:
             self._writing = None
         self._event_log.update_vector()
         events, self._event_log.unwritten = self._event_log.unwritten, []
-        self._store.append_events(events)
+        self._stored_events += self._store.append_events(events, metas=self._stores_metas())
         self._store.note(vector=self._event_log.packed(), seen_ms=self._wall_ms())
         self._write_ahead()
         self._look_at_checkpoint()

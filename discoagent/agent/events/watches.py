@@ -21,7 +21,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
-from discoagent.agent.events.event_log import EventLog, bytes_of
+from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.resume import Resumer, ResumeRequest
 from discoagent.agent.local_api import event_rows, queries
 from discoagent.agent.local_api.queries import Group, Scope
@@ -31,7 +31,7 @@ from discoagent.api import protocol
 from discoagent.core.effects import EntryEvent
 from discoagent.errors import InvalidRequest
 from discoagent.quota import Quota
-from discoagent.store.rows import LoggedEvent
+from discoagent.store.rows import LoggedEvent, bytes_of
 from discoagent.system.troubles import Troubles
 
 WATCHES_MAX = 10_000
@@ -216,8 +216,14 @@ class Watches:
         resumer: Resumer,
         wall_ms: Callable[[], int],
         rows: RowFormat = PLAIN,
+        on_topic_watch: Callable[[], None] = lambda: None,
     ) -> None:
-        """`shown` returns the current entries."""
+        """`shown` returns the current entries.
+
+        `on_topic_watch` is called when a watch of this datacenter's topics opens.
+        """
+        self._on_topic_watch = on_topic_watch
+        self.topic_watches = 0  # how many of those are open
         self._loop = loop
         self._send = send
         self._stream = stream
@@ -274,6 +280,9 @@ class Watches:
         watch = OpenWatch(name, number, feed, remote)
         self._watches[name, number] = watch
         self._of.setdefault(name, {})[number] = watch
+        if _has_local_topics(scope):
+            self.topic_watches += 1
+            self._on_topic_watch()
         return watch
 
     def begin(self, watch: OpenWatch) -> None:
@@ -400,6 +409,7 @@ class Watches:
         self._places_for(feed.scope).give_back(feed.uid)
         feed.leave(watch)
         feed.watches -= 1
+        self.topic_watches -= _has_local_topics(feed.scope)
         if not feed.watches:
             del self._feeds[feed.uid, feed.scope, feed.marked]
             groups = feed.scope.groups()
@@ -561,3 +571,7 @@ class Watches:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+
+def _has_local_topics(scope: Scope) -> bool:
+    return scope.topics is not None and not scope.datacenter

@@ -7,6 +7,7 @@ restart, an ended registration does not return, and an acknowledged one is not l
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
+from math import inf
 
 from discoagent.agent.host.lifetimes import Lifetimes
 from discoagent.agent.stored.local_state import LocalState
@@ -28,8 +29,26 @@ from discoagent.store.store import Store
 from discoagent.system.troubles import Troubles
 
 WRITE_AFTER = 0.1  # seconds from a change to its transaction, which includes later changes
+COMMIT_INTERVAL = 5.0  # seconds between transactions while changes keep coming
+COMMIT_BURST = 10  # transactions that are prompt after a quiet time
 PATIENCE = 0.25  # seconds; then answers are sent even if the disk has not finished
 NO_BOOT = 0  # the hash of no host's boot, so that the next start begins the checks again
+
+
+class CommitPace:
+    """A token bucket for transactions, each of which writes several pages. Pure."""
+
+    def __init__(self) -> None:
+        self._full_at = -inf
+
+    def delay(self, now: float) -> float:
+        """Return the seconds from a change to its transaction."""
+        return max(WRITE_AFTER, self._full_at - (COMMIT_BURST - 1) * COMMIT_INTERVAL - now)
+
+    def committed(self, now: float) -> None:
+        """Take a token. An urgent transaction may find none, and leaves no debt."""
+        empty = now + COMMIT_BURST * COMMIT_INTERVAL
+        self._full_at = min(max(self._full_at, now) + COMMIT_INTERVAL, empty)
 
 
 class Persistence:
@@ -58,9 +77,11 @@ class Persistence:
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
         self._impatience: asyncio.TimerHandle | None = None
         self._writing: asyncio.TimerHandle | None = None
+        self._pace = CommitPace()
         self._over = False
         self._marked = 0  # the clock that the stored entries belong to
         self._incomplete_until = 0
+        self.topics_watched_ms = 0  # a part of the mark: see `events/topic_retention.py`
         self._slow = Troubles("disk")
 
     def begin(self, incomplete_until: int) -> StoredEntry:
@@ -75,13 +96,26 @@ class Persistence:
             self.write_ahead()
             self._keep({MEMBER_KEY: self._mark_of(self._marked, incomplete_until)})
 
+    def store_topic_watch(self, watched_ms: int) -> None:
+        """Make a new value of `topics_watched_ms` survive a kill."""
+        self.topics_watched_ms = watched_ms
+        if not self._over:
+            self._keep({MEMBER_KEY: self._mark_of(self._marked, self._incomplete_until)})
+            self.write_ahead()
+
     def _mark(self) -> StoredEntry:
         self._marked = self._own.clock
         return self._mark_of(self._marked, self._incomplete_until)
 
     def _mark_of(self, clock: int, incomplete_until: int = 0) -> StoredEntry:
         endpoint = self._own.record.endpoint if self._own.record else None
-        return mark(clock, incomplete_until, endpoint=endpoint, boot=self._boot)
+        return mark(
+            clock,
+            incomplete_until,
+            endpoint=endpoint,
+            boot=self._boot,
+            topics_watched_ms=self.topics_watched_ms,
+        )
 
     def note(self, event: EntryEvent) -> None:
         """Record a change of one of this node's entries."""
@@ -147,7 +181,7 @@ class Persistence:
     def write_ahead(self) -> int:
         """Make the recorded changes survive a kill; return 0, or the number that must be written.
 
-        In any case they are written to the file soon.
+        In any case they are written to the file within `COMMIT_INTERVAL`.
         """
         changed, lifetimes, local_state = self._changed, self._lifetimes, self._local_state
         private, given = local_state.private, local_state.given
@@ -167,8 +201,8 @@ class Persistence:
             rows[MEMBER_KEY] = self._mark()
             self._keep(rows)
         number = self._store.write_ahead()
-        if self._store.behind and self._writing is None:
-            self._writing = self._loop.call_later(WRITE_AFTER, self._hand_over)
+        if self._store.behind:
+            self._schedule_commit()
         return number
 
     def _keep(self, rows: dict[Key, StoredEntry | Entry | None]) -> None:
@@ -179,10 +213,18 @@ class Persistence:
         tombstones.changed.clear()
         self._store.keep(rows, len(self._own) + len(tombstones))
 
+    def _schedule_commit(self) -> None:
+        if self._store.is_urgent:
+            self._hand_over()
+        elif self._writing is None:
+            delay = self._pace.delay(self._loop.time())
+            self._writing = self._loop.call_later(delay, self._hand_over)
+
     def _hand_over(self) -> None:
         if self._writing is not None:
             self._writing.cancel()
             self._writing = None
+        self._pace.committed(self._loop.time())
         self._store.hand_over()
 
     def _give_up(self) -> None:

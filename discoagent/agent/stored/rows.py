@@ -181,7 +181,12 @@ def node_of(row: StoredEntry) -> tuple[Mode | None, dict[str, NodeCheck]]:
 
 
 def mark(
-    clock: int, incomplete_until: int = 0, *, endpoint: str | None = None, boot: int | None = None
+    clock: int,
+    incomplete_until: int = 0,
+    *,
+    endpoint: str | None = None,
+    boot: int | None = None,
+    topics_watched_ms: int | None = None,
 ) -> StoredEntry:
     """Return the row that stands for the member record: the clock that the entries belong to.
 
@@ -191,12 +196,28 @@ def mark(
     """
     until = incomplete_until.to_bytes(8, "big") if incomplete_until else b""
     body = clock.to_bytes(8, "big")
-    return StoredEntry(*MEMBER_KEY, until, body, boot=boot, address_given=False, endpoint=endpoint)
+    return StoredEntry(
+        *MEMBER_KEY,
+        until,
+        body,
+        boot=boot,
+        address_given=False,
+        endpoint=endpoint,
+        topics_watched_ms=topics_watched_ms,
+    )
 
 
 def incomplete_until(rows: Iterable[StoredEntry]) -> int:
     """Return the time that was stored with `mark`; 0 if the entries are complete."""
     return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
+
+
+def topics_watched_ms(rows: Iterable[StoredEntry]) -> int | None:
+    """Return when a topic watch was last open; 0 for never.
+
+    Releases up to 0.8.0 write `mark` without it, also after a rollback. Then it is None.
+    """
+    return next((row.topics_watched_ms for row in rows if row.key == MEMBER_KEY), None)
 
 
 def advertised_host(rows: Sequence[StoredEntry]) -> str | None:

@@ -47,7 +47,9 @@ def persistence_of(world):
 
 def stored(world):
     """Return all rows, after they were packed and unpacked as in the ledger."""
-    rows = persistence_of(world).rows(world.replica.own)
+    persistence = persistence_of(world)
+    persistence.topics_watched_ms = world.wall_ms
+    rows = persistence.rows(world.replica.own)
     packed = pack_rows({pack_key(row.key): pack_row(row) for row in rows})
     return [row for _, row in unpack_rows(packed)]
 
