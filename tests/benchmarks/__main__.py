@@ -10,13 +10,14 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import browsers, mesh
+from tests.benchmarks import browsers, busy, mesh
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 3_600  # for each benchmark, except `soak`
 OPTIONS = {
     "ageing": ("full_tables",),
+    "busy": ("cases", "seconds", "baseline"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
@@ -76,7 +77,20 @@ def descriptions() -> str:
 @click.option(
     "--baseline",
     metavar="COMMIT",
-    help="Run `door_weight`, `mesh`, `overload`, `scale` and `wave` also with this commit.",
+    help="Run `busy`, `door_weight`, `mesh`, `overload`, `scale` and `wave` also with this commit.",
+)
+@click.option(
+    "--case",
+    "cases",
+    type=click.Choice(busy.CASES),
+    multiple=True,
+    default=busy.CASES,
+    help="The cases of `busy`; by default all.",
+)
+@click.option(
+    "--seconds",
+    type=click.FloatRange(0, min_open=True),
+    help="Duration of each measurement of `busy`.",
 )
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")

@@ -12,6 +12,7 @@ from tests.benchmarks import (
     balancing,
     broadcasts,
     browsers,
+    busy,
     cells,
     channel_layers,
     checks,
@@ -47,6 +48,7 @@ from tests.benchmarks import (
 from tests.benchmarks.__main__ import main, names
 from tests.benchmarks.kit import report
 from tests.releases.known import RELEASES
+from tests.releases.running import TODAY
 
 TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "propagation": (
@@ -84,6 +86,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "broadcasts": (
         partial(broadcasts.main, rounds=1, samples=2, loop=5, listeners=3, sizes=(100,)),
         ["register at the sender", "register at the receiver", "3 listeners"],
+    ),
+    "busy": (
+        partial(busy.steady, "tiny", busy.Case(busy.Setup(5, users=20), 100), [TODAY], 0.2, 2),
+        ["written to disk", "sync requests", "delay of a join", "delay of a registration"],
     ),
     "channel_layers": (
         partial(

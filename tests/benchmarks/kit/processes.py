@@ -1,4 +1,4 @@
-"""The memory and CPU time of a process, from the kernel."""
+"""The memory, CPU time and disk writes of a process, from the kernel."""
 
 import time
 from collections import Counter
@@ -50,6 +50,16 @@ def ran(pid: int) -> float:
     """Return for how many seconds all threads of a process ran together."""
     tasks = Path(f"/proc/{pid}/task").glob("*/schedstat")
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
+
+
+def runnable(pid: int) -> float:
+    """Return for how many seconds the main thread ran or waited for a core."""
+    return sum(map(int, Path(f"/proc/{pid}/schedstat").read_text().split()[:2])) / 1e9
+
+
+def written(pid: int) -> int:
+    """Return the bytes that a process has caused to be written to storage; 0 on a tmpfs."""
+    return int(Path(f"/proc/{pid}/io").read_text().split("\nwrite_bytes:")[1].split()[0])
 
 
 def load_of(pids: Sequence[int], seconds: float) -> float:

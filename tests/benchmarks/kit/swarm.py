@@ -69,6 +69,7 @@ class Swarm:
     """All peers, their listeners and answers, and the loop that serves them."""
 
     PEER = Peer
+    POLL = 0.01  # seconds that a turn of the loop waits at most
 
     def __init__(self, cluster: str, number: int, timing: str = "default") -> None:
         peers_possible()
@@ -194,7 +195,11 @@ class Swarm:
                 due.append((at + interval, peer))
                 peer.beat(round(at / interval) + 2)
             self._shared.timers.run(blocking=False)
-            self._shared.poller.poll(0.01)
+            self._turn()
+            self._shared.poller.poll(self.POLL)
+
+    def _turn(self) -> None:
+        """Do the work of a subclass, once in each turn of the loop."""
 
 
 class SwarmProcess:
