@@ -40,7 +40,7 @@ from discoagent.core.limits import (
     OWNER_BYTES_MAX,
 )
 from discoagent.core.messages import Absent, Delta, Page, Part, Removal
-from discoagent.core.names import is_name
+from discoagent.core.names import has_control, is_name
 from discoagent.wire.fields import Reader, WireError
 from discoagent.wire.interning import intern
 
@@ -186,11 +186,11 @@ def _batches(count: int) -> list[int]:
 def _read_columns(
     reader: Reader, count: int, span: range, owners: list[bytes], causes: list[Cause] | None
 ) -> _Columns | None:
-    """Read so many instances at once, and validate each field of all of them in one call.
+    """Read so many entries at once, and validate each field of all of them in one call.
 
     Their dots are in `span`, after its start. Rows of a page have no `causes`. Returns None and
-    reads nothing unless all are valid instances: the caller then reads them field by field, which
-    names the fault.
+    reads nothing unless all are valid instances, or all are valid metas: the caller then reads them
+    field by field, which names the fault.
     """
     if count < COLUMN_ROWS_MIN:
         return None
@@ -202,11 +202,12 @@ def _read_columns(
     if not (
         _are_within(gaps, 1, len(span))
         and sum(gaps) < len(span)
-        and _are_within(kinds, Kind.SERVICE, Kind.SERVICE + 1)
+        and _are_within(kinds, Kind.SERVICE, Kind.PRESENCE + 1)
+        and len(set(kinds)) == 1
         and _are_within(owned, 0, len(owners))
         and (causes is None or _are_within(numbers[0], 0, len(causes)))
         and set(map(type, names + ids)) == {str}
-        and all(map(is_name, (*set(names), *ids)))
+        and _are_names(kinds[0], (*set(names), *ids))
         and set(map(type, bodies)) == {bytes}
         and max(map(len, bodies)) <= BODY_BYTES_MAX
     ):
@@ -215,9 +216,16 @@ def _read_columns(
     fields = map(intern, names), ids, map(owners.__getitem__, owned), bodies
     return _Columns(
         list(accumulate(gaps, initial=span.start))[1:],
-        list(map(Entry, repeat(Kind.SERVICE), *fields)),
+        list(map(Entry, repeat(Kind(kinds[0])), *fields)),
         [] if causes is None else list(map(causes.__getitem__, numbers[0])),
     )
+
+
+def _are_names(kind: int, texts: Sequence[str]) -> bool:
+    if kind == Kind.SERVICE:
+        return all(map(is_name, texts))
+    longest = max(map(len, map(str.encode, texts)))
+    return all(texts) and longest <= NAME_BYTES_MAX and not has_control("".join(texts))
 
 
 def _are_within(column: Sequence[Any], low: int, end: int) -> bool:

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.core.entry import Cause, Entry, Kind, MemberRecord
-from discoagent.core.limits import BODY_BYTES_MAX, NUMBER_MAX
+from discoagent.core.limits import BODY_BYTES_MAX, NAME_BYTES_MAX, NUMBER_MAX
 from discoagent.core.membership import member_entry
 from discoagent.core.messages import Delta, DeltaMessage, Envelope, Heartbeat, Page, SyncChunk
 from discoagent.wire import chains, codec
@@ -16,10 +16,12 @@ from tests.wire.specimens import SENDER
 from tests.wire.strategies import mutate, scramble
 
 
-def frames(count: int, clock: int = 1_000, odd: Entry | None = None) -> list[bytes]:
-    """Return a page and a delta of so many instances, the last at the dot 2 x count."""
+def frames(
+    count: int, clock: int = 1_000, odd: Entry | None = None, kind=Kind.SERVICE
+) -> list[bytes]:
+    """Return a page and a delta of so many entries, the last at the dot 2 x count."""
     entries = {
-        2 * at: Entry(Kind.SERVICE, "web", f"w{at}", b"owner %d" % (at % 2), b"body")
+        2 * at: Entry(kind, "web", f"w{at}", b"owner %d" % (at % 2), b"body")
         for at in range(1, count + 1)
     }
     if odd is not None:
@@ -50,6 +52,22 @@ def test_instances_are_read_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(map(codec.decode, frames(300, clock=600))) == expected
 
 
+def test_metas_are_read_by_columns(monkeypatch):
+    both = frames(20, odd=Entry(Kind.PRESENCE, "café:1", "1.2", b"", b""), kind=Kind.PRESENCE)
+    expected = [outcome(frame, by_columns=False) for frame in both]
+    monkeypatch.delattr(chains, "_read_entry")
+
+    assert list(map(codec.decode, both)) == expected
+
+
+@pytest.mark.parametrize("text", ["", "line\n", "\x85", "é" * (NAME_BYTES_MAX // 2 + 1)])
+def test_one_invalid_meta_among_many(text):
+    for names in ((text, "1.2"), ("room", text)):
+        for frame in frames(20, odd=Entry(Kind.PRESENCE, *names, b"", b""), kind=Kind.PRESENCE):
+            with pytest.raises(WireError, match=r"entry\.(name|id) has"):
+                codec.decode(frame)
+
+
 @pytest.mark.parametrize(
     ("clock", "odd"),
     [
@@ -70,8 +88,8 @@ def test_one_odd_entry_among_many(clock: int, odd: Entry | None) -> None:
 @given(seed=st.integers(0, 2**32))
 def test_a_changed_frame_has_one_meaning(seed: int) -> None:
     """Or it is refused with the same sentence."""
-    random = Random(seed)
-    for frame in frames(chains.COLUMN_ROWS_MIN) * 4:
+    random, count = Random(seed), chains.COLUMN_ROWS_MIN
+    for frame in (frames(count) + frames(count, kind=Kind.PRESENCE)) * 2:
         for changed in (mutate(frame, random), scramble(frame, random)):
             assert outcome(changed, by_columns=True) == outcome(changed, by_columns=False)
 
