@@ -47,6 +47,9 @@ class Clients:
                     self._timers.enter((number + 1) * PROBE_GAP, 0, _probe, (asker, kind))
             case ["entries"]:
                 return [" ".join(row[:3]) for _, row in self._live]
+            case ["received", name]:
+                counters = (it.question("status")["counters"] for it in self._askers)
+                return sum(it.get(f"received.{name}", 0) for it in counters)
             case ["agreed"]:
                 nodes = self._askers[0].question("converged", wait_ms=200)["nodes"]
                 return all(state == "same" for _, state, _ in nodes)

@@ -44,10 +44,6 @@ class BusyCluster(NamedTuple):
     datacenter: str | None = None
     mirror: Program | None = None
 
-    def counter(self, name: str) -> int:
-        """Return a counter of the agent."""
-        return int(self.agent.status()["counters"].get(name, 0))
-
     def wait_agreed(self) -> None:
         """Wait until the agent has every step of every host."""
         wait_until(lambda: pause(0.05) or command(self.generator, "agreed"), AGREEMENT_SECONDS)
@@ -58,7 +54,8 @@ class BusyCluster(NamedTuple):
         expected = set(command(self.generator, "entries"))
         wrong = expected ^ set(self._entries())
         assert not wrong, f"{len(wrong)} entries differ, such as {min(wrong)}"
-        assert not self.counter("chain-hash")
+        counters = self.agent.status()["counters"]
+        assert not any(counters[it] for it in counters if it.endswith(".chain-hash"))
         if (mirror := self.mirror) is not None:
             wait_until(lambda: set(command(mirror, "entries")) == expected)
 

@@ -9,11 +9,11 @@ from discoagent.agent.stored.persistence import COMMIT_BURST, COMMIT_INTERVAL
 from discoagent.core.batching import BUSY_SECONDS, PAUSE_MAX
 from tests.benchmarks.kit.busy_cluster import BusyCluster
 from tests.benchmarks.kit.load import Watcher, pause
+from tests.benchmarks.kit.mirror import reading
 from tests.benchmarks.kit.processes import ran, resident, written
 from tests.benchmarks.kit.steady import JOIN, PROBE, REGISTRATION, command
 
 PROMPT_COMMITS_PER_SECOND = 6  # a low estimate, so that the warm-up is long enough
-COUNTERS = ("received.DeltaMessage", "sent.SyncRequest", "digest-asked")
 
 
 class Costs(NamedTuple):
@@ -54,15 +54,16 @@ def measure(cluster: BusyCluster, hosts: int, rate: float, seconds: float, probe
 
 def _totals(cluster: BusyCluster) -> list[float]:
     pid, generator = cluster.agent.pid, cluster.generator
-    counters = cluster.agent.status()["counters"]
+    pushes = cluster.agent.status()["counters"].get("received.DeltaMessage", 0)
+    repairs = [command(generator, "received", it) for it in ("SyncRequest", "Digest")]
     used = 100 * ran(pid), written(pid) / 1000, 100 * ran(generator.pid)
-    return [command(generator, "made"), *used, *(counters.get(it, 0) for it in COUNTERS)]
+    return [command(generator, "made"), *used, pushes, *repairs]
 
 
 def _delays(cluster: BusyCluster, kind: str, count: int, hosts: int) -> list[float]:
     delays: list[float] = []
     topics = [PROBE] if kind == JOIN else None
-    with Watcher(cluster.reader, PROBE, topics=topics, dc=cluster.datacenter) as watcher:
+    with Watcher(cluster.reader, PROBE, topics=topics, **reading(cluster.datacenter)) as watcher:
         command(cluster.generator, "probe", kind, count, hosts)
         while len(delays) < count:
             batch, now = watcher.batch(), time.monotonic_ns()

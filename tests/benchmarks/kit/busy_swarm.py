@@ -9,7 +9,7 @@ import json
 import random
 import sys
 import time
-from collections import deque
+from collections import Counter, deque
 from dataclasses import replace
 from math import inf
 
@@ -66,6 +66,7 @@ class BusyHost(Peer):
         super().__init__(shared, number, address, port)
         self.chain = Chain(self.replica)
         self.chain.put(self._entry, REGISTERED)
+        self.chain.deltas_after(0)  # ends the segment, so that the next push has all later steps
         self._batching = HostBatching()
         self._online: deque[Entry] = deque()
         self._leaves_next = bool(number % 2)
@@ -163,6 +164,7 @@ class BusySwarm(Swarm):
     def __init__(self, cluster: str, hosts: int, users: str, instances: str, mode: str) -> None:
         super().__init__(cluster, hosts)
         self._pace, self._random = Pace(), random.Random(0)
+        self._received: Counter[str] = Counter()
         self._chains = {it.replica: it.chain for it in self.peers}
         for number in range(int(users)):
             self.peers[number % hosts].join(self._random.choice(TOPICS))
@@ -186,6 +188,8 @@ class BusySwarm(Swarm):
                 live = ((it, host.replica.node) for host in self.peers for it in host.chain)
                 shown = (each for each in live if each[0].shown and each[0].name != PROBE)
                 return json.dumps([f"{it.name} {it.id} {node}" for it, node in shown])
+            case ["received", name]:
+                return json.dumps(self._received[name])
             case ["agreed"]:
                 pushed = all(it.is_connected and it.clock == it.chain.clock for it in self.peers)
                 same = self._shared.digests == (_digests.set, _digests.vector)
@@ -199,6 +203,7 @@ class BusySwarm(Swarm):
             host.push()
 
     def _reply(self, message: Message) -> Message | None:
+        self._received[type(message).__name__] += 1
         match message:
             case SyncRequest():
                 parts = (

@@ -17,6 +17,11 @@ from tests.benchmarks.kit.load import PATIENCE_MS
 from tests.benchmarks.kit.steady import TOPICS
 
 
+def reading(datacenter: str | None) -> dict[str, object]:
+    """Return the arguments with which a watch waits for a slow first view, instead of failing."""
+    return {"dc": datacenter, "resumed": True, "caught_up": True} if datacenter else {}
+
+
 class Mirror:
     """The rows of each watch on one connection."""
 
@@ -29,14 +34,14 @@ class Mirror:
         """Apply the next batch."""
         watch, status, batch = self._raw.receive()
         assert status == Status.MORE, batch
-        for kind, _, row, *rest in batch:
+        for kind, _, row, before, *rest in batch:
             self.events[kind] += 1
             if kind == "added":
                 self._rows[watch].add(tuple(row[:3]))
             elif kind == "removed":
-                self._rows[watch].remove(tuple(row[:3]))
+                self._rows[watch].remove(tuple(before[:3]))
             elif kind == "reset":
-                node = rest[4]
+                node = rest[3]
                 self._rows[watch] = {it for it in self._rows[watch] if node not in (None, it[2])}
         if batch:
             self._raw.send("more", watch=watch, batches=1)
@@ -52,7 +57,7 @@ def main(socket: str, what: str, datacenter: str | None = None) -> None:
     with Raw(socket) as raw:
         mirror = Mirror(raw)
         for watch in watches:
-            raw.send("watch", dc=datacenter, wait_ms=PATIENCE_MS, **watch)
+            raw.send("watch", wait_ms=PATIENCE_MS, **reading(datacenter), **watch)
         while mirror.events["synced"] < len(watches):
             mirror.read()
         print("ready", flush=True)

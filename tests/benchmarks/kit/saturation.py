@@ -23,8 +23,8 @@ from tests.releases.running import TODAY
 
 SETUP = Setup(instances=500)
 SECONDS = 60.0
-NICE = 5  # leaves about a quarter of the core
-FIRST_RATE, RATE_STEP, RATE_MAX, STEP_SECONDS = 2_000, 1.3, 200_000, 2.0
+NICE = 8  # leaves about a seventh of the core
+FIRST_RATE, RATE_STEP, RATE_MAX, STEP_SECONDS = 1_000, 1.3, 200_000, 2.0
 SATURATED = 0.97  # the share of time in which the event loop runs or waits for the core
 SAMPLES = 60
 GROWTH_MAX = 1.1  # of the peak memory, from the first half of the overload to its end
@@ -44,7 +44,7 @@ def overload(seconds: float = SECONDS) -> None:
         busy_cluster(TODAY, SETUP) as cluster,
         program("mirror", cluster.agent.socket, "services") as mirror,
     ):
-        pid, syncs = cluster.agent.pid, cluster.counter("sent.SyncRequest")
+        pid, syncs = cluster.agent.pid, command(cluster.generator, "received", "SyncRequest")
         with _slowed(cluster):
             limit = _saturating_rate(cluster)
             row("the rate that saturates the slowed agent", f"{limit:,.0f}/s")
@@ -62,7 +62,7 @@ def overload(seconds: float = SECONDS) -> None:
         require("memory, from start to end", f"{course} MiB", goal)
         cluster.verify()
         row("until it agrees, at full speed", f"{time.monotonic() - began - took:.1f} s")
-        row("sync requests", f"{cluster.counter('sent.SyncRequest') - syncs:,}")
+        row("sync requests", f"{command(cluster.generator, 'received', 'SyncRequest') - syncs:,}")
         events = command(mirror, "events")
         removals = events.get("removed", 0) + events.get("reset", 0)
         require("removals and resets of instances", f"{removals}", at_most("events", removals, 0))

@@ -6,6 +6,7 @@ A generator is a program of the kit. It answers each of these lines with JSON:
     made                    the number of changes so far
     probe KIND COUNT HOSTS  so many hosts take turns to add entries that carry their creation time
     entries                 "NAME ID NODE" of each live entry, except the probes
+    received MESSAGE        how many of these questions, such as SyncRequest, the hosts have got
     agreed                  whether the agent has every step of every host
 """
 
