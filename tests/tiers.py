@@ -36,6 +36,7 @@ DEAR = {
     "agent/events/test_log_reader.py": (),
     "agent/events/test_many_watches.py": (),
     "agent/events/test_tokens.py": ("test_from_a_token_elsewhere",),
+    "agent/events/test_topic_retention.py": ("test_a_token_resumes_exactly_across_clean_restarts",),
     "agent/health/test_grpc_check.py": ("test_only_serving_passes",),
     "agent/health/test_headers.py": (),
     "agent/health/test_https.py": ("test_an_agent_that_starts_as_on_a_host",),
@@ -71,7 +72,12 @@ DEAR = {
     ),
     "agent/remote/test_wan_keys.py": (),
     "agent/remote/test_wan_port.py": (),
+    "agent/stored/test_commit_pace.py": (
+        "test_a_burst_is_prompt_after_each_quiet_time",
+        "test_a_change_waits_for_its_commit_until_the_stop",
+    ),
     "agent/stored/test_durability.py": (),
+    "agent/test_batching.py": ("test_wait_seen_releases_the_batch",),
     "agent/test_cluster.py": (
         "test_registered_here_seen_there",
         "test_a_process_ends_there_too",
@@ -213,6 +219,7 @@ DEAR = {
     "sim/test_stories.py": (),
     "sim/test_versions.py": (),
     "store/test_broken_disks.py": (),
+    "store/test_thinning.py": ("test_only_stored_events_make_a_batch_urgent",),
     "system/test_mounts.py": ("test_modes_and_owners_cause_no_refusal_and_no_warning",),
     "test_choice_by_key.py": ("test_every_way_gives_the_same_instance[b]",),
     "test_choice_by_weight.py": ("test_a_canary_gets_its_share_from_discoctl",),

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.agent.harness import Cluster, Raw
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 FAST = {
     "timing.heartbeat_interval": "200ms",
@@ -46,6 +46,12 @@ def received(asker: Raw, kind: str) -> int:
     return counters.get(f"received.{kind}", 0)
 
 
+def sync_requests(asker: Raw) -> int:
+    """Wait until the peers have all changes of an agent; return how often they had to ask."""
+    assert not asker.ask("seen", wait_ms=round(DEADLINE * 1000))["missing"]
+    return received(asker, "SyncRequest")
+
+
 def names(asker: Raw) -> set[str]:
     """Return the services that an agent lists."""
     return {instance.service for instance in asker.list()}
@@ -57,6 +63,7 @@ def test_the_next_delta_shows_the_gap(cluster: Cluster) -> None:
         events = [b.watch(), c.watch()]
         for watched in events:
             watched.present()
+        before = sync_requests(a)
         lose(cluster)
         for number in range(LOST):
             a.register(f"s{number:02}")
@@ -67,6 +74,7 @@ def test_the_next_delta_shows_the_gap(cluster: Cluster) -> None:
             assert {event.kind for event in seen} == {"added"}
             found = [event.instance.service for event in seen if event.instance]
             assert found == [*(f"s{number:02}" for number in range(LOST)), "t"]
+        assert sync_requests(a) > before
 
 
 def test_a_heartbeat_shows_a_lost_delta(cluster: Cluster) -> None:
@@ -74,11 +82,13 @@ def test_a_heartbeat_shows_a_lost_delta(cluster: Cluster) -> None:
     with cluster["a"].raw() as a, cluster["b"].raw() as b, cluster["c"].raw() as c:
         a.register("kept", id="kept")
         wait_until(lambda: names(b) == names(c) == {"kept"})
+        before = sync_requests(a)
         lose(cluster)
         a.ask("deregister", id="kept")
         a.register("new")
         end_loss(cluster)
         wait_until(lambda: names(b) == names(c) == {"new"})
+        assert sync_requests(a) > before
 
 
 def test_without_any_heartbeat(cluster: Cluster) -> None:
