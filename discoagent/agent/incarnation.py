@@ -61,7 +61,7 @@ class Incarnation:
             may_rise=may_rise,
         )
         self.recovery = Recovery(context, registry, events, peers.known, interim)
-        self.status = AgentStatus(context, peers, datacenters, messaging)
+        self.status = AgentStatus(context, events, peers, datacenters, messaging)
         doctor = Doctor(
             context,
             status=self.status,

@@ -75,6 +75,13 @@ def families(status: JsonView, datacenters: Sequence[Datacenter] = ()) -> Iterat
         "Instances registered here, and in the whole cluster.",
         [({"where": where}, number) for where, number in status["instances"].items()],
     )
+    if status.get("cpu_ms") is not None:  # agents up to 0.8.0 lack both
+        what = "CPU time of the agent's process. Its event loop can use one core."
+        yield Family(
+            "discoagent_cpu_seconds_total", "counter", what, [({}, status["cpu_ms"] / 1000)]
+        )
+        what = "Changes of instances and of presence in the whole cluster."
+        yield Family("discoagent_events_total", "counter", what, [({}, status["events"])])
     if datacenters:
         yield from of_datacenters(datacenters)
     yield from _counters(status["counters"])

@@ -57,6 +57,8 @@ class StatusResult(TypedDict):
     socket: str
     pid: int
     uptime_ms: int
+    cpu_ms: int | None
+    events: int | None
     secure: bool
     key: str | None
     state_error: str | None

@@ -16,9 +16,10 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.timing import TICK
 from tests.agent.harness import Cluster
 from tests.agent.virtual_clock import VirtualClock
+from tests.benchmarks.kit.processes import ran
 from tests.core import cluster as core
 from tests.core.vocabulary import record
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 ALIVE, SUSPECT, DOWN = NodeState.ALIVE, NodeState.SUSPECT, NodeState.DOWN
 
@@ -133,3 +134,18 @@ def test_a_real_agent_that_is_late():
         with late.raw() as raw:
             assert "this agent is overloaded" in str(raw.ask("examine"))
         late.logged("this agent is overloaded")
+
+
+def test_the_metrics_show_the_load():
+    with Cluster("a", "b") as cluster, cluster["b"].raw() as other:
+        other.register("web")
+        other.ask("track", topic="room", key="alice")
+        wait_until(lambda: cluster["a"].status()["events"] == 2)
+        before = ran(cluster["a"].pid)
+        status = cluster["a"].status()
+        after = ran(cluster["a"].pid)
+
+    metrics = {it.name: it.samples[0][1] for it in prometheus.families(status)}
+    assert metrics["discoagent_events_total"] == 2
+    assert before - 0.05 <= metrics["discoagent_cpu_seconds_total"] <= after + 0.05
+    assert "cpu_seconds" not in prometheus.text(status | {"cpu_ms": None, "events": None})

@@ -102,6 +102,11 @@ class EventStream:
         """False while entries of peers only become the log's baseline, and there is no watch."""
         return self._event_log.begun or bool(self.watches)
 
+    @property
+    def count(self) -> int:
+        """The number of events in this incarnation, of instances and of presence."""
+        return self._event_log.number
+
     def publish(self, events: list[EntryEvent]) -> None:
         """Persist, publish and log the events of one call of the replica."""
         for logged in self._event_log.follow(events):

@@ -1,6 +1,7 @@
 """The identity and the status of this agent, for `hello`, `ping` and `status`."""
 
 import os
+import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from typing import Any
@@ -8,6 +9,7 @@ from typing import Any
 from discoagent import __version__
 from discoagent.agent.broadcast.messaging import Messaging
 from discoagent.agent.context import Context
+from discoagent.agent.events.event_stream import EventStream
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Replies
 from discoagent.agent.peers.peers import Peers
@@ -24,7 +26,12 @@ class AgentStatus:
     """The status of the agent, computed when it is requested."""
 
     def __init__(
-        self, context: Context, peers: Peers, datacenters: Datacenters, messaging: Messaging
+        self,
+        context: Context,
+        events: EventStream,
+        peers: Peers,
+        datacenters: Datacenters,
+        messaging: Messaging,
     ) -> None:
         self._context = context
         self._driver = context.driver
@@ -33,6 +40,7 @@ class AgentStatus:
         self._readiness = context.readiness
         self._store = context.store
         self._replies: Replies = context.server
+        self._events = events
         self._peers = peers
         self._counters: Mapping[str, Counters] = {
             "local": context.socket.counters,
@@ -95,6 +103,8 @@ class AgentStatus:
             "socket": self._context.socket.path,
             "pid": os.getpid(),
             "uptime_ms": round((self._driver.now() - self._began) * 1000),
+            "cpu_ms": round(time.process_time() * 1000),
+            "events": self._events.count,
             "secure": None not in self._context.keyring.keys.cluster,
             "key": self._key(),
             "state_error": self._store.error,
