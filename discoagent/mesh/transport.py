@@ -36,6 +36,7 @@ from discoagent.core.messages import (
     Welcome,
 )
 from discoagent.endpoints import Endpoint, parse
+from discoagent.mesh.backlog import Backlog, Progress
 from discoagent.mesh.curve import (
     Authenticator,
     KeyRefusal,
@@ -72,7 +73,15 @@ from discoagent.mesh.traffic import ArrivalGauge, Traffic, TrafficGauge
 from discoagent.mesh.unfinished import Source, Unfinished
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
-from discoagent.wire.codec import SUFFIXES, decode, encode, heartbeat_reader, of_wall_clock, topic
+from discoagent.wire.codec import (
+    SUFFIXES,
+    decode,
+    encode,
+    heartbeat_reader,
+    is_push,
+    of_wall_clock,
+    topic,
+)
 from discoagent.wire.fields import WireError
 
 __all__ = ["Transport", "routing_id"]
@@ -84,6 +93,7 @@ PEERS_COUNTED_MAX = 1024
 ASKERS_MAX = 2 * NODES_MAX
 FLOOD_MAX = 50_000  # messages (or units) read from a socket before it was empty once
 FLOOD_UNIT_BYTES = 4096
+SHED_PER_TURN = 1_000  # pushes of a backlog; dropping must outpace their arrival
 PARTS_MAX = 16  # of a message that is only dropped; with more, its connection is closed
 RATE_UNIT_BYTES = 16 * 1024
 GREETINGS = (Hello, Welcome)
@@ -150,6 +160,7 @@ class Transport:
         self._subscribed: set[int] = set()  # the descriptors of the SUB
         self._unfinished = Unfinished(self._sources, self._on_unfinished)
         self._unfinished.encrypted = any(self._keys.cluster)
+        self._backlog = Backlog(self._router_progress)
         self._endless = Troubles("mesh")
         self._secret = os.urandom(16)  # for routing ids that no peer can guess
         self._readers: list[Drain | Monitor] = []
@@ -477,10 +488,23 @@ class Transport:
                 link.subscription_changed(up=bool(event & LINK_UP))
 
     def _take_question(self) -> None:
-        name = self._first(self._router, "router").bytes
-        frame = self._router.recv(zmq.NOBLOCK, copy=False)
-        self._supersede(name, frame)
-        self._deliver("router", None, frame, self._router, name=name)
+        """Deliver the next message that is not shed."""
+        for _ in range(SHED_PER_TURN):
+            name = self._first(self._router, "router").bytes
+            frame = self._router.recv(zmq.NOBLOCK, copy=False)
+            self._supersede(name, frame)
+            is_behind = self._backlog.is_behind(descriptor_of(frame), monotonic())
+            if not is_behind or frame.more or not is_push(frame.buffer):
+                self._deliver("router", None, frame, self._router, name=name)
+                return
+            self._count_read("router", "router", frame)
+            self._count("router", "backlog")
+
+    def _router_progress(self) -> Progress:
+        return {
+            it.descriptor: (it.bytes_taken() or 0, self._unfinished.bytes_read(it.descriptor))
+            for it in self._connections.to("router")
+        }
 
     def _supersede(self, name: bytes, frame: zmq.Frame) -> None:
         """Close the former connection of a peer that has a new one.
@@ -516,6 +540,8 @@ class Transport:
     def _emptied(self, name: str) -> None:
         self._unbroken.pop(name, None)
         self._unfinished.emptied(name)
+        if name == "router":
+            self._backlog.emptied()
 
     def _deliver(
         self,
@@ -528,8 +554,7 @@ class Transport:
         via: tuple[str, ...] = (),
     ) -> None:
         """Decode a message and pass it on, or count why it was rejected."""
-        self._bound(role, peer or role, frame, 1 + len(frame) // FLOOD_UNIT_BYTES)
-        self._unfinished.read(peer or role, descriptor_of(frame), len(frame))
+        self._count_read(role, peer or role, frame)
         self._skip_more(role, peer or role, frame, socket)
         routed = role == "router"
         key = _user_of(frame) if routed and self._keys.cluster[0] is not None else ""
@@ -605,6 +630,10 @@ class Transport:
             self._routes[sender] = former
         elif len(self._routes) > ASKERS_MAX:
             self._routes.popitem(last=False)
+
+    def _count_read(self, role: str, name: str, frame: zmq.Frame) -> None:
+        self._bound(role, name, frame, 1 + len(frame) // FLOOD_UNIT_BYTES)
+        self._unfinished.read(name, descriptor_of(frame), len(frame))
 
     def _bound(self, role: str, name: str, frame: zmq.Frame, units: int) -> None:
         """Disconnect a peer that sends faster than this agent reads.

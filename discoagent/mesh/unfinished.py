@@ -95,6 +95,10 @@ class Unfinished:
                 del self._cases[socket]
                 self._judge(it for it in case.suspects if it.account.read == it.read)
 
+    def bytes_read(self, descriptor: int) -> int:
+        """Return how much the agent has read of a connection, in bytes on the wire."""
+        return self._account(descriptor).read
+
     def renew(self, descriptor: int) -> None:
         """Process that a subscription with this descriptor has begun or ended."""
         self._account(descriptor)

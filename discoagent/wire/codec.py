@@ -109,6 +109,11 @@ def decode(frame: bytes | memoryview) -> Envelope:
         raise WireError("malformed", f"the frame is not msgpack: {error!r}") from None
 
 
+def is_push(frame: bytes | memoryview) -> bool:
+    """Return whether a frame begins like a `DeltaMessage`, without decoding it."""
+    return frame[:3] == _DELTA_START
+
+
 def _read_message(reader: Reader, size: int) -> Envelope:
     width = reader.array("message", 2)
     version = reader.integer("message.version")

@@ -45,6 +45,13 @@ DROPS = (
         f"look for frequent changes with `discoctl history`; {_RAISE}",
     ),
     Drop(
+        (("router", "backlog"),),
+        "mesh",
+        "changes arrive faster than this agent can apply them: it skips them and fetches their "
+        "result, so its answers are seconds out of date",
+        "give it more CPU time, or make fewer changes: see `discoctl manual 'production#capacity'`",
+    ),
+    Drop(
         (("router", "flood"), ("dealer", "flood"), ("sub", "flood"), ("pub", "flood")),
         "mesh",
         "closed the connection of a host that sends more than this agent can read",
