@@ -47,9 +47,9 @@ DROPS = (
     Drop(
         (("router", "backlog"),),
         "mesh",
-        "changes arrive faster than this agent can apply them: it skips them and fetches their "
-        "result, so its answers are seconds out of date",
-        "give it more CPU time, or make fewer changes: see `discoctl manual 'production#capacity'`",
+        "changes arrived faster than this agent could apply them: it skipped them and fetched "
+        "their result, so its answers were seconds out of date",
+        "if that recurs, give it more CPU time: see `discoctl manual 'production#capacity'`",
     ),
     Drop(
         (("router", "flood"), ("dealer", "flood"), ("sub", "flood"), ("pub", "flood")),
