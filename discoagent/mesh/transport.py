@@ -657,8 +657,7 @@ class Transport:
             frame = socket.recv(zmq.NOBLOCK, copy=False)
             parts += 1
             if parts <= PARTS_MAX:
-                self._unfinished.read(name, descriptor_of(frame), len(frame))
-                self._bound(role, name, frame, 1 + len(frame) // FLOOD_UNIT_BYTES)
+                self._count_read(role, name, frame)
             elif parts == PARTS_MAX + 1 and (connection := TcpConnection.of(frame)):
                 connection.end()
                 self._count(role, "flood")

@@ -98,7 +98,7 @@ def decode(frame: bytes | memoryview) -> Envelope:
     if not 0 < len(frame) <= MESSAGE_BYTES_MAX:
         raise WireError("size", f"the frame has {len(frame)} bytes, not 1..{MESSAGE_BYTES_MAX}")
     try:
-        if frame[:3] == _DELTA_START and (envelope := read_one_change(frame)) is not None:
+        if is_push(frame) and (envelope := read_one_change(frame)) is not None:
             return envelope
         if frame[0] in _ARRAY_HEADERS:
             return _read_message(Reader(frame), len(frame))

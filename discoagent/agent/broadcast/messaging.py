@@ -6,12 +6,11 @@ had listeners.
 
 import os
 from collections import Counter
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from discoagent.agent.context import Context
 from discoagent.agent.local_api.operations import BroadcastCall, ListenCall
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.store.files import LISTENERS_NAME
 
@@ -32,7 +31,7 @@ class Messaging:
         self._is_stopped = False
         context.server.add(self.handlers(context.server))
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def broadcast(caller: Caller, call: BroadcastCall) -> None:

@@ -7,7 +7,7 @@ events.
 import asyncio
 import weakref
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -29,7 +29,7 @@ from discoagent.agent.local_api.queries import (
     narrowed,
     pages_of,
 )
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api.protocol import PAGE_BYTES_MAX
 from discoagent.api.rules import Target
@@ -84,7 +84,7 @@ class HistoryQueries:
         self._one_of_user: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._some_of_all = asyncio.Semaphore(QUESTIONS_AT_ONCE)
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def at(caller: Caller, call: operations.AtCall) -> None:

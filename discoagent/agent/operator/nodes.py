@@ -1,6 +1,6 @@
 """The operations on other nodes: `why` with the explanation of a node's state, and `forget`."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
 from discoagent.agent.driver import Driver
@@ -8,7 +8,7 @@ from discoagent.agent.host import credentials
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api import operations
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import Cause, CauseWord, ReplicaId
 from discoagent.core.evidence import Evidence, Explanation, StateTransition, Witness
@@ -119,7 +119,7 @@ class Nodes:
         self._me = driver.replica.id
         self._privileges = privileges
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def forget(caller: Caller, call: operations.ForgetCall) -> None:

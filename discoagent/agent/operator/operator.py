@@ -1,14 +1,14 @@
 """The operations for operators: the log, the diagnosis, the settings, `leave`, and other nodes."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
 from typing import Any
 
 from discoagent.agent.context import Context
 from discoagent.agent.local_api import operations
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.operator.doctor import Doctor
 from discoagent.agent.operator.door_reports import DoorReports
 from discoagent.agent.operator.log_stream import LogStreams
@@ -33,7 +33,7 @@ class Operator:
         self.monitors = LogStreams(loop=context.loop, send=socket.send, listen=logs.listen)
         context.server.add(self.handlers(context.server))
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def log_level(caller: Caller, call: operations.LogLevelCall) -> None:

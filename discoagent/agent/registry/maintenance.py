@@ -1,14 +1,14 @@
 """The modes `maint` and `draining`, which operators set regardless of an instance's checks."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from typing import NamedTuple
 
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import DrainCall, MaintCall
 from discoagent.agent.local_api.queries import body_of
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.registry.node_state import TURN, NodeState
@@ -55,7 +55,7 @@ class Maintenance:
         self._timer: asyncio.TimerHandle | None = None
         self._drained_earlier: set[Key] = set()  # some may have ended or changed since
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def maint(caller: Caller, call: MaintCall) -> None:

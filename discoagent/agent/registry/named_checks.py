@@ -1,15 +1,14 @@
 """Operations on single checks of this node's instances, and the list of their last results."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any
 
 from discoagent.agent.health.checker import Checker
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import AddCheckCall, ChecksCall, RemoveCheckCall
 from discoagent.agent.local_api.queries import body_of, name_of
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.instances import Instances
@@ -41,7 +40,7 @@ class NamedChecks:
         self._admission = admission
         self._privileges = privileges
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def add(caller: Caller, call: AddCheckCall) -> None:

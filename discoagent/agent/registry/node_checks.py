@@ -1,6 +1,6 @@
 """The checks of this node, which count in the state of each of its instances."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ from discoagent.agent.local_api.operations import (
     NodeTtlCall,
     RemoveNodeCheckCall,
 )
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.registry.admission import Admission
 from discoagent.agent.registry.entries import Entries
 from discoagent.agent.registry.node_state import NodeState
@@ -60,7 +60,7 @@ class NodeChecks:
         self._privileges = privileges
         self._place = Body(address, None, (), {}, PASSING, Lifetime("static"), 0, 0, (0, 0))
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def show(caller: Caller, _: NodeChecksCall) -> None:

@@ -7,14 +7,14 @@ stays as it is too, and is applied as soon as that user is found.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from discoagent.agent.host import credentials
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.local_api.operations import ReloadCall
-from discoagent.agent.local_api.replies import Caller, Replies
+from discoagent.agent.local_api.replies import Caller, Handlers, Replies
 from discoagent.agent.registry.declarations import FileCheck, Problem, Service
 from discoagent.agent.registry.entries import Entries, Ownership
 from discoagent.agent.registry.instances import Instances
@@ -109,7 +109,7 @@ class ServiceFiles:
         self._sources: dict[Key, tuple[str, ...]] = {}
         self._retry: asyncio.TimerHandle | None = None
 
-    def handlers(self, replies: Replies) -> Mapping[type, Callable[[Caller, Any], None]]:
+    def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
 
         def reload(caller: Caller, call: ReloadCall) -> None:
