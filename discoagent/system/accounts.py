@@ -7,7 +7,7 @@ the last answer to that question.
 A source that gives up often looks like one that has found nothing, and its client may then fail at
 once for a while. So for some time after a lookup that has failed, or was slow and may lack
 something, answers are *doubted*: no user or group is taken to be gone, and no list of groups to be
-complete.
+complete. The source may also be merely slow, so a doubted list still adds groups.
 """
 
 import errno
@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from discoagent.system.troubles import Troubles
 from discoagent.system.unit_files import AGENT
@@ -29,6 +29,7 @@ STALE_AFTER = 0.25  # seconds of waiting, if there is an earlier answer
 BRIEF_SECONDS = 0.02  # while another lookup hangs; enough for /etc/passwd
 SLOW_SECONDS = 2.0
 DOUBT_SECONDS = 15.0
+GROUP_EXPIRY_SECONDS = 3_600.0  # for a group that only doubted lists have lacked
 LOOKUPS_MAX = 64
 ANSWERS_KEPT = 4_096
 REMEDY = "check the sources of users and groups in /etc/nsswitch.conf"
@@ -43,6 +44,23 @@ class UnansweredError(OSError):
 
     def __init__(self, what: str) -> None:
         super().__init__(errno.EAGAIN, f"the lookup of {what} has had no answer")
+
+
+class Groups(NamedTuple):
+    """The gids of a user. `missing_since` has those that the latest doubted lists have lacked."""
+
+    gids: frozenset[int]
+    is_complete: bool
+    missing_since: dict[int, float]
+
+    def merged(self, doubted: frozenset[int], now: float) -> "Groups":
+        """Add the groups of a doubted list, and drop those that have expired."""
+        missing = {gid: self.missing_since.get(gid, now) for gid in self.gids - doubted}
+        kept = {gid: at for gid, at in missing.items() if now - at < GROUP_EXPIRY_SECONDS}
+        return Groups(doubted.union(kept), self.is_complete and kept == missing, kept)
+
+
+_UNKNOWN_GROUPS = Groups(frozenset(), is_complete=False, missing_since={})
 
 
 def user_with(uid: int, seconds: float | None = None) -> pwd.struct_passwd | None:
@@ -71,10 +89,10 @@ def group_named(name: str, seconds: float | None = None) -> grp.struct_group | N
     return found
 
 
-def groups_of(user: pwd.struct_passwd) -> frozenset[int]:
-    """Return the gids of a user. This asks every source, also for a local user."""
+def groups_of(user: pwd.struct_passwd) -> Groups:
+    """Return the groups of a user. This asks every source, also for a local user."""
     what = f"the groups of {user.pw_name!r} (uid {user.pw_uid}, gid {user.pw_gid})"
-    found: frozenset[int] = _directory.ask(what, lambda: _group_list(user), None)
+    found: Groups = _directory.ask(what, lambda: _group_list(user), None)
     return found
 
 
@@ -112,7 +130,8 @@ class _Directory:
     def _start(
         self, what: str, look_up: Callable[[], Any], now: float
     ) -> tuple[float, threading.Event] | None:
-        if len(self._running) >= LOOKUPS_MAX:
+        # Slow refreshes must leave room for the questions that have no answer yet.
+        if len(self._running) >= (LOOKUPS_MAX // 2 if what in self._answers else LOOKUPS_MAX):
             return None
         try:
             threading.Thread(target=self._run, args=(what, look_up), daemon=True).start()
@@ -126,21 +145,38 @@ class _Directory:
     def _run(self, what: str, look_up: Callable[[], Any]) -> None:
         found, problem = None, ""
         try:
-            found = look_up()
+            answer = look_up()
+            if isinstance(answer, frozenset):
+                self._probe_source(what, answer)
+            found = answer
         except (OSError, ImportError) as error:  # no descriptor may be left to load ctypes
             problem = f"has failed: {error}"
         with self._lock:
             began, ended = self._running.pop(what)
             now = time.monotonic()
             if now - began >= SLOW_SECONDS:
-                problem = problem or f"took {now - began:.0f} s, so a source may have given up"
+                problem = (
+                    problem or f"took {now - began:.0f} s, so a source is slow or has given up"
+                )
             self._judge(what, found, now, has_problem=bool(problem))
-            self._keep(what, found, is_doubted=now < self._doubted_until)
+            self._keep(what, found, now)
         if problem:
             self._troubles.report(what, f"the lookup of {what} {problem}", REMEDY)
         else:
             self._troubles.end(what)
         ended.set()
+
+    def _probe_source(self, what: str, gids: frozenset[int]) -> None:
+        """Raise OSError if a doubted list lacks a group because its source has failed.
+
+        getgrouplist(3) hides such a failure, but a lookup of the group may report it.
+        """
+        with self._lock:
+            now, (began, _) = time.monotonic(), self._running[what]
+            is_doubted = now < self._doubted_until or now - began >= SLOW_SECONDS
+            missing = self._answers.get(what, _UNKNOWN_GROUPS).gids - gids
+        if is_doubted and missing:
+            _raise_failure("getgrgid_r", max(missing))  # local groups have the low numbers
 
     def _judge(self, what: str, found: Any, now: float, *, has_problem: bool) -> None:
         """Begin to doubt answers, or end that because the source has found what it had missed."""
@@ -153,9 +189,14 @@ class _Directory:
             self._missed.add(what)
             self._doubted_until = now + DOUBT_SECONDS
 
-    def _keep(self, what: str, found: Any, *, is_doubted: bool) -> None:
-        if is_doubted and isinstance(found, frozenset | None):
+    def _keep(self, what: str, found: Any, now: float) -> None:
+        is_doubted = now < self._doubted_until
+        if is_doubted and found is None:
             return
+        if is_doubted and isinstance(found, frozenset):
+            found = self._answers.get(what, _UNKNOWN_GROUPS).merged(found, now)
+        elif isinstance(found, frozenset):
+            found = Groups(found, is_complete=True, missing_since={})
         self._answers.pop(what, None)
         if len(self._answers) >= ANSWERS_KEPT:
             del self._answers[next(iter(self._answers))]
@@ -184,9 +225,13 @@ def _entry(function: Callable[[Any], T], key: int | str) -> T | None:
         # Our own user and group are local, and an agent that lacks them should not need ctypes.
         if key == AGENT or time.monotonic() - began >= SLOW_SECONDS:
             return None
-    if (code := _error_for(f"{function.__name__}_r", key)) in _FAILURES:
-        raise OSError(code, os.strerror(code))
+    _raise_failure(f"{function.__name__}_r", key)
     return None
+
+
+def _raise_failure(function: str, key: int | str) -> None:
+    if (code := _error_for(function, key)) in _FAILURES:
+        raise OSError(code, os.strerror(code))
 
 
 def _error_for(function: str, key: int | str) -> int:

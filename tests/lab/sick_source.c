@@ -2,7 +2,9 @@
 
    It knows the user `remote` (uid and gid 4321), who is also in the group `remote-team` (4322), and
    every host below `.sick.test`, at 127.0.0.1. The file `users` or `hosts` in the directory FLAGS
-   makes those lookups wait: as long as it exists, or for the seconds in it, after which they fail. */
+   makes those lookups wait: as long as it exists, or for the seconds in it, after which they fail.
+   If a word follows the seconds, they succeed instead. The file `revoked` takes `remote` out of
+   `remote-team`. */
 
 #include <errno.h>
 #include <grp.h>
@@ -22,9 +24,11 @@ static int await_server(const char *flag, int *error) {
         FILE *file = fopen(flag, "re");
         if (!file) return 1;
         double seconds;
-        int gives_up = fscanf(file, "%lf", &seconds) == 1;
+        char word;
+        int fields = fscanf(file, "%lf %c", &seconds, &word);
         fclose(file);
-        if (gives_up && step >= seconds * STEPS_A_SECOND) {
+        if (fields > 0 && step >= seconds * STEPS_A_SECOND) {
+            if (fields == 2) return 1;
             *error = EAGAIN;
             return 0;
         }
@@ -71,6 +75,7 @@ enum nss_status _nss_sick_initgroups_dyn(
     const char *name, gid_t own, long *used, long *room, gid_t **groups, long limit, int *error) {
     if (!await_server(FLAGS "/users", error)) return NSS_STATUS_UNAVAIL;
     if (strcmp(name, "remote")) return NSS_STATUS_NOTFOUND;
+    if (!access(FLAGS "/revoked", F_OK)) return NSS_STATUS_SUCCESS;
     if (*used == *room) *groups = realloc(*groups, ++*room * sizeof **groups);
     (*groups)[(*used)++] = TEAM;
     return NSS_STATUS_SUCCESS;

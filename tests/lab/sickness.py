@@ -95,6 +95,10 @@ class SickHost:
         """Let lookups of users and groups wait during a block, or fail after so many seconds."""
         return self._flag("users", fail_after)
 
+    def users_answer_after(self, seconds):
+        """Let lookups of users and groups be slow but correct during a block."""
+        return self._flag("users", f"{seconds} answer")
+
     def names_hang(self, fail_after=None):
         """Do the same to the lookups of all host names that /etc/hosts lacks."""
         return self._flag("hosts", fail_after)

@@ -2,6 +2,7 @@
 
 import os
 import socket
+import sys
 import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -37,6 +38,7 @@ POLICY = """
 socket_mode = "0666"
 socket_group = "remote-team"
 [policy]
+operators = ["@remote-team"]
 register = { "team-*" = ["@remote-team"], "local-*" = ["nobody"] }
 """
 
@@ -144,6 +146,42 @@ def test_a_start_while_the_directory_of_users_has_no_answer(fail_after):
         assert {it.partition(" ")[2] for it in files.lines("theirs")} == {AS_REMOTE}
         wait_until(lambda: Path(pair.sick.socket).stat().st_gid == TEAM)
         assert not found(pair, "both.toml")
+
+
+def test_a_source_that_is_always_slow_runs_checks_and_admits_operators():
+    with sick_pair() as pair, pair.host.users_answer_after(2.3):
+        files = Files(pair.directory)
+        local = '[[service]]\nname = "local"\nuser = "daemon"\n'
+        local += 'check = { exec = "id -G | grep -x 1", interval = "200ms" }\n'
+        (files.services / "local.toml").write_text(local)
+        pair.start(arguments=files.arguments)
+
+        wait_until(
+            lambda: states(pair.peer, "theirs") + states(pair.peer, "local") == ["passing"] * 2
+        )
+        assert set(files.lines("theirs")) == {f"first {AS_REMOTE}"}
+        assert asked(pair.sick, REMOTE, "reload") == 0
+
+
+# Every lookup counts as slow, and a missing group expires at once.
+GROUPS_BY_TURNS = """
+import pathlib, sys
+from discoagent.system import accounts
+accounts.SLOW_SECONDS = accounts.GROUP_EXPIRY_SECONDS = 0
+accounts.STALE_AFTER = accounts.WAIT_SECONDS = 60
+user = accounts.user_named("remote")
+for flag in (pathlib.Path(sys.argv[1], it) for it in ("nothing", "users", "revoked")):
+    flag.write_text("0")
+    print(*sorted(accounts.groups_of(user).gids))
+    flag.unlink()
+"""
+
+
+def test_a_revoked_group_expires_but_not_one_of_a_failing_source():
+    with sick_pair() as pair:
+        printed = pair.host.run(sys.executable, "-c", GROUPS_BY_TURNS, pair.directory)
+
+    assert printed.splitlines() == [f"{REMOTE} {TEAM}", f"{REMOTE} {TEAM}", f"{REMOTE}"]
 
 
 def test_the_mount_with_the_programs_of_checks_hangs():

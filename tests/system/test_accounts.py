@@ -26,7 +26,7 @@ def test_the_users_of_this_host():
     root = accounts.user_named("root")
 
     assert root == accounts.user_with(0) == pwd.getpwuid(0)
-    assert accounts.groups_of(root) == set(os.getgrouplist("root", 0))
+    assert accounts.groups_of(root).gids == set(os.getgrouplist("root", 0))
     assert accounts.group_with(0) == accounts.group_named("root") != None  # noqa: E711
     assert accounts.user_with(61_234) is accounts.user_named("no\0body") is None
     assert accounts.group_with(-1) is accounts.group_named("no such group") is None
@@ -56,23 +56,49 @@ def test_a_source_that_gives_up_takes_nothing_away(monkeypatch):
     users, groups = {4_001: ALICE}, {100, 200}
     monkeypatch.setattr(accounts, "_user", users.get)
     monkeypatch.setattr(accounts, "_group_list", lambda _: frozenset(groups))
-    assert accounts.groups_of(accounts.user_with(4_001)) == {100, 200}
+    assert accounts.groups_of(accounts.user_with(4_001)).gids == {100, 200}
 
     users.clear()
     groups.remove(200)
     with monkeypatch.context() as patch:
         patch.setattr(accounts, "SLOW_SECONDS", 0.0)
         assert accounts.user_with(4_001) == ALICE
-    assert accounts.groups_of(accounts.user_with(4_001)) == {100, 200}  # it now fails at once
+    assert accounts.groups_of(accounts.user_with(4_001)).gids == {100, 200}  # it now fails at once
     with pytest.raises(UnansweredError):
         accounts.user_with(4_002)
-    with pytest.raises(UnansweredError):
-        accounts.groups_of(pwd.getpwuid(0))
+    assert not accounts.groups_of(pwd.getpwuid(0)).is_complete
 
     users[4_001] = ALICE  # so the source is back
-    assert accounts.groups_of(accounts.user_with(4_001)) == {100}
+    assert accounts.groups_of(accounts.user_with(4_001)).gids == {100}
     users.clear()
     assert accounts.user_with(4_001) is None
+
+
+def test_a_group_expires_once_doubted_lists_have_lacked_it_for_an_hour():
+    groups = accounts.Groups(frozenset({1, 2, 3}), is_complete=True, missing_since={})
+    for now, listed, expected in [
+        (10_000, {1, 4}, {1, 2, 3, 4}),
+        (11_000, {1, 3, 4}, {1, 2, 3, 4}),
+        (13_599, {1, 4}, {1, 2, 3, 4}),
+        (13_600, {1, 4}, {1, 3, 4}),
+        (17_199, {1, 4}, {1, 4}),
+    ]:
+        groups = groups.merged(frozenset(listed), now)
+        assert (groups.gids, groups.is_complete) == (expected, 2 in expected)
+
+
+def test_slow_refreshes_leave_room_for_a_new_question(monkeypatch):
+    monkeypatch.setattr(accounts, "LOOKUPS_MAX", 2)
+    monkeypatch.setattr(accounts, "_user", lambda _: ALICE)
+    assert accounts.user_with(1, DEADLINE) == accounts.user_with(2, DEADLINE) == ALICE
+    answer = threading.Event()
+    monkeypatch.setattr(
+        accounts, "_user", lambda uid: (uid == 3 or answer.wait(DEADLINE)) and ALICE
+    )
+
+    assert accounts.user_with(1, 0.0) == accounts.user_with(2, 0.0) == ALICE
+    assert accounts.user_with(3, DEADLINE) == ALICE
+    answer.set()
 
 
 def test_an_error_is_not_a_missing_user_until_the_doubt_ends(monkeypatch):

@@ -400,8 +400,8 @@ class Checker:
                 one,
                 f"cannot run the {one.health.check.kind} check of {_name(one.entry)}, so it stays "
                 f"{one.health.state}: {why}",
-                "raise LimitNOFILE=, TasksMax= or MemoryMax= in the unit if the agent lacks files, "
-                "tasks or memory; otherwise remove that cause, or the check",
+                "remove that cause, or the check; if the agent lacks files, tasks or memory, raise "
+                "LimitNOFILE=, TasksMax= or MemoryMax= in the unit",
             )
         else:
             self._not_run.end(one)

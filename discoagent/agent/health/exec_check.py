@@ -85,7 +85,7 @@ class Users:
             raise NoUserError(f"not run: its owner, {before} (uid {uid}), does not exist any more")
         if known is None:
             return User(uid, NOBODY_S_GROUP, (), environment)
-        return User(uid, known.pw_gid, tuple(accounts.groups_of(known)), environment)
+        return User(uid, known.pw_gid, tuple(accounts.groups_of(known).gids), environment)
 
 
 class Running(CommandRun):

@@ -101,7 +101,8 @@ def _looked_up(uid: int, gid: int) -> _Found:
     try:
         if (user := accounts.user_with(uid)) is not None:
             names.add(user.pw_name)
-            groups |= accounts.groups_of(user)
+            found = accounts.groups_of(user)
+            groups, is_complete = groups | found.gids, found.is_complete
     except accounts.UnansweredError:
         is_complete = False
     for number in groups:

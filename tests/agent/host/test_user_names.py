@@ -17,14 +17,15 @@ from discoagent.system import accounts
 NOBODY = ClientCredentials(65_534, 65_534, 0, in_container=True)
 
 
-async def test_a_server_that_does_not_answer(monkeypatch):
+@pytest.mark.parametrize("is_partial", [False, True])
+async def test_a_server_that_does_not_answer(monkeypatch, is_partial):
     """Only the requests that depend on it wait, and no more than a few. None is refused for it."""
     outage = [accounts.UnansweredError("the groups")]
 
     def groups_of(_):
-        if outage:
+        if outage and not is_partial:
             raise outage[0]
-        return {0}
+        return accounts.Groups(frozenset([1] if outage else [0]), not outage, {})
 
     monkeypatch.setattr(accounts, "groups_of", groups_of)
     monkeypatch.setattr(user_names, "RETRY_SECONDS", 0.01)
