@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.lab.cluster import PORT, Cluster
+from tests.lab.cluster import PORT, Cluster, running
 from tests.lab.hosts import STATE
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import until
@@ -133,3 +133,17 @@ def test_another_agent_of_the_same_cluster_on_the_same_host() -> None:
         assert subject == "second agent"
         assert f"another at {NetLab.ipv4(1)}:7900 also runs on this host" in text
         assert "stop one of them" in advice
+
+
+def test_instances_that_other_hosts_cannot_reach():
+    unreachable = ["0.0.0.0", "::", "127.0.1.1", "localhost", "::1"]
+    with running(1) as cluster:
+        for port, address in enumerate([NetLab.ipv4(1), "db.example", *unreachable], 1):
+            ctl = [sys.executable, "-m", "discoagent.cli", "register", "shop", "--static"]
+            ctl += ["--port", str(port), "--address", address]
+            subprocess.run(cluster.lab.command(1, ctl), check=True)
+        code, rows = examined(cluster, 1)
+
+    (found,) = (it for it in rows if it["subject"] == "addresses")
+    named = ", ".join(f"shop/shop-{port} at {it}" for port, it in enumerate(unreachable, 3))
+    assert (code, found["state"], found["text"].partition(": ")[2]) == (0, "warning", named)

@@ -16,6 +16,7 @@ from discoagent.agent.operator.doors import examine_doors
 from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
 from discoagent.agent.operator.forgotten_drains import examine_drains
 from discoagent.agent.operator.inbound import never_connected
+from discoagent.agent.operator.local_addresses import examine_addresses
 from discoagent.agent.operator.refused_names import examine_names
 from discoagent.agent.operator.status import AgentStatus
 from discoagent.agent.peers.peers import Peers
@@ -138,7 +139,8 @@ class Doctor:
             )
         )
         drains = examine_drains(self._maintenance.drained_earlier())
-        return [*found, *drains, *refused, *restart, *gateways, *doors]
+        addresses = await examine_addresses(self._replica.endpoint, self._replica.own)
+        return [*found, *drains, *addresses, *refused, *restart, *gateways, *doors]
 
     async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
         answer, (router, publisher) = await asyncio.gather(

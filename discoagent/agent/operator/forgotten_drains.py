@@ -13,7 +13,12 @@ def examine_drains(entries: Collection[Entry]) -> list[Finding]:
     """Return a warning if there are instances that were drained before this agent started."""
     if not entries:
         return []
-    names = sorted(f"{it.name}/{it.id}" for it in entries)
-    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
-    text = f"draining since before the agent started: {', '.join(names[:NAMES_MAX])}{more}"
+    names = first_names([f"{it.name}/{it.id}" for it in entries])
+    text = f"draining since before the agent started: {names}"
     return [Finding("draining", State.WARNING, text, ADVICE)]
+
+
+def first_names(names: Collection[str]) -> str:
+    """Return the first few names for a finding, and the number of the others."""
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return ", ".join(sorted(names)[:NAMES_MAX]) + more
