@@ -17,6 +17,7 @@ from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import UserNames
+from discoagent.agent.keys import files as key_files
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.registry.service_files import ReloadOutcome
@@ -26,7 +27,7 @@ from discoagent.config.settings import DOORS
 from discoagent.core.entry import MemberRecord
 from discoagent.core.replica import Replica
 from discoagent.errors import Refused
-from discoagent.system import accounts, capabilities, file_rights, mounts, unit_checks
+from discoagent.system import accounts, capabilities, file_rights, mounts, safe_paths, unit_checks
 from discoagent.system.interpreter import module_command
 from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
@@ -52,7 +53,7 @@ def check_config(
         _check_installed_doors(doors.config_file, of_host)
         _check_next_boot(unit, of_host)
     if unit is None:
-        _check_agent(load, doors, verdict, starts_here=False)
+        _check_agent(load, doors, verdict, starts_here=False, is_candidate=not has_own_paths)
     elif not unit_checks.check_under_systemd(unit, doors.config_file, verdict):
         for module in _MODULES:
             import_module(module)
@@ -83,10 +84,12 @@ def _check_agent(
     verdict: Verdict,
     *,
     starts_here: bool,
+    is_candidate: bool = False,
 ) -> None:
     """Check with the rights of this process.
 
     Addresses count only if it `starts_here`, because people also check files for other hosts.
+    `is_candidate`: the file may be about to replace that of the unit.
     """
     capabilities.keep_to_ourselves()  # as a start does, or checks of other users are refused
     verdict.warnings += mounts.warnings()
@@ -97,6 +100,8 @@ def _check_agent(
     if loaded is None or problems:
         return
     verdict.warnings += [*config.unknown_names(os.environ), *loaded.warnings]
+    if is_candidate:
+        _trust_user_of_unit()
     next_start.check_files(loaded, verdict)
     if starts_here:
         asyncio.run(next_start.check_addresses(loaded, verdict))
@@ -107,6 +112,13 @@ def _check_agent(
     for table in doors.wanted:
         argv = [*doors.arguments(table, loaded.socket), "--check-config"]
         verdict.take(f"{AGENT}-{table}", run_check(argv, doors.environ()))
+
+
+def _trust_user_of_unit() -> None:
+    """Let root accept the keys, service files and directories of the user who will run."""
+    if os.geteuid() == 0 and (account := Unit(AGENT).account) is not None:
+        safe_paths.unit_users.add(account.pw_uid)
+        key_files.unit_users[account.pw_uid] = account.pw_gid
 
 
 async def _register_services(loaded: Config) -> ReloadOutcome:

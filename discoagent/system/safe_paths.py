@@ -26,6 +26,8 @@ _KINDS = {
     stat.S_IFLNK: "a link",
 }
 
+unit_users: set[int] = set()  # also trusted as owners, while root checks a file for that unit
+
 
 class ExposedError(PermissionError):
     """A path is not safe to use, usually because other users may write to it.
@@ -50,6 +52,7 @@ def check(path: str | Path) -> None:
         return
     here, links = "/", 0
     trusted = {0, os.geteuid(), os.lstat(here).st_uid}  # the owner of / can replace all below
+    trusted |= unit_users
     left = _parts(os.path.abspath(path))
     _check_one(here, trusted, last=not left)
     while left:

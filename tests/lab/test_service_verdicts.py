@@ -179,6 +179,21 @@ def test_a_new_host_is_valid(host):
     assert findings(host) == findings(host, "app") == []
 
 
+def test_root_checks_a_candidate_that_names_the_files_of_the_unit(restored):
+    host, check = restored, "discoagent --check-config --config /root/c.toml"
+    paths = f'key_file = "{ETC}/cluster.key"\nstate_dir = "/var/lib/discoagent"\n'
+    paths += 'socket = "/run/discoagent/agent.sock"'
+    host.do("install -D -o discoagent -m 400 -t /root/services.d services.d/web.toml", ETC)
+    host.do(f"echo '{paths}' | cat - agent.d/more.toml > /root/c.toml", ETC)
+
+    assert host.do(check) == VALID
+    assert host.do("find /var/lib/discoagent /run/discoagent ! -user discoagent") == ""
+    own = "--config /root/c.toml --state-dir /root/s --socket /root/s.sock"
+    for command in (f"timeout 20 discoagent {own}", f"chown app {ETC}/cluster.key; {check}"):
+        done = host.sh(command)
+        assert (done.returncode, "cluster.key belongs to uid" in done.stderr) == (4, True), done
+
+
 def test_a_local_user_can_read_no_secret(host):
     assert readable_secrets(host) == set()
 
