@@ -188,7 +188,7 @@ def test_workers_share_an_instance_and_a_stranger_is_told_of_the_option(agent):
         subprocess.run(argv, pass_fds=[bound.fileno()], check=True, timeout=DEADLINE)
         with Running(argv) as stranger:
             stranger.expect_traceback()
-            stranger.line("Conflict: .*`shared`")
+            stranger.line("Conflict: .*`shared`.*imports the application.*`replace`")
 
         assert first.owner.pid == os.getpid()
         assert disco.list("pool") == [first]

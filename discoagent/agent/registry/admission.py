@@ -20,6 +20,10 @@ from discoagent.system.extras import missing
 from discoagent.system.late_reads import guarded
 
 PORT_INTERVAL_MS = 250  # interval of checks whether the process listens
+_PROCESS_ADVICE = (
+    "or `shared` in the workers of one server. If another program imports the application, "
+    "register where only the server runs. `replace` takes the instance from that process"
+)
 
 
 class Admission:
@@ -89,11 +93,11 @@ class Admission:
         return (call.verify or self.verifies_all) and call.port is not None
 
     @staticmethod
-    def port_check(pid: int, port: int, look: Look | None) -> Json:
+    def port_check(pid: int, port: int, look: Look | None, *, may_bind_later: bool = False) -> Json:
         """Return the check that a process listens on this port, with its current state.
 
-        Raises Conflict if the process listens on other ports only, and Refused if the agent may not
-        read its sockets.
+        Raises Conflict if the process listens on other ports only, unless it `may_bind_later`.
+        Raises Refused if the agent may not read its sockets.
         """
         check = Check(PORT, target=str(port), interval_ms=PORT_INTERVAL_MS, fall=1)
         if look is None:
@@ -111,7 +115,7 @@ class Admission:
             return held(check, PENDING)
         if found.on(port):
             return held(check, PASSING)
-        if found.tcp:
+        if found.tcp and not may_bind_later:
             others = ", ".join(map(str, sorted(found.tcp)))
             raise Conflict(
                 f"port: {port} was given, but process {pid} listens on {others}",
@@ -161,10 +165,9 @@ class Admission:
         # Released clients read the pid out of "is registered by uid N (pid N,". Keep these words.
         what = f"{before.name}/{before.id} is registered by {described}"
         if not call.replace:
+            advice = _PROCESS_ADVICE if kind == "process" else "or `replace` to take it over"
             raise Conflict(
-                f"{what}, whose {kind} lifetime has not ended; use another id, "
-                "`replace` to take it over, or `shared` in the workers of one server",
-                field="id",
+                f"{what}, whose {kind} lifetime has not ended; use another id, {advice}", field="id"
             )
         if asker.uid not in (owner.uid, 0):
             raise Refused(

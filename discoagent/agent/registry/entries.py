@@ -26,6 +26,7 @@ from discoagent.core.limits import ENTRY_BYTES_MAX, NAME_BYTES_MAX
 from discoagent.errors import InvalidRequest, NoInstance, Refused
 from discoagent.model.instance import Lifetime, Owner, unpack_owner
 from discoagent.model.rows import Row
+from discoagent.system.proc import stat_of
 
 AHEAD_MS_MAX = 100 * 366 * 24 * 3600 * 1000  # accepted times from before the clock was set back
 
@@ -40,6 +41,14 @@ class Ownership(NamedTuple):
     wrapper: Process | None = None
     port_check: Look | None = None  # the check that the process listens on its port
     borrowed: bool = False  # the process may be another user's, and only lends its lifetime
+    may_bind_later: bool = False  # its other ports are no sign of a wrong pid
+
+    def with_port_check(self, look: Look | None, asker: ClientCredentials) -> "Ownership":
+        """Add the result of a port check that this client has asked for."""
+        if look is None:
+            return self
+        is_own = self.wrapper is not None or _is_self_or_master(self.lifetime.pid, asker.pid)
+        return self._replace(port_check=look, may_bind_later=is_own)
 
     def owns(self, entry: Entry) -> bool:
         """Return whether an entry has this owner."""
@@ -427,6 +436,15 @@ def _wrapper(named: int, own_pid: int | None, mine: Process | None, wrapped: Pro
             field="wrapper",
         )
     return mine
+
+
+def _is_self_or_master(pid: int | None, client: int) -> bool:
+    """Return whether a process is the client, its parent, or the parent of its fork server."""
+    if (found := stat_of(client)) is None:
+        return False
+    return pid in (client, found.parent) or (
+        found.forked and pid == credentials.parent(found.parent)
+    )
 
 
 def _is_root_master(process: Process, asker: ClientCredentials) -> bool:

@@ -145,7 +145,7 @@ class Instances:
         `port_check` is the completed result of `start_port_check`.
         """
         call, key, ownership, before = self._admitted(call, asker)
-        ownership = ownership._replace(port_check=port_check)
+        ownership = ownership.with_port_check(port_check, asker)
         if before is not None and ownership.owns(before):
             row = self._change(call, before, ownership)
             if call.ref is None and (interim := self._entries.local_state.interim) is not None:
@@ -286,7 +286,7 @@ class Instances:
         if not again or call.id is None or self._entries.settled:
             return False
         ownership = self._entries.ownership(call.lifetime, call.wrapper, asker, shared=call.shared)
-        ownership = ownership._replace(port_check=port_check)
+        ownership = ownership.with_port_check(port_check, asker)
         key = (Kind.SERVICE, intern(call.service), call.id)
         if self._entries.get(key) is not None:
             return False
@@ -464,7 +464,8 @@ class Instances:
         pid = ownership.lifetime.pid
         if pid is None or call.port is None or not self._admission.verifies(call):
             return ()
-        return (self._admission.port_check(pid, call.port, ownership.port_check),)
+        look, later = ownership.port_check, ownership.may_bind_later
+        return (self._admission.port_check(pid, call.port, look, may_bind_later=later),)
 
     # -- update, renew, deregister
 

@@ -109,8 +109,9 @@ class AsyncRegistrationMethods:
             static: stay registered until it is deregistered, also over restarts.
             replace: take the id over from another running process of the same user.
             check: one or more health checks; the instance is `pending` until all have passed.
-            verify: refuse the instance if another process listens on `port`. It is `pending` until
-                its own process does.
+            verify: keep the instance `pending` until its process listens on `port`. A `pid` that
+                listens only elsewhere is refused, unless it is the caller, the caller's master, or
+                has a `wrapper`.
             wrapper: the pid of the calling process, if it has started `pid` and will report its
                 exit status as the `cause` of `deregister`.
             hold: register it again with a restarted agent, renew its lease, and deregister it when

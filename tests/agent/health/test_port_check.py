@@ -156,6 +156,25 @@ def test_a_process_on_another_port() -> None:
     in_world(story)
 
 
+@pytest.mark.parametrize("whom", ["itself", "its command"])
+def test_a_server_with_a_second_port_is_pending_until_it_binds_its_own(monkeypatch, whom):
+    ports = {9101}
+    monkeypatch.setattr(
+        port_check, "find_listening", lambda *_: port_check.Listening(frozenset(ports), frozenset())
+    )
+
+    async def story(world):
+        with listener() as child:
+            pid = os.getpid() if whom == "itself" else child.pid
+            what = {"service": "x", "port": 9001, "lifetime": ["process", pid], "verify": True}
+            wrapper = os.getpid() if pid == child.pid else None
+            assert (await ask(world, "register", **what, wrapper=wrapper)).state == "pending"
+            ports.add(9001)
+            assert (await world.event(2)).cause.word == "check"
+
+    in_world(story)
+
+
 def test_a_process_that_does_not_listen_yet() -> None:
     """Pending until it does; then it is asked no more."""
 
