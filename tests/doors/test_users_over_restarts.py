@@ -20,6 +20,8 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.root
 
 SERVICE = "/v1/agent/service"
+CHECK = "/v1/agent/check"
+MAINTENANCE = ("PUT", "/v1/agent/maintenance?enable=true", None)
 OF_ANYONE = [
     ("PUT", f"{SERVICE}/register", {"Name": "new"}),
     ("PUT", "/v1/instances/leased/one", {"ttl": "1h"}),
@@ -102,11 +104,37 @@ def test_their_requests_wait_and_the_owners_still_count():
         assert "privileged" not in str(site.agent.findings())
 
 
+def test_changes_of_the_node_wait():
+    with Site() as site:
+        site.agent.stop()
+        site.start_agent_as_the_door()  # which may then change the node
+        for name in ("disk", "ending"):
+            body = {"Name": name, "TTL": "1h"}
+            assert site.send(0, ("PUT", f"{CHECK}/register", body))() == [200]
+        site.agent.stop()
+        statuses = site.send(
+            0,
+            MAINTENANCE,
+            ("PUT", f"{CHECK}/register", {"Name": "new", "TTL": "1h"}),
+            ("PUT", f"{CHECK}/pass/disk", None),
+            ("PUT", f"{CHECK}/deregister/ending", None),
+            ("PUT", f"{CHECK}/deregister/unknown", None),
+        )
+        site.start_agent(program="tests.doors.agent_of_the_door")
+
+        assert statuses() == [200] * 5
+        with Disco(site.agent.socket) as disco:
+            [node] = disco.members()
+        assert node.maint is not None
+        assert {it["id"] for it in node.checks} == {"disk", "new"}
+
+
 def test_an_agent_that_stays_away_and_a_door_that_has_seen_no_change():
     with Site(patience=0.2) as site:
         site.agent.stop()
 
         assert site.send(OWNER, *OF_ANYONE)() == [503] * len(OF_ANYONE)
+        assert site.send(0, MAINTENANCE)() == [503]
 
 
 def test_a_door_that_the_next_agent_makes_privileged():

@@ -57,6 +57,7 @@ class Registrar:
         self._follower = follower
         self._write = write
         self._turns = WeakValueDictionary[Key, asyncio.Lock]()
+        self._node_turn = asyncio.Lock()
         self._seen: dict[Key, list[Instance | None]] = {}  # the events during a change
         # The follower has all changes of this door if these are equal.
         self._unconfirmed = self._caught_up = 0
@@ -207,11 +208,15 @@ class Registrar:
     async def change_node(
         self, requester: str, what: str, change: Callable[[], Awaitable[object]]
     ) -> None:
-        """Change `what` of this node: its maintenance or a check. Raises Refused."""
+        """Change `what` of this node: its maintenance or a check. Raises Refused.
+
+        If the agent restarts, the change waits for it, as the change of an instance does.
+        """
         check_root(requester, f"{what} takes out the instances of all users")
         follower = self._follower
-        await change()
-        if (me := await follower.refresh_own_member()) is None:
+        async with self._node_turn:  # retries must not reorder "on" and "off"
+            await follower.over_restart(change, waits_at_limit=True)
+        if (me := await follower.over_restart(follower.refresh_own_member)) is None:
             return
         wanted = _health(me.maint, me.checks)
 

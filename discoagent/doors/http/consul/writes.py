@@ -230,7 +230,8 @@ class Writes:
         if its_claim <= Claim.OWN:
             return found
         if its_claim is Claim.OTHER and not self._node_has(check_id):
-            await self._follower.refresh_own_member()  # another program may have just added it
+            # Another program may have just added the check.
+            await self._follower.over_restart(self._follower.refresh_own_member)
         if self._node_has(check_id):
             return None
         if found is None:
