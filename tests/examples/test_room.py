@@ -201,7 +201,7 @@ def test_a_restart_of_an_agent_shows_nothing(tab, number) -> None:
 
 
 def test_the_code_in_the_manual(browser, cluster, phoenix_js, tmp_path) -> None:
-    """Both ends of the section on browsers work together; a hidden tab is away."""
+    """Both ends of the section on browsers work together; a hidden tab is away, and reconnects."""
     section = (MANUAL / "presence.md").read_text().partition("## Browsers")[2]
     python, javascript = (it[2] for it in list(BLOCK.finditer(section))[:2])
     (tmp_path / "app.py").write_text(python + LOGGED_IN)
@@ -218,8 +218,15 @@ def test_the_code_in_the_manual(browser, cluster, phoenix_js, tmp_path) -> None:
             )
 
         page.evaluate("Object.defineProperty(document, 'hidden', {value: true})")
+        page.evaluate("Object.defineProperty(document, 'visibilityState', {value: 'hidden'})")
         page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
         wait_until(lambda: [it.meta for it in disco.tracked("room:1")] == [{"away": True}])
+
+        port = server.url.rpartition(":")[2]
+        server.kill()
+        wait_until(lambda: not disco.tracked("room:1"))
+        with Server(cluster["a"].socket, port, str(tmp_path)):
+            wait_until(lambda: [it.meta for it in disco.tracked("room:1")] == [{"away": True}])
 
 
 # -- the example's page ----------------------------------------------------------------------------
