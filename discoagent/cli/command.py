@@ -206,6 +206,9 @@ def completes(kind: str) -> Completer:
     return complete
 
 
+node_option = click.option(
+    "--node", metavar="N", help="Only instances of this node.", shell_complete=completes("nodes")
+)
 dc_option = click.option(
     "--dc",
     metavar="NAME",

@@ -1,6 +1,8 @@
 """Three hosts under three systemds: what restarts and upgrades look like elsewhere."""
 
 import contextlib
+import shlex
+import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -8,10 +10,13 @@ from pathlib import Path
 import pytest
 
 from discoagent import __version__
+from discoagent.client.choice import WatchedInstances
 from tests.agent.restarting import Witness, mark_by, told
+from tests.lab.documented import block
 from tests.lab.fleet import SOCKET, Fleet, fleet
-from tests.lab.installed import another_build
-from tests.lab.waiting import until
+from tests.lab.installed import another_build, python
+from tests.lab.waiting import DEADLINE, until
+from tests.manual.documents import BLOCK, MANUAL
 
 RESTART = ("systemctl", "restart", "discoagent")
 NEWER = "99.0"
@@ -119,3 +124,43 @@ def test_an_upgrade_is_no_event(tmp_path: Path) -> None:
             return {member.version for disco in hosts.discos for member in disco.members()}
 
         until(lambda: versions() == {NEWER}, "all to know what the others are")
+
+
+@pytest.mark.parametrize(
+    "startup",
+    [
+        pytest.param(3, marks=pytest.mark.lab),
+        pytest.param(45, marks=[pytest.mark.soak, pytest.mark.timeout(600)]),
+    ],
+)
+def test_the_rolling_deployment_of_the_guide(startup: int) -> None:
+    """The new version listens only after `startup` seconds. Two instances are always usable."""
+    guide = MANUAL / "services.md"
+    unit = next(it[2] for it in BLOCK.finditer(guide.read_text()) if "ExecStart=" in it[2])
+    server = "/usr/local/sbin/python3"  # first in the PATH of the unit
+    with fleet(3) as hosts:
+        disco, logins = hosts.discos[0], ""
+        for number, host in enumerate(hosts.hosts, 1):
+            host.write("/etc/systemd/system/web.service", unit)
+            host.write(server, f'#!/bin/sh\nsleep $(cat /run/startup)\nexec {python()} "$@"\n')
+            host.path(server).chmod(0o755)
+            host.write("/run/startup", "0")
+            host.check("systemctl", "start", "web")
+            login = shlex.join(host.command("env", "PATH=/usr/local/bin:/usr/bin", "sh", "-c"))
+            logins += f'root@h{number}) {login} "$2";; '
+        until(lambda: len(disco.list("web")) == 3, "the old version")
+        old = {it.registered_at for it in disco.list("web")}
+        for host in hosts.hosts:
+            host.write("/run/startup", str(startup))
+        script = f"ssh() {{ case $1 in {logins} esac; }}\n{block(guide, 'Deploy host by host')}"
+
+        seen, usable = WatchedInstances(), []
+        with disco.watch("web") as watch:
+            while not seen.synced:
+                seen.apply(next(watch))
+            subprocess.run(["sh", "-c", script], check=True, timeout=DEADLINE + 4 * startup)
+            while sum(it.registered_at not in old for it in seen.usable()) < 3:
+                seen.apply(next(watch))
+                usable.append(len(seen.usable()))
+
+    assert min(usable) == 2, usable

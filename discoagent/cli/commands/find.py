@@ -18,6 +18,7 @@ from discoagent.cli.command import (
     dc_option,
     filter_option,
     finish,
+    node_option,
     outdated,
     subcommand,
     usage,
@@ -59,9 +60,7 @@ tag_option = click.option(
 )
 @click.argument("services", nargs=-1, metavar="[SERVICE]...", shell_complete=completes("services"))
 @tag_option
-@click.option(
-    "--node", metavar="N", help="Only instances of this node.", shell_complete=completes("nodes")
-)
+@node_option
 @filter_option
 @click.option("--all", "everything", is_flag=True, help="Include instances that are not usable.")
 @click.option(

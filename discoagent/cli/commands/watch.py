@@ -17,6 +17,7 @@ from discoagent.cli.command import (
     dc_option,
     files,
     filter_option,
+    node_option,
     outdated,
     subcommand,
     usage,
@@ -200,7 +201,8 @@ def _run(
 
 @subcommand(
     "wait",
-    example="discoctl wait db --timeout 30s && start-my-service\ndiscoctl wait web --gone",
+    example="discoctl wait db --timeout 30s && start-my-service\ndiscoctl wait web --gone\n"
+    "systemctl restart web && discoctl wait web --node host-1 --timeout 5m",
     exits={
         0: "the condition is met",
         124: "--timeout ended the wait; without it there is no limit",
@@ -215,27 +217,37 @@ def _run(
     help="Wait for N usable instances.  [default: 1]",
 )
 @click.option("--gone", is_flag=True, help="Wait until the service has no instance, usable or not.")
+@node_option
 @dc_option
 def wait(
-    options: GlobalOptions, *, service: str, count: int | None, gone: bool, dc: str | None
+    options: GlobalOptions,
+    *,
+    service: str,
+    count: int | None,
+    gone: bool,
+    node: str | None,
+    dc: str | None,
 ) -> int:
     """Wait until a service has a usable instance, or none at all.
 
     Nothing is printed, unless -o is given: then the usable instances. The wait goes on while the
     datacenter of --dc is stale or unreachable.
     """
+    from discoagent.api import rules
     from discoagent.client import calls
     from discoagent.client.choice import enough
 
     if gone and count is not None:
         usage("--gone and --count exclude each other: give one of them", "gone")
+    if node is not None:
+        node = rules.name(node, "node")
     printer = options.printer()
     met = enough(count or 1, gone=gone)
     with options.disco(waits=True) as disco:
         if dc is None:
-            present = wait_until(options, disco, service, met)
+            present = wait_until(options, disco, service, met, node=node)
         else:
-            asked = calls.instances([service], all=True, dc=dc)
+            asked = calls.instances([service], node=node, all=True, dc=dc)
             present = wait_remote(options, disco, service, met, asked=asked)
     if options.format is not None:
         printer.many([it for it in present if it.usable], INSTANCES)
@@ -248,11 +260,12 @@ def wait_until(
     service: str,
     met: Callable[[list[Instance]], bool],
     *,
+    node: str | None = None,
     patience: float | None = None,
 ) -> list[Instance]:
     """Return the instances of a service once they meet a condition, or after `patience` seconds.
 
-    Raises TimeoutExpired if `--timeout` ends the wait.
+    With `node`, only its instances count. Raises TimeoutExpired if `--timeout` ends the wait.
     """
     from discoagent.client.choice import WatchedInstances
 
@@ -260,6 +273,9 @@ def wait_until(
     complete = False
     try:
         for event in reconnecting(options, partial(disco.watch, service), patience):
+            subject = event.instance or event.before
+            if subject is not None and node not in (None, subject.node):
+                continue
             complete = found.apply(event)
             if complete and met(found.all()):
                 break
@@ -273,7 +289,8 @@ def wait_until(
                 if total
                 else "no instances"
             )
-            raise TimeoutExpired(f"{service}: {text}; {error}") from error
+            where = "" if node is None else f" on node {node}"
+            raise TimeoutExpired(f"{service}: {text}{where}; {error}") from error
         raise
     return found.all()
 

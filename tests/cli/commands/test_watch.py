@@ -15,7 +15,7 @@ from discoagent.api.token import TEXT_CHARACTERS
 from discoagent.cli.commands.watch import Backlog, Hook, TokenFile
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.cli.agents import Agent
+from tests.cli.agents import Agent, Pair
 from tests.cli.ctl import ANSWER_SECONDS, Ask, line, remark, started
 
 
@@ -157,6 +157,20 @@ def test_wait_gone(a: Agent, disco: Disco, ask: Ask) -> None:
         web.close()
 
         assert wait.wait(ANSWER_SECONDS) == 0
+
+
+def test_wait_for_one_node(pair: Pair, disco: Disco, ask: Ask) -> None:
+    """The instances of other nodes neither end the wait nor prolong it."""
+    disco.register("web", id="w0", static=True)
+    on_b = ("wait", "web", "--node", "b")
+    with Disco(pair[1].socket, timeout=ANSWER_SECONDS) as other:
+        other.register("web", id="w1")
+        assert ask(*on_b, "-o", "name").out == "web/w1@b\n"
+        with started(*on_b, "--count", "2", "-o", "name") as wait:
+            other.register("web", id="w2")
+            assert wait.communicate(timeout=ANSWER_SECONDS)[0] == "web/w1@b\nweb/w2@b\n"
+    assert ask(*on_b, "--gone") == (0, "", "")
+    assert ask("wait", "web", "--node", "", "--gone").code == 2
 
 
 def others_asked(disco: Disco, requests: int) -> None:
