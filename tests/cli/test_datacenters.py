@@ -200,6 +200,24 @@ def test_render_follows_west(sites, tmp_path):
             wait_until(lambda: out.read_text() == "10.1.0.2:2\n")
 
 
+def test_render_keeps_an_empty_service_of_west_and_follows_its_namesake(sites, tmp_path):
+    source, out = tmp_path / "both.j2", tmp_path / "out"
+    source.write_text("{{ service('new-4')[0].port }} {{ service('new-4', dc='west')[0].port }}")
+    with client(sites, "east") as east, client(sites, "west") as west:
+        here, there = east.register("new-4", port=1), west.register("new-4", port=2)
+        with started("render", str(source), str(out), "--allow-empty", "1h") as render:
+            assert remark(render).endswith("is written")
+            there.close()
+            assert remark(render).endswith("no instances of new-4 in west")
+            here.update(port=3)
+            wait_until(lambda: out.read_text() == "3 2")
+
+
+def test_wait_for_a_node_of_west(sites, say):
+    assert say("wait db --dc west --node a -o name").out.startswith("db/db-5432@a")
+    assert say("wait db --dc west --node other --gone").code == 0
+
+
 def test_the_agent_restarts(own_sites):
     """Meanwhile the last answers stay apart; afterwards watches have only what has changed."""
     sites = own_sites(hide_after="1h")

@@ -49,6 +49,15 @@ frontend web
     bind :8005
     default_backend web
 """
+TWO_SERVICES = """
+{% for name in ("admin", "shop") %}
+backend {{ name }}
+    retries 0
+{% for it in service(name) %}
+    server {{ it.id }} {{ it | hostport }}
+{% endfor %}
+{% endfor %}
+"""
 RENDER = (sys.executable, "-m", "discoagent.cli", "render")
 RELOADS = 4
 BACKENDS = ("127.0.0.2", "127.0.0.3")
@@ -143,6 +152,35 @@ def test_haproxy_by_template(host: ProgramHost) -> None:
         host.lab.run(1, [*render, template, str(out), "--check", "haproxy -c -f {}"])
         with host.running("haproxy", "-db", "-f", str(out)):
             wait_until(lambda: host.get(8001) == f"{BACKENDS[0]}:8080")
+
+
+def test_haproxy_follows_a_drain_while_another_service_is_empty(host: ProgramHost) -> None:
+    """Without retries or checks, each request to the stopped server would fail."""
+    source, out, pid = (host.directory / f"two.{it}" for it in ("j2", "cfg", "pid"))
+    source.write_text(HAPROXY.replace("backend web", "backend shop") + TWO_SERVICES)
+    (site := host.directory / "site").mkdir()
+    (site / "index.html").write_text("leaving")
+    run = [sys.executable, "-m", "discoagent.cli", "run", "shop", "--port", "8081", "--drain", "2s"]
+    server = [sys.executable, "-m", "http.server", "8081", "-b", "127.0.0.1", "-d", str(site)]
+    render = [*RENDER, str(source), str(out), "--allow-empty", "1h"]
+    register = partial(host.disco.register, port=8080, address=BACKENDS[0], ttl="1h")
+    staying = f"{BACKENDS[0]}:8080"
+    with register("shop"), register("admin") as admin:
+        host.lab.run(1, [*render, "--once"])
+        with host.running("haproxy", "-W", "-db", "-p", str(pid), "-f", str(out)):
+            wait_until(lambda: host.get(8005) == staying)
+            with host.running(*render, "--exec", f"kill -USR2 $(head -1 {pid})"):
+                leaving = host.start(*run, "--address", "127.0.0.1", "--", *server)
+                wait_until(lambda: host.answers(8005) == {staying, "leaving"})
+                admin.close()
+                leaving.terminate()
+                answers = Counter()
+                while leaving.poll() is None:
+                    answers[host.get(8005)] += 1
+                answers += counted(host, 8005, 80)
+
+    assert answers.keys() <= {staying, "leaving"}, answers
+    assert "server admin-8080 " in out.read_text()
 
 
 @contextmanager

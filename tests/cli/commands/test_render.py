@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from discoagent.cli.commands.render.grace import GracePeriods
 from discoagent.cli.commands.render.rendering import APART_SECONDS, RenderSchedule, RetrySchedule
 from discoagent.client import Disco
 from discoagent.system.proc import stat_of
@@ -23,6 +24,7 @@ from tests.waiting import wait_until
 
 WEB = "{% for it in service('web') %}\n{{ it | hostport }}\n{% endfor %}\n"
 NO_WEB = "discoctl: the template finds no instances of web"
+KEEPS = "keeps the last known instances for now: no instances of"
 FORMER = "10.9.9.9:9\n"
 
 
@@ -112,6 +114,7 @@ def test_a_failure_leaves_the_file(ask: Ask, out: Path, text: str, check: str, e
     "saved",
     [
         b"a\nb 2\n",
+        b"{% if 1 %}a{% endif +%}\n{% if 1 %}b{% endif %}\n 2\n",
         b"\xef\xbb\xbfa\nb {{ 2 }}\n",
         b"a\r\n{% if 1 %}\r\nb 2\r\n{% endif %}\r\n",
     ],
@@ -300,7 +303,7 @@ def test_a_file_is_not_emptied_at_once(disco: Disco, out: Path) -> None:
     web = disco.register("web", port=80, address="10.0.0.1", ttl="1h")
     with rendering(out, "--allow-empty", "1h") as process:
         web.close()
-        assert remark(process) == f"discoctl: {out} stays as it is for now: no instances of web"
+        assert remark(process) == f"discoctl: {out} {KEEPS} web"
         assert out.read_text() == "10.0.0.1:80\n"
         disco.register("web", port=81, address="10.0.0.1", ttl="1h")
         wait_until(lambda: out.read_text() == "10.0.0.1:81\n")
@@ -328,16 +331,76 @@ def test_a_failing_resolver_does_not_empty_a_file_at_once(
     assert out.read_text() == "0"
 
 
-def test_a_file_of_all_services_is_not_emptied_at_once(disco: Disco, out: Path) -> None:
-    """Its template no longer asks for a service that has no instances."""
-    template(out).write_text(
-        "{% for it in services() %}{{ service(it.service)[0] | hostport }}{% endfor %}"
-    )
-    web = disco.register("web", port=80, address="10.0.0.1", ttl="1h")
+EACH = "{{ service(it.service)[0].port }} {% endfor %}"
+
+
+@pytest.mark.parametrize(
+    ("text", "loss"),
+    [
+        ("{{ service('admin') | join(attribute='port') }} {{ service('web')[0].port }}", "end"),
+        ("{{ service('admin', tag='v2')[0].port }} {{ service('web')[0].port }}", "untag"),
+        ("{% for it in services() %}" + EACH, "end"),
+        ("{% for it in services() if it.usable %}" + EACH, "drain"),
+        ("{{ services() | length }} {{ service('web')[0].port }}", "end"),
+    ],
+    ids=["by name", "by tag", "all services", "usable services", "only listed"],
+)
+def test_an_empty_service_does_not_delay_the_others(
+    disco: Disco, out: Path, text: str, loss: str
+) -> None:
+    template(out).write_text(text)
+    admin = disco.register("admin", port=2, tags=["v2"], ttl="1h")
+    web = disco.register("web", port=80, ttl="1h")
     with rendering(out, "--allow-empty", "1h") as process:
-        web.close()
+        if loss == "end":
+            admin.close()
+        elif loss == "drain":
+            disco.drain("admin")
+        else:
+            admin.update(tags=[])
+        assert remark(process) == f"discoctl: {out} {KEEPS} admin"
+        web.update(port=81)
+        assert remark(process) == f"discoctl: {out} is written"
+        assert out.read_text().split() == ["2", "81"]
+
+
+def test_a_service_with_instances_of_another_used_tag_is_not_empty(disco: Disco, out: Path) -> None:
+    template(out).write_text(
+        "{{ (service('web', tag='blue') or service('web', tag='green'))[0].port }}"
+    )
+    blue = disco.register("web", port=80, tags=["blue"], ttl="1h")
+    disco.register("web", port=81, tags=["green"], ttl="1h")
+    with rendering(out, "--allow-empty", "1h") as process:
+        blue.close()
+        assert remark(process) == f"discoctl: {out} is written"
+        assert out.read_text() == "81"
+
+
+def test_the_file_waits_if_the_template_rejects_the_last_instances(disco: Disco, out: Path) -> None:
+    disco.register("web", port=80, address="10.0.0.1", ttl="1h")
+    with rendering(out, "--allow-empty", "1h") as process:
+        template(out).write_text(WEB.replace("'web'", "'web', tag='v2'"))
+        disco.register("api", ttl="1h")
         assert remark(process) == f"discoctl: {out} stays as it is for now: no instances of web"
-        assert out.read_text() == "10.0.0.1:80"
+        assert out.read_text() == "10.0.0.1:80\n"
+
+
+def test_each_service_has_its_own_grace_period() -> None:
+    grace = GracePeriods(5)
+
+    def protected(now: float, *empty: str) -> list[str]:
+        grace.begin_attempt(now)
+        return list(filter(grace.protects, empty))
+
+    assert protected(0, "a") == ["a"]
+    assert protected(4, "a", "b") == ["a", "b"]
+    assert protected(5, "a", "b") == ["b"]
+    assert protected(9, "b") == []
+    assert protected(10, "a", "b") == ["a"]  # it had returned
+    grace.alone = True
+    assert protected(100, "a") == ["a"]
+    grace.alone = False
+    assert [protected(now, "a") for now in (200, 204, 205)] == [["a"], ["a"], []]
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ __all__ = ["out"]
 ALL = "{% for it in services() %}{% for it in service(it.service) %}\n{{ it | hostport }}\n"
 ALL += "{% endfor %}{% endfor %}\n"
 BRIEFLY = ("--allow-empty", "50ms")
+KEPT = "keeps the last known instances: the agent is alone"
 HELD = "stays as it is: the agent is alone"
 
 
@@ -58,7 +59,7 @@ def test_a_new_file_follows_the_own_instances(alone, out, text):
 
 
 def test_the_instances_of_another_node_stay_until_a_peer_answers(tmp_path):
-    """One file names the service, and the other lists it beside a local one."""
+    """One file names the service, and the other lists it beside a local one, which still ends."""
     named, listing = (tmp_path / it / "out.conf" for it in ("named", "listing"))
     for path, text in ((named, WEB), (listing, ALL)):
         path.parent.mkdir()
@@ -74,12 +75,15 @@ def test_the_instances_of_another_node_stay_until_a_peer_answers(tmp_path):
             cluster["b"].kill()
             cluster.start("a")
             for process in (first, second):
-                while HELD not in (said := remark(process)):
+                while KEPT not in (said := remark(process)):
                     assert "stays as it is" in said
                 assert "instances of web;" in said
             assert named.read_text() == "10.0.0.2:80\n"
             assert listing.read_text() == "10.0.0.1:80\n10.0.0.2:80\n"
+            with Disco(cluster["a"].socket, timeout=ANSWER_SECONDS) as disco:
+                disco.deregister("own")
+            wait_until(lambda: listing.read_text() == "10.0.0.2:80\n")
 
             shutil.rmtree(cluster["b"].state)
             cluster.start("b")
-            wait_until(lambda: (named.read_text(), listing.read_text()) == ("", "10.0.0.1:80\n"))
+            wait_until(lambda: (named.read_text(), listing.read_text()) == ("", ""))

@@ -85,8 +85,8 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
     "--allow-empty",
     type=DURATION_OR_0,
     default=5.0,
-    help="If a service in OUT has lost all instances, leave OUT as it is for DURATION, which does "
-    "not pass while the agent is alone.  [default: 5s]",
+    help="A service that has lost all instances keeps its last ones in OUT for DURATION, which "
+    "does not pass while the agent is alone.  [default: 5s]",
 )
 @click.option(
     "--mode",

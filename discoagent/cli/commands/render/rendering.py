@@ -1,17 +1,17 @@
 """Keeps the file of `render` up to date: when it is written, and when its commands run.
 
-The file stays as it is while the agent is not ready or isolated, and for some seconds after a
-service has lost all its instances. Those seconds do not pass while the agent is alone, because it
-then knows no instance of another node, nor while it cannot read its stored state. So a proxy
-continues with its last good configuration.
+The file stays as it is while the agent is not ready or isolated, so a proxy continues with its last
+good configuration. A service that becomes empty keeps its last instances for a grace period.
 """
 
 import shlex
 import time
 from collections.abc import Callable, Iterator
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from discoagent.cli.commands.render.grace import GracePeriods
 from discoagent.cli.commands.render.remote_services import RemoteServices
 from discoagent.cli.commands.render.shell import run_script
 from discoagent.cli.commands.render.template import NAMES_SECONDS, Template
@@ -139,15 +139,11 @@ class Rendering:
         self._reported = ""
         self._check = check
         self._then = then
-        self._allow_empty = allow_empty
+        self._grace = GracePeriods(allow_empty)
         self._linked = True
-        # The services with instances in the file; None: any, it is older than this process.
-        self._filled: set[str] | None = None if target.read() else set()
-        self._elsewhere: set[str] = set()  # those with an instance on another node
-        self._empty_since: dict[str, float] = {}
+        self._is_inherited = bool(target.read())  # from before this process: instances unknown
+        self._reported_kept: set[tuple[str, bool]] = set()  # service, and whether without deadline
         self._known_empty: set[str] = set()  # the services that were reported to have no instances
-        self._alone = self._unread = False
-        self._awaited: set[str] = set()  # the services that the agent has lacked, alone or unread
         self._refused: bytes | None = None  # the text for which --check has last failed
         self._check_retry = RetrySchedule()
         self.exec_retry = RetrySchedule()
@@ -170,8 +166,18 @@ class Rendering:
         self.hindrance = self._find_hindrance()
         if self.hindrance is not None:
             return self._wait(now)
+        self._grace.begin_attempt(now)
+        code, again = self._render(now)
+        for deadline in self._grace.running().values():
+            # No event announces a change of the agent's status, so poll for that.
+            due = now + RETRY_SECONDS if deadline == inf else max(deadline, now + APART_SECONDS)
+            again = min(due, again or due)
+        return code, again
+
+    def _render(self, now: float) -> tuple[int | None, float | None]:
+        """Render the template into the file; return the same as `attempt`."""
         try:
-            text = self._template.render().encode(errors="surrogateescape")
+            text = self._template.render(self._grace).encode(errors="surrogateescape")
         except (AgentUnavailable, DatacenterUnreachable, TimeoutExpired) as error:
             self.hindrance = error.message  # of a request for the members, or another datacenter
             return self._wait(now)
@@ -193,22 +199,23 @@ class Rendering:
     def _update(self, text: bytes, now: float) -> tuple[int | None, float | None]:
         """Put a text into the file, unless it is there; return the same as `attempt`."""
         again = time.monotonic() + NAMES_SECONDS if self._template.used_names else None
-        if text != self._target.read():
-            if self._awaits_agent():
+        is_new = text != self._target.read()
+        if is_new and (blocking := self._blocking_services()):
+            if unknown := [it for it in blocking if self._grace.deadlines[it] == inf]:
+                self.hindrance = self._why_unknown(unknown)
                 return self._wait(now)
-            if (until := self._full_until(now)) > now:
-                names = ", ".join(sorted(self._empty_since))
-                self._say(f"{self._target.path} stays as it is for now: no instances of {names}")
-                self._known_empty.update(self._empty_since)
-                return None, min(until, again or until)
+            names = ", ".join(blocking)
+            self._say(f"{self._target.path} stays as it is for now: no instances of {names}")
+            self._known_empty.update(blocking)
+            return None, again
+        self._report_kept()
+        if is_new:
             self._report_empty()  # before --check, which may fail for that very reason
             if not self._write(text):
                 due = self._plan_check(text)
                 return FAILED, min(due, again or due)
-        self._filled = {name for name, number in self._template.used.items() if number}
-        self._elsewhere = self._template.used_elsewhere & self._filled
-        self._empty_since.clear()
-        self._awaited, self._refused = set(), None
+        self._grace.last = self._template.snapshots()
+        self._is_inherited, self._refused = False, None
         return DONE if self.exec_retry.due is None else FAILED, again
 
     def _report_empty(self) -> None:
@@ -245,44 +252,40 @@ class Rendering:
             status = None
         if status is None:
             return "the agent is away"
-        self._alone, self._unread = status["alone"], status["state_unread"]
+        self._grace.alone, self._grace.state_unread = status["alone"], status["state_unread"]
         if not status["ready"]:
             return "the agent is not ready yet"
         return "the agent is isolated from its peers" if status["isolated"] else None
 
-    def _awaits_agent(self) -> bool:
-        """Return whether the file would lose a service that the agent cannot know at the moment."""
-        if not ((self._alone or self._unread) and self._allow_empty):
-            return False
-        used, lists_all = self._template.used, self._template.used_services
-        empty = {name for name, number in used.items() if not number}
-        if self._filled is None:
-            self._awaited = empty | ({UNNAMED} if lists_all else set())
-        else:  # a loop over all services does not name those that are gone
-            unknown = self._filled if self._unread else self._elsewhere
-            gone = unknown - used.keys() if lists_all else set()
-            self._awaited = (empty & unknown) | gone
-        if not self._awaited:
-            return False
-        self._empty_since.clear()  # the instances of the first peer arrive only after its greeting
-        lack = f"may lack instances of {', '.join(sorted(self._awaited))}"
-        self.hindrance = (
-            f"the agent cannot read its stored state, and {lack}; `discoctl doctor` says why"
-            if self._unread
-            else f"the agent is alone, and {lack}; if it is alone on purpose, use --allow-empty 0"
-        )
-        return True
+    def _blocking_services(self) -> list[str]:
+        """Return the empty services that delay the whole file, for lack of instances to keep.
 
-    def _full_until(self, now: float) -> float:
-        """Return the time until which the file stays as it is because a service is empty."""
-        used = self._template.used
-        empty = [name for name, number in used.items() if not number]
-        if not any(used.values()):  # a loop over all services does not name those that are gone
-            empty += self._filled or ()
-        lost = [name for name in empty if self._filled is None or name in self._filled]
-        lost += (name for name in self._awaited if not used.get(name))
-        self._empty_since = {name: self._empty_since.get(name, now) for name in lost}
-        return max(self._empty_since.values(), default=now) + self._allow_empty if lost else now
+        Their last instances are unknown, or the template rejects them, as `resolvable` may.
+        """
+        grace = self._grace
+        empty = {name for name, number in self._template.used.items() if not number}
+        if not self._is_inherited:
+            return sorted(empty & grace.running().keys())
+        may_lack_any = grace.alone or grace.state_unread or grace.was_empty(UNNAMED)
+        if self._template.used_services and may_lack_any:
+            empty.add(UNNAMED)
+        return sorted(filter(grace.protects, empty))
+
+    def _why_unknown(self, services: list[str]) -> str:
+        lack = f"may lack instances of {', '.join(services)}"
+        if self._grace.state_unread:
+            return f"the agent cannot read its stored state, and {lack}; `discoctl doctor` says why"
+        return f"the agent is alone, and {lack}; if it is alone on purpose, use --allow-empty 0"
+
+    def _report_kept(self) -> None:
+        """Name each service once when it begins to keep its last instances."""
+        kept = {(name, deadline == inf) for name, deadline in self._grace.running().items()}
+        new, self._reported_kept = sorted(kept - self._reported_kept), kept
+        keeps = f"{self._target.path} keeps the last known instances"
+        if unknown := [name for name, is_unknown in new if is_unknown]:
+            self._say(f"{keeps}: {self._why_unknown(unknown)}")
+        if empty := [name for name, is_unknown in new if not is_unknown]:
+            self._say(f"{keeps} for now: no instances of {', '.join(empty)}")
 
     def _write(self, text: bytes) -> bool:
         """Write the file and run the command of --exec; return False if the check has failed."""

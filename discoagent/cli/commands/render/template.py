@@ -13,14 +13,17 @@ import jinja2
 
 from discoagent import endpoints
 from discoagent.cli import views
+from discoagent.cli.commands.render.grace import GracePeriods, Snapshot
 from discoagent.cli.commands.render.remote_services import RemoteServices
 from discoagent.client.choice import Shares, WatchedInstances
+from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance, Json, Member
 from discoagent.system import text_files
 
 BYTES_MAX = 256 * 1024 * 1024  # a template may include a large list
 LOOKUP_SECONDS = 6.0  # the system's resolver asks its second server after 5 s
 NAMES_SECONDS = 10.0  # until host names are looked up again
+IN_DC = " in "  # between a service and its datacenter; names have no spaces
 _control = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _odd_space = re.compile(r"[\xa0\u1680\u2000-\u200b\u202f\u205f\u2060\u3000\ufeff]")
 
@@ -87,9 +90,8 @@ class Template:
         {% endfor %}
 
     After `render`, `used` has the number of instances of each service in the text; one of
-    another datacenter is `NAME in DC` there. `used_elsewhere` has those of them with an instance on
-    another node. `used_members` is True if the text depends on the nodes, `used_names` if on host
-    names, and `used_services` if on the list of all services.
+    another datacenter is `NAME in DC` there. `used_members` is True if the text depends on the
+    nodes, `used_names` if on host names, and `used_services` if on the list of all services.
     """
 
     def __init__(
@@ -108,7 +110,8 @@ class Template:
         self._members = members
         self._node = node
         self.used: dict[str, int] = {}
-        self.used_elsewhere: set[str] = set()
+        self._read: dict[str, Snapshot] = {}  # the services for which service() found instances
+        self._kept: dict[str, list[Instance]] = {}  # the last instances of empty services
         self.used_services = False
         self._used_as: dict[tuple[str, str], str] = {}  # by datacenter and service
         self.used_members = False
@@ -133,18 +136,51 @@ class Template:
             hostport=hostport, quote=quote, resolvable=self._resolvable, weighted=weighted
         )
 
-    def render(self) -> str:
-        """Return the text. Raises jinja2.TemplateError, and what an expression in it raises."""
-        self.used, self.used_members, self.used_names = {}, False, False
-        self.used_elsewhere, self.used_services = set(), False
-        self._used_as.clear()
+    def render(self, grace: GracePeriods) -> str:
+        """Return the text, with the last instances of the empty services that `grace` protects.
+
+        Raises jinja2.TemplateError, and what an expression in the template raises.
+        """
+        self._kept = {}
         self._remote.start_over()
         try:
-            text = self._environment.get_template(self._path.name).render()
+            text = self._render_until_stable(grace)
         finally:  # an outage comes before an error, which the missing instances may have caused
             self._remote.check_outages()
         self._remote.end_unused()
         return text
+
+    def snapshots(self) -> dict[str, Snapshot]:
+        """Return the services that have instances in the last text."""
+        found = {name: it for name, it in self._read.items() if self.used[name]}
+        for name in self._local_names() - self.used.keys() if self.used_services else ():
+            instances = self._local(name)
+            if nodes := {it.node for it in instances if it.usable}:
+                found[name] = Snapshot(instances, is_remote=nodes != {self._node})
+        return found
+
+    def _render_until_stable(self, grace: GracePeriods) -> str:
+        """Repeat while services turn out empty, which depends on the template's tags and nodes."""
+        while True:
+            self.used, self._read, self._used_as = {}, {}, {}
+            self.used_members = self.used_names = self.used_services = False
+            try:
+                text = self._environment.get_template(self._path.name).render()
+            except Exception as error:  # an empty service may be the cause, as in service("db")[0]
+                if isinstance(error, DiscoError) or not self._keep_emptied(grace):
+                    raise
+            else:
+                if not self._keep_emptied(grace):
+                    return text
+
+    def _keep_emptied(self, grace: GracePeriods) -> bool:
+        """Substitute the last instances of further empty services; return whether there are any."""
+        missing = grace.last.keys() - self.snapshots().keys() - self._kept.keys()
+        names = [it for it in missing if it in self.used and grace.protects(it)]
+        if not names and self.used_services:  # a loop over services() skips those that are gone
+            names = [it for it in missing if IN_DC not in it and grace.protects(it)]
+        self._kept.update((it, grace.last[it].instances) for it in names)
+        return bool(names)
 
     def fault(self, error: Exception) -> str:
         """Return the error of a template as one line with its place."""
@@ -167,17 +203,21 @@ class Template:
         all: bool = False,  # noqa: A002, FBT001, FBT002 - as templates call it
         dc: str | None = None,
     ) -> list[Instance]:
+        key = name if dc is None else f"{name}{IN_DC}{dc}"
+        instances = self._kept.get(key) or (
+            self._instances.of(name) if dc is None else self._remote.of(dc, name)
+        )
         found = [
             it
-            for it in (self._instances.of(name) if dc is None else self._remote.of(dc, name))
+            for it in instances
             if (all or it.usable) and tag in (None, *it.tags) and node in (None, it.node)
         ]
-        key = name if dc is None else f"{name} in {dc}"
         self.used[key] = self.used.get(key, 0) + len(found)
         if found:
             self._used_as[found[0].datacenter, name] = key
-            if dc is not None or any(it.node != self._node for it in found):
-                self.used_elsewhere.add(key)
+            is_remote = dc is not None or any(it.node != self._node for it in found)
+            if is_remote or key not in self._read:
+                self._read[key] = Snapshot(instances, is_remote)
         return sorted(found, key=lambda it: (it.node, it.id))
 
     def _resolvable(self, instances: Iterable[Instance]) -> list[Instance]:
@@ -194,10 +234,17 @@ class Template:
 
     def _services(self) -> list[Json]:
         self.used_services = True
+        services = {name: self._local(name) for name in sorted(self._local_names())}
         return [
-            {"service": name, "total": len(held), "usable": sum(it.usable for it in held.values())}
-            for name, held in sorted(self._instances.services.items())
+            {"service": name, "total": len(found), "usable": sum(it.usable for it in found)}
+            for name, found in services.items()
         ]
+
+    def _local_names(self) -> set[str]:
+        return self._instances.services.keys() | {it for it in self._kept if IN_DC not in it}
+
+    def _local(self, name: str) -> list[Instance]:
+        return self._kept.get(name) or list(self._instances.services[name].values())
 
     def _all_members(self) -> list[Member]:
         self.used_members = True

@@ -1,0 +1,53 @@
+"""The grace period of `--allow-empty`, which each service in a rendered file has for itself."""
+
+from math import inf
+from typing import NamedTuple
+
+from discoagent.model.instance import Instance
+
+
+class Snapshot(NamedTuple):
+    """All instances of a service. `is_remote`: the text uses an instance of another node."""
+
+    instances: list[Instance]
+    is_remote: bool
+
+
+class GracePeriods:
+    """Decides how long an empty service keeps its last instances.
+
+    `last` has the services with instances in the file. `deadlines` has those that the current
+    attempt has found empty; a deadline is infinite while the agent cannot know the service.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        self.last: dict[str, Snapshot] = {}
+        self.deadlines: dict[str, float] = {}
+        self.alone = self.state_unread = False  # from the agent's status
+        self._seconds = seconds
+        self._previous: dict[str, float] = {}
+        self._now = 0.0
+
+    def begin_attempt(self, now: float) -> None:
+        """Forget the deadlines of the services that were not empty in the previous attempt."""
+        self._previous, self.deadlines, self._now = self.deadlines, {}, now
+
+    def protects(self, service: str) -> bool:
+        """Record that a service is empty; return whether its grace period is still running."""
+        if not self._seconds:
+            return False
+        may_be_remote = service not in self.last or self.last[service].is_remote
+        if self.state_unread or (self.alone and may_be_remote):
+            deadline = inf
+        else:  # a full period follows a pause: a peer's instances arrive after its handshake
+            deadline = min(self._previous.get(service, inf), self._now + self._seconds)
+        self.deadlines[service] = deadline
+        return deadline > self._now
+
+    def was_empty(self, service: str) -> bool:
+        """Return whether the previous attempt found a service empty."""
+        return service in self._previous
+
+    def running(self) -> dict[str, float]:
+        """Return the deadlines that have not passed."""
+        return {name: end for name, end in self.deadlines.items() if end > self._now}
