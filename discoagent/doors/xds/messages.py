@@ -25,7 +25,7 @@ _MANAGER = f"{_TYPES}extensions.filters.network.http_connection_manager.v3.HttpC
 _ROUTER = f"{_TYPES}extensions.filters.http.router.v3.Router"
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
-_VERSION, _NAME, _TYPE_URL, _NONCE, _ERROR = 1, 3, 4, 5, 6  # the fields of a DiscoveryRequest
+_VERSION, _NODE, _NAME, _TYPE_URL, _NONCE, _ERROR = range(1, 7)  # the fields of a DiscoveryRequest
 _OTHER_FIELDS_MAX = 100  # beside the names; millions of tiny ones would take seconds to read
 _UNLIMITED = 2**31 - 1
 
@@ -45,14 +45,19 @@ _CLUSTER_SETTINGS = (
         typed(2, _TYPES + _OPTIONS, message(4, message(1), message(2))),
     )
 )
+_DEFAULT_DETECTORS_OFF = (
+    wrapped(5, 0)  # enforcing_consecutive_5xx
+    + wrapped(6, 0)  # enforcing_success_rate
+)
+# grpc-js ignores an update that only adds outlier_detection, so every cluster has that field.
+_NO_EJECTION = message(19, _DEFAULT_DETECTORS_OFF)
 # The bounds are narrow because gRPC counts every error as a failure, also NOT_FOUND.
 _OUTLIER_DETECTION = message(
     19,
     wrapped(2, 1),  # interval
     wrapped(3, 10),  # base_ejection_time
     wrapped(4, 20),  # max_ejection_percent
-    wrapped(5, 0),  # enforcing_consecutive_5xx
-    wrapped(6, 0),  # enforcing_success_rate
+    _DEFAULT_DETECTORS_OFF,
     wrapped(16, 90),  # failure_percentage_threshold
     wrapped(17, 100),  # enforcing_failure_percentage
     wrapped(19, 2),  # failure_percentage_minimum_hosts
@@ -70,6 +75,7 @@ class Request(NamedTuple):
     version: str = ""
     nonce: str = ""
     error: str | None = None
+    user_agent: str = ""  # clients may send it only in the first request of a stream
 
 
 def read_request(data: bytes) -> Request:
@@ -93,11 +99,15 @@ def _read_request(data: bytes) -> Request:
         raise limits.invalid(f"a name has more than {limits.NAME_CHARACTERS_MAX} characters")
     last = {field: value for field, value in fields if value is not None}
     type_url, version, nonce = (last.get(it, b"").decode() for it in (_TYPE_URL, _VERSION, _NONCE))
-    error = None
-    if _ERROR in last:  # a google.rpc.Status; a client may cut its message within a character
-        status = dict(islice(read_fields(last[_ERROR]), _OTHER_FIELDS_MAX))
-        error = (status.get(2) or b"").decode(errors="replace")
-    return Request(type_url, frozenset(names), version, nonce, error)
+    error = _text_field(last[_ERROR], 2) if _ERROR in last else None  # google.rpc.Status.message
+    user_agent = _text_field(last.get(_NODE, b""), 6)  # user_agent_name
+    return Request(type_url, frozenset(names), version, nonce, error, user_agent)
+
+
+def _text_field(data: bytes, field: int) -> str:
+    """Return a string of a nested message. A client may have cut it within a character."""
+    fields = dict(islice(read_fields(data), _OTHER_FIELDS_MAX))
+    return (fields.get(field) or b"").decode(errors="replace")
 
 
 def response(type_url: str, resources: Iterable[bytes], version: str, nonce: str) -> bytes:
@@ -116,7 +126,7 @@ def listener(name: str) -> bytes:
 
 def cluster(name: str, *, eject: bool) -> bytes:
     """Encode a Cluster, whose endpoints have the same name."""
-    return string(1, name) + _CLUSTER_SETTINGS + (_OUTLIER_DETECTION if eject else b"")
+    return string(1, name) + _CLUSTER_SETTINGS + (_OUTLIER_DETECTION if eject else _NO_EJECTION)
 
 
 def load_assignment(name: str, encoded_localities: bytes) -> bytes:
@@ -124,7 +134,7 @@ def load_assignment(name: str, encoded_localities: bytes) -> bytes:
     return string(1, name) + encoded_localities
 
 
-def localities(weights: Mapping[Address, int]) -> bytes:
+def localities(weights: Mapping[Address, int], hostnames: Mapping[Address, str]) -> bytes:
     """Encode the endpoints of a ClusterLoadAssignment, in an order that depends only on them.
 
     gRPC weighs only localities, and Envoy by default only endpoints. So endpoints of equal weight
@@ -132,7 +142,7 @@ def localities(weights: Mapping[Address, int]) -> bytes:
     """
     by_weight: defaultdict[int, list[bytes]] = defaultdict(list)
     for (host, port), weight in weights.items():
-        by_weight[weight].append(_endpoint(host, port, weight))
+        by_weight[weight].append(_endpoint(host, port, weight, hostnames.get((host, port))))
     return b"".join(
         message(
             2,
@@ -145,7 +155,8 @@ def localities(weights: Mapping[Address, int]) -> bytes:
 
 
 @lru_cache(maxsize=20_000)  # after a change, the other endpoints of its service are encoded again
-def _endpoint(host: str, port: int, weight: int) -> bytes:
+def _endpoint(host: str, port: int, weight: int, hostname: str | None) -> bytes:
     """Encode an LbEndpoint. It is always HEALTHY, because gRPC drops a DEGRADED one."""
     socket_address = message(1, string(2, host), integer(3, port))
-    return message(2, message(1, message(1, socket_address)), integer(2, 1), wrapped(4, weight))
+    endpoint = message(1, message(1, socket_address), string(3, hostname) if hostname else b"")
+    return message(2, endpoint, integer(2, 1), wrapped(4, weight))

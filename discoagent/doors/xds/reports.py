@@ -32,7 +32,8 @@ def retained(instances: int) -> None:
     """Report the number of instances that stay although the agent has lost them."""
     if instances:
         text = (
-            f"the agent has lacked its peers, so clients keep instances of other nodes: {instances}"
+            "the agent has lacked its peers, so for names without another endpoint, "
+            f"clients keep instances of other nodes: {instances}"
         )
         _agent.report(None, text, _SEE_MANUAL)
     else:
@@ -43,7 +44,9 @@ def withheld(names: set[str]) -> None:
     """Report the names whose clients keep the endpoints that an earlier door has sent."""
     if names:
         listed = ", ".join(sorted(names)[:10]) + (" and more" if len(names) > 10 else "")
-        text = f"until the agent knows its peers, reconnected clients get no changes of {listed}"
+        text = (
+            f"until the agent knows its peers, reconnected clients keep the endpoints of {listed}"
+        )
         _agent.report("withheld", text, _SEE_MANUAL)
     else:
         _agent.end("withheld")

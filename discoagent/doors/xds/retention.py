@@ -1,8 +1,9 @@
 """The follower's instances, and those that stay while the agent knows too little of other nodes.
 
 An agent that is alone or isolated loses the instances of other nodes, although clients may still
-reach them. So a removal that the agent has only inferred waits until a fresh status confirms that
-the agent has its peers. A removal that the instance's own node has announced applies at once.
+reach them. So an instance whose removal the agent has only inferred is kept as a fallback, until a
+fresh status confirms that the agent has its peers. A removal that the instance's own node has
+announced applies at once.
 """
 
 import asyncio
@@ -42,8 +43,12 @@ class Retention:
         return self._follower.node
 
     def rows(self, service: str) -> list[Row]:
-        """Return the instances of a service, usable or not."""
-        return [*self._follower.rows(service), *self._kept.get(service, {}).values()]
+        """Return the instances of a service that the agent lists, usable or not."""
+        return self._follower.rows(service)
+
+    def lost_rows(self, service: str) -> list[Row]:
+        """Return the instances of a service that are kept although the agent has lost them."""
+        return list(self._kept.get(service, {}).values())
 
     def spellings(self, service: str) -> set[str]:
         """Return the names under which the instances of a service are registered."""
@@ -111,6 +116,7 @@ class Retention:
         if event.kind == "removed" and event.cause in _INFERRED and about.node != self.node:
             self._kept.setdefault(service, {})[key_of(row)] = row
             self._has_removals.set()
+            self._mark_changed(service)
         else:
             self._follow_agent(service, key_of(row))
 
@@ -120,5 +126,8 @@ class Retention:
             kept.pop(key, None)
             if not kept:
                 del self._kept[service]
+        self._mark_changed(service)
+
+    def _mark_changed(self, service: str) -> None:
         self._changed.add(service)
         self._has_changes.set()

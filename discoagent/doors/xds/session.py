@@ -85,6 +85,7 @@ class Session:
             ENDPOINTS: self._endpoints,
         }
         self._responses = 0
+        self._is_c_core = False  # the client is grpcio, or another binding of that library
         self._generation = 0  # of the catalog, when all clusters were last sent
         self._remote: set[str] = set()  # the names that were sent with endpoints on other nodes
         self.inherited: set[str] = set()
@@ -97,6 +98,7 @@ class Session:
 
     def receive(self, request: Request, free_bytes: int) -> None:
         """Apply a request. Raises StreamError if its new names need more than `free_bytes`."""
+        self._is_c_core |= "C-core" in request.user_agent
         subscription = self._types.get(request.type_url)
         if subscription is None:
             return
@@ -137,10 +139,14 @@ class Session:
             if subscription.awaited_nonce is None and (resources := encode()) is not None:
                 self._responses += 1
                 nonce = subscription.awaited_nonce = str(self._responses)
-                remote = self._remote | self.inherited if type_url == ENDPOINTS else ()
-                version = versions.version(nonce, remote) if resources else versions.EMPTY
+                version = self._version(type_url, nonce) if resources else versions.EMPTY
                 return messages.response(type_url, resources, version, nonce)
         return None
+
+    def _version(self, type_url: str, nonce: str) -> str:
+        if type_url != ENDPOINTS:
+            return nonce
+        return versions.version(nonce, self._endpoints.sent.keys(), self._remote | self.inherited)
 
     def _due_listeners(self) -> list[bytes] | None:
         """Return all named listeners, because a client deletes those that a response lacks."""
@@ -173,7 +179,7 @@ class Session:
         return [messages.cluster(name, eject=bool(eject)) for name, eject in ejects.items()]
 
     def _ejects(self, name: str) -> bool:
-        return self._eject and self._catalog.find(name).size >= EJECT_ENDPOINTS_MIN
+        return self._eject and len(self._catalog.find(name).weights) >= EJECT_ENDPOINTS_MIN
 
     def _repeat_endpoints_of_new_clusters(self) -> None:
         """Envoy waits for the endpoints of a new cluster, even if it has got them before."""
@@ -187,14 +193,15 @@ class Session:
         resources, size = [], 0
         for name in list(self._endpoints.due):
             found = self._catalog.find(name)
-            if not found.has_remote and name in self.inherited:
+            if not found.weights and name in self.inherited:
                 del self._endpoints.due[name]
                 continue
             self._note_trouble(name, found)
             self.inherited.discard(name)
             (self._remote.add if found.has_remote else self._remote.discard)(name)
-            if self._endpoints.replace(name, hash(found.encoded)):
-                resources.append(messages.load_assignment(name, found.encoded))
+            encoded = found.encoded_for_c_core if self._is_c_core else found.encoded
+            if self._endpoints.replace(name, hash(encoded)):
+                resources.append(messages.load_assignment(name, encoded))
                 size += len(ENDPOINTS) + len(resources[-1])
                 if size >= RESPONSE_BYTES:
                     break

@@ -1,26 +1,43 @@
 """The version of a response, in which a door leaves a note for its successor. Pure.
 
 A client that reconnects tells its last version, but not its endpoints. So the version lists digests
-of the names that have endpoints on other nodes. A new door whose agent lacks its peers leaves those
-lists alone. If two digests collide, one list too many waits for the peers.
+of the names that have endpoints on other nodes. A new door whose agent lacks its peers does not
+empty those lists. If two digests collide, one list too many waits for the peers.
+
+Envoy stores the version once for each cluster, and most services of a large fleet are remote. Then
+the version lists the other names instead, by checksums, because a collision would empty a list.
 """
 
 from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
 from zlib import crc32
+
+from discoagent.doors.xds.limits import NAMES_MAX
 
 EMPTY = "0"  # of a response without resources
 _DIGESTS = 4_096
+_ALL_EXCEPT = "except"
+_SAVED_DIGESTS_MIN = 20  # a door of 0.8.0 cannot read that form, so use it only where it pays
 
 
-def version(nonce: str, remote_names: Iterable[str]) -> str:
-    """Return the version of a response."""
+def version(nonce: str, names: AbstractSet[str], remote_names: AbstractSet[str]) -> str:
+    """Return the version of a response to a client that subscribes to these names."""
+    others = names - remote_names
+    if len(remote_names) - 2 * len(others) >= _SAVED_DIGESTS_MIN:  # a checksum is twice as long
+        return ".".join((nonce, _ALL_EXCEPT, *map(_checksum, others)))
     return ".".join((nonce, *set(map(_digest, remote_names))))
 
 
 def remote_among(names: Iterable[str], last_version: str) -> set[str]:
     """Return the names for which a client with this version has endpoints on other nodes."""
-    digests = set(last_version.split(".", _DIGESTS)[1:])
-    return {it for it in names if _digest(it) in digests}
+    listed = set(last_version.split(".", NAMES_MAX)[1:])
+    if _ALL_EXCEPT in listed:
+        return {it for it in names if _checksum(it) not in listed}
+    return {it for it in names if _digest(it) in listed}
+
+
+def _checksum(name: str) -> str:
+    return f"{crc32(name.encode()):08x}"
 
 
 def _digest(name: str) -> str:

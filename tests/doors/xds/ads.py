@@ -17,11 +17,12 @@ from tests.waiting import DEADLINE
 METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 
 
-def request(type_url, *names, version="", nonce="", error=None):
+def request(type_url, *names, version="", nonce="", error=None, user_agent=None):
     """Encode a DiscoveryRequest."""
     fields = [(1, version), *((3, it) for it in names), (4, type_url), (5, nonce)]
     detail = b"" if error is None else protobuf.message(6, protobuf.string(2, error))
-    return b"".join(protobuf.string(*it) for it in fields) + detail
+    node = protobuf.message(2, protobuf.string(6, user_agent)) if user_agent else b""
+    return node + b"".join(protobuf.string(*it) for it in fields) + detail
 
 
 def damaged_request(chance):

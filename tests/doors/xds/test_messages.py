@@ -1,4 +1,4 @@
-"""The reader of requests, with whole and damaged messages, and the sum of the weights."""
+"""The reader of requests, with whole and damaged messages, the versions, and the weights."""
 
 import random
 from collections import Counter
@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from discoagent.doors.weights import endpoint_weights
+from discoagent.doors.xds import versions
 from discoagent.doors.xds.limits import Status, StreamError
 from discoagent.doors.xds.messages import Request, read_request
 from tests.doors.xds.ads import damaged_request, request
@@ -28,6 +29,15 @@ def test_a_damaged_request_is_read_or_invalid():
         except StreamError as error:
             outcomes[error.status] += 1
     assert outcomes.keys() == {Status.OK, Status.INVALID_ARGUMENT}
+
+
+def test_a_version_tells_the_remote_names_and_does_not_grow_with_them():
+    for size in (0, 1, 25, 26, 2_000):
+        remote = {f"far-{it}" for it in range(size)}
+        names = remote | {"web", "db", "cache"}
+        version = versions.version("7", names, remote)
+        assert versions.remote_among(names, version) == remote
+        assert len(version) < 110
 
 
 def test_the_sum_of_the_weights_fits():

@@ -66,11 +66,11 @@ def test_the_instances_of_a_dead_node_go():
             assert not [it for it in door.lines if "clients keep" in it]
 
 
-def test_a_lone_agent_changes_only_its_own_instances():
+def test_a_lone_agent_keeps_lost_endpoints_only_for_names_without_others():
     with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:
         register(cluster["a"], "web", 1)
         register(cluster["b"], "far", 9)
-        register(cluster["b"], "web", 2)
+        register(cluster["b"], "web", 2, tags=["v2"])
         door = stack.enter_context(XdsDoor(cluster["a"].socket, patches=PATCHES))
         ads = stack.enter_context(door.client())
         ads.subscribe(ENDPOINTS, "web")
@@ -84,7 +84,11 @@ def test_a_lone_agent_changes_only_its_own_instances():
         cluster["b"].stop()
         cluster.start("a")
         door.line("clients keep instances of other nodes: 2")
-        ads.assert_nothing_is_due()
+        assert ads.receive().endpoints("web") == at_ports(1)
+        with door.client() as fresh:
+            response = fresh.ask(ENDPOINTS, "far", "v2.web", "web")
+        found = {it: response.endpoints(it) for it in response.resources}
+        assert found == {"far": at_ports(9), "v2.web": at_ports(2), "web": at_ports(1)}
         with cluster["a"].raw() as raw:
             raw.ask("deregister", id="web")
         assert ads.receive().endpoints("web") == at_ports(2)
@@ -95,7 +99,7 @@ def test_a_lone_agent_changes_only_its_own_instances():
         ads.assert_nothing_is_due()
 
 
-def test_a_new_door_beside_a_lone_agent_erases_no_endpoint_of_another_node():
+def test_a_new_door_beside_a_lone_agent_empties_no_list_with_remote_endpoints():
     names = ["far", "mixed", "own"]
     with Cluster("a", "b", settings=QUICK) as cluster, ExitStack() as stack:
         for port, place in enumerate(["a own", "a mixed", "b far", "b mixed"], 1):
@@ -106,7 +110,8 @@ def test_a_new_door_beside_a_lone_agent_erases_no_endpoint_of_another_node():
             version = envoy.until("mixed", at_ports(2, 4)).version
         for node in "ab":
             cluster[node].stop()
-        cluster.start("a")
+        with cluster.start("a").raw() as raw:
+            raw.ask("deregister", id="own")
 
         for _ in range(2):  # the note in the version outlasts a further restart
             door = stack.enter_context(XdsDoor(cluster["a"].socket, patches=PATCHES))
@@ -114,16 +119,14 @@ def test_a_new_door_beside_a_lone_agent_erases_no_endpoint_of_another_node():
             envoy.subscribe(CLUSTERS, version="5")
             envoy.assert_nothing_is_due()
             envoy.subscribe(ENDPOINTS, *names, version=version)
-            assert sorted(envoy.receive().resources) == names
+            assert sorted(envoy.receive().resources) == ["far", "mixed"]
             response = envoy.receive()
-            assert list(response.resources) == ["own"]
+            found = {it: response.endpoints(it) for it in response.resources}
+            assert found == {"mixed": at_ports(2), "own": {}}
             envoy.assert_nothing_is_due()
             version = response.version
-        door.line("get no changes of far, mixed;")
-        with door.client() as fresh:
-            assert fresh.ask(ENDPOINTS, "mixed").endpoints("mixed") == at_ports(2)
+        door.line("keep the endpoints of far;")
 
         cluster.start("c")
-        assert sorted(envoy.receive().resources) == ["mixed", "own"]
-        response = envoy.receive()
-        assert (response.endpoints("far"), response.endpoints("mixed")) == ({}, at_ports(2))
+        assert list(envoy.receive().resources) == ["mixed"]
+        assert envoy.receive().endpoints("far") == {}

@@ -8,6 +8,7 @@ import pytest
 
 from discoagent.checks import Check
 from discoagent.doors.xds import messages
+from discoagent.doors.xds.catalog import meanings
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.doors.findings import warnings_of
 from tests.doors.xds.ads import at, framed, request
@@ -20,7 +21,7 @@ def ports(response, name):
 
 
 def ejects(response, name):
-    return bool(at(response.resources[name], 19))
+    return bool(at(response.resources[name], 19, 17))  # enforcing_failure_percentage
 
 
 def warned(agent, text):
@@ -42,6 +43,25 @@ def test_a_stream_follows_a_service(ads, disco):
     assert ports(ads.receive(), "web") == [81]
     other.close()
     assert ports(ads.receive(), "web") == []
+
+
+def test_a_hostname_for_grpcio_lasts_while_its_endpoint_is_listed(ads, disco, door):
+    def hostnames(response):
+        return set(at(response.resources["named"], 2, 2, 1, 3))
+
+    disco.register("named", port=1)
+    catch_up(door, disco)
+    (stable,) = seen = hostnames(ads.ask(ENDPOINTS, "named", user_agent="gRPC C-core linux"))
+    for _ in range(2):
+        with disco.register("named", port=2):
+            (new,) = hostnames(ads.receive()) - seen
+            seen.add(new)
+        assert hostnames(ads.receive()) == {stable}
+
+
+def test_a_name_with_many_labels_is_split_only_near_its_ends():
+    labels = [tag.count(".") + 1 for tag, _ in meanings(".".join("a" * 250)) if tag]
+    assert labels == [*range(1, 9), *range(242, 250)]
 
 
 def test_names_are_matched_as_in_dns(ads, disco, door):
@@ -66,6 +86,7 @@ def test_names_are_matched_as_in_dns(ads, disco, door):
     }
     response = ads.ask(ENDPOINTS, *expected)
     assert {it: ports(response, it) for it in response.resources} == expected
+    door.line("a datacenter in the ending '.service.dc2.consul'.* with .service.consul")
 
     with disco.register("api.shop", port=3):  # the longer service wins over the tag
         assert ports(ads.receive(), "api.shop") == [3]

@@ -1,9 +1,11 @@
-"""`caller.py TARGET PARALLEL TIMEOUT [AUTHORITY]`: call without end on one channel of grpcio.
+"""`caller.py TARGET PARALLEL TIMEOUT [OPTIONS]`: call without end on one channel of grpcio.
 
 Each call prints `call ADDRESS` or `call failed CODE DETAILS`, as in caller.js.
+OPTIONS are those of the channel, as a JSON object.
 """
 
 import asyncio
+import json
 import sys
 
 import grpc
@@ -11,9 +13,8 @@ import grpc
 PAUSE = 0.02
 
 
-async def main(target, parallel, seconds, authority=None):
-    options = [("grpc.default_authority", authority)] if authority else []
-    channel = grpc.aio.insecure_channel(target, options)
+async def main(target, parallel, seconds, options="{}"):
+    channel = grpc.aio.insecure_channel(target, list(json.loads(options).items()))
     who = channel.unary_unary("/example.Hello/Who")
 
     async def call():

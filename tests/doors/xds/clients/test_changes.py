@@ -7,11 +7,13 @@ import time
 import pytest
 
 from discoagent import Check
-from tests.doors.xds.clients.fleet import PORTS, SERVER, at
-from tests.waiting import wait_until
+from tests.doors.xds.clients.fleet import PORTS, SERVER, at, await_port
+from tests.soak import in_soak
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.doors
 A, B, C, D = PORTS
+LONG_BACKOFF = {"grpc.initial_reconnect_backoff_ms": int(3 * DEADLINE * 1_000)}
 
 
 def test_a_new_instance_gets_calls_and_a_drained_one_none(fleet):
@@ -78,6 +80,52 @@ def test_a_rolling_restart_loses_no_call(fleet):
         callers.settle(at(*wrappers))
 
     assert callers.failures == {}
+
+
+@pytest.mark.timeout(240)
+@pytest.mark.parametrize(
+    ("absence", "options", "within"), [(1, LONG_BACKOFF, DEADLINE), in_soak(90, {}, 2)]
+)
+def test_grpcio_calls_a_returning_instance_without_backoff(fleet, absence, options, within):
+    """The instance is the only one of `solo`, and the only one with its weight in `canary`."""
+    port, services = 5015, ("solo", "canary")
+    server = fleet.start(*SERVER, port)
+    await_port(port)
+    fleet.register("canary", A, weights={"passing": 2, "warning": 1})
+    with fleet.register("solo", port), fleet.register("canary", port):
+        solo, canary = (fleet.dial(it, ["grpcio"], options=options) for it in services)
+        solo.settle(at(port))
+        canary.settle(at(A, port))
+    canary.settle(at(A))
+    server.signal(signal.SIGTERM)
+    server.code()
+    time.sleep(absence)
+
+    fleet.start(*SERVER, port)
+    await_port(port)
+    solo.forget()
+    canary.forget()
+    began = time.monotonic()
+    for it in services:
+        fleet.register(it, port)
+    wait_until(lambda: all(at(port) <= set(it.outcomes) for it in (*solo, *canary)), within)
+
+    print(f"called after {time.monotonic() - began:.2f} s")
+    assert canary.failures == {}
+
+
+def test_a_failing_instance_is_ejected_after_a_rolling_restart_of_three(fleet):
+    callers = fleet.calling("trio", [A, B, C], ["grpcio", "grpc-js"], timeout=1)
+    for port in (A, B, C):
+        fleet.disco.maint(on=True, id=f"trio-{port}")
+        callers.settle(at(A, B, C) - at(port))
+        fleet.disco.maint(on=False, id=f"trio-{port}")
+        callers.settle(at(A, B, C))
+
+    with fleet.hung(A):
+        callers.settle(at(B, C))
+
+    assert callers.failures.keys() == {"grpcio", "grpc-js"}
 
 
 def test_a_hung_instance_of_four_spoils_few_calls(fleet):

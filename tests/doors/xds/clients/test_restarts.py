@@ -1,11 +1,9 @@
 """Real clients lose no call while an agent or the door restarts, and follow changes afterwards."""
 
 import signal
-import time
 
 import pytest
 
-from discoagent.client.view import MISSING_SECONDS_MAX
 from tests.doors.xds.clients.fleet import PORTS, at
 from tests.waiting import wait_until
 
@@ -55,20 +53,19 @@ def test_an_agent_that_restarts_alone(own_fleet):
         with near.raw() as asker:
             wait_until(lambda: near.status()["alone"] and not asker.list("web"))
             asker.register("web", port=C, address="127.0.0.1")
-        callers.settle(at(A, B, C))  # so the door has followed the lone agent
-        time.sleep(MISSING_SECONDS_MAX + 1)  # for so long, any watch keeps the missing instances
-        callers.settle(at(A, B, C))
+        callers.settle(at(C))
 
         fleet.door.signal(signal.SIGTERM)  # its successor has never known the other node
         fleet.door.code()
         fleet.start_door()
-        fleet.door.line("get no changes of")
-        time.sleep(3)  # for the last client to reconnect
-        callers.settle(at(A, B, C))
+        fleet.door.line("keep the endpoints of db")
+        with near.raw() as asker:
+            asker.register("web", id="new", port=B, address="127.0.0.1")
+        callers.settle(at(B, C))
+        only_far.settle(at(D))
     finally:
         fleet.cluster["far"].signal(signal.SIGCONT)
-    fleet.disco.maint(on=True, id=f"web-{A}")
-    callers.settle(at(B, C))
+    callers.settle(at(A, B, C))
     only_far.settle(at(D))
 
     assert callers.failures == only_far.failures == {}
