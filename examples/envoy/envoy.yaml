@@ -1,4 +1,4 @@
-# Envoy as a proxy to every service, for HTTP/1.1 and gRPC. It needs discoagent-xds.
+# Envoy as a proxy to every service, for HTTP/1.1, WebSockets and gRPC. It needs discoagent-xds.
 #
 #   envoy -c examples/envoy/envoy.yaml
 #   curl -H 'Host: web' 127.0.0.1:10000
@@ -30,6 +30,7 @@ static_resources:
               typed_config:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: services
+                upgrade_configs: [{ upgrade_type: websocket }]
                 route_config:
                   validate_clusters: false  # so that a route of yours may say `cluster: web`
                   virtual_hosts:
@@ -38,8 +39,11 @@ static_resources:
                     - name: services
                       domains: ["*"]
                       routes:
-                        - match: { prefix: /, grpc: {} }  # the default of 15 s would cut streams
-                          route: { cluster_header: ":authority", timeout: 0s }
+                        # The defaults end a call after 15 s, and an idle stream after 5 minutes.
+                        - match: { prefix: /, grpc: {} }
+                          route: { cluster_header: ":authority", timeout: 0s, idle_timeout: 0s }
+                        - match: { prefix: /, headers: [{ name: upgrade, present_match: true }] }
+                          route: { cluster_header: ":authority", idle_timeout: 0s }
                         - match: { prefix: / }
                           route: { cluster_header: ":authority" }
                 http_filters:
@@ -66,3 +70,9 @@ static_resources:
     # - name: web-v2
     #   type: EDS
     #   eds_cluster_config: { service_name: v2.web, eds_config: { ads: {} } }
+    #   circuit_breakers:  # each default is 1,024
+    #     thresholds: [{ max_connections: 1000000, max_pending_requests: 1000000, max_requests: 1000000 }]
+    #   typed_extension_protocol_options:  # the default is HTTP/1.1, which cannot carry gRPC
+    #     envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
+    #       "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
+    #       use_downstream_protocol_config: { http_protocol_options: {}, http2_protocol_options: {} }
