@@ -133,16 +133,21 @@ def breaks() -> Iterator[None]:
         raise BrokenStoreError("its schema has invalid text") from error
 
 
+def _connect_read_only(path: Path) -> sqlite3.Connection:
+    """Connect without changing any file. The first statement must set exclusive locking."""
+    # Recent commits may be in SQLite's log alone, which an ordinary connection merges into the file
+    # when it closes. One that only reads needs no index file if it is exclusive and takes no locks.
+    wal = path.with_name(f"{path.name}-wal")
+    how = "vfs=unix-none" if wal.exists() and wal.stat().st_size else "immutable=1"
+    return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro&{how}", uri=True)
+
+
 def check_header(path: Path) -> None:
     """Raise LaterReleaseError if the file has a later version, without changing any file.
 
     Raises BrokenStoreError or sqlite3.Error if it cannot be read.
     """
-    # The version may be in SQLite's log alone, which an ordinary connection merges into the file
-    # when it closes. One that only reads needs no index file if it is exclusive and takes no locks.
-    wal = path.with_name(f"{path.name}-wal")
-    how = "mode=ro&vfs=unix-none" if wal.exists() and wal.stat().st_size else "immutable=1"
-    with breaks(), closing(sqlite3.connect(f"{path.absolute().as_uri()}?{how}", uri=True)) as db:
+    with breaks(), closing(_connect_read_only(path)) as db:
         db.execute("PRAGMA locking_mode = EXCLUSIVE").fetchall()
         (application,) = db.execute("PRAGMA application_id").fetchone()
         (version,) = db.execute("PRAGMA user_version").fetchone()
@@ -395,7 +400,7 @@ def _events(packed: Any, checksum: Any) -> list[LoggedEvent]:
 class Database:
     """One open file. Any thread may call it, but only one at a time."""
 
-    def __init__(self, path: Path, bounds: Bounds = BOUNDS) -> None:
+    def __init__(self, path: Path, bounds: Bounds = BOUNDS, *, read_only: bool = False) -> None:
         """Open or create the file; `bounds` are the limits of the event log.
 
         Raises BrokenStoreError if it is damaged or not a store, and sqlite3.Error if it cannot be
@@ -404,29 +409,32 @@ class Database:
         self.path = path
         self.life = 0
         self._rows = 0  # in the table of entries
-        self._db = sqlite3.connect(
-            path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False
-        )
+        if read_only:
+            self._db = _connect_read_only(path)
+        else:
+            self._db = sqlite3.connect(
+                path, timeout=BUSY_SECONDS, isolation_level=None, check_same_thread=False
+            )
         self.log = Log(self._db, bounds)
         try:
-            self._prepare()
+            self._prepare(read_only=read_only)
         except BaseException:
             self._db.close()
             raise
 
-    def _prepare(self) -> None:
+    def _prepare(self, *, read_only: bool) -> None:
+        writing = ("journal_mode = WAL", "synchronous = NORMAL")
         with breaks():
             for pragma in (
                 "locking_mode = EXCLUSIVE",  # no shared memory: its truncation would kill us
-                "journal_mode = WAL",
-                "synchronous = NORMAL",
+                *(("synchronous = OFF",) if read_only else writing),
                 f"cache_size = -{CACHE_KIB}",
                 f"journal_size_limit = {WAL_BYTES_KEPT}",
             ):
                 self._db.execute(f"PRAGMA {pragma}").fetchall()
-            (version,) = self._db.execute("PRAGMA user_version").fetchone()
-            (tables,) = self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()
-            if not version and not tables:
+            if self.is_blank():
+                if read_only:
+                    return
                 self._db.execute("BEGIN IMMEDIATE")
                 for statement in filter(str.strip, _TABLES.split(";")):
                     self._db.execute(statement)
@@ -434,9 +442,16 @@ class Database:
                 self._db.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")
                 self._db.execute("COMMIT")
                 return
+            (version,) = self._db.execute("PRAGMA user_version").fetchone()
             (application,) = self._db.execute("PRAGMA application_id").fetchone()
             if application != APPLICATION_ID or version != SCHEMA_VERSION:
                 raise BrokenStoreError(f"it is not a store of version {SCHEMA_VERSION}")
+
+    def is_blank(self) -> bool:
+        """Return whether the file has no schema yet, as after a first start on a full disk."""
+        (version,) = self._db.execute("PRAGMA user_version").fetchone()
+        (tables,) = self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()
+        return not version and not tables
 
     def close(self) -> None:
         """Merge SQLite's log into the file, and close it."""

@@ -18,7 +18,8 @@ The default locations:
 One agent at a time can use a directory: it locks the file `lock` in it. Other users must not be
 able to write to it, because the agent runs the checks of the entries in it. If no directory is
 configured, the agent takes the first that it can create, write and lock; without one, nothing is
-stored. A configured directory must not be in use, but it need not be writable (yet).
+stored. A configured directory must not be in use, but it need not be writable (yet). A default
+directory that holds this user's state is skipped only if another agent has locked it.
 """
 
 import contextlib
@@ -62,7 +63,7 @@ class StateDirectory:
         """Lock the configured directory `said`, else the first default one that is free.
 
         Raises Conflict if another agent uses the configured one, and Refused if other users may
-        write to it.
+        write to it, or to a default directory that holds this user's state.
         """
         self.path: Path | None = None
         self._lock: int | None = None
@@ -74,13 +75,16 @@ class StateDirectory:
             with contextlib.suppress(OSError):
                 path.parent.mkdir(parents=True, exist_ok=True)
             try:
-                if self._take(path) and os.access(path, os.W_OK | os.X_OK):
+                is_usable = self._take(path) and os.access(path, os.W_OK | os.X_OK)
+                if is_usable or _may_hold_own_state(path):
                     self.path = path
                     return
                 self.release()
             except Conflict:
                 continue
             except Refused as error:
+                if _may_hold_own_state(path):
+                    raise
                 _log.warning("%s", error)
         _log.warning(
             "no state directory is available (another agent may use it): a restart will lose the "
@@ -142,16 +146,26 @@ def check_directory(said: str | None) -> Path | None:
     Raises Refused as `StateDirectory`.
     """
     for path in default_paths(os.environ) if said is None else [Path(said)]:
+        is_required = said is not None or _may_hold_own_state(path)
         try:
             safe_paths.check_writable(path / LOCK_NAME)
         except ExposedError as error:
-            if said is not None:
+            if is_required:
                 raise _refusal(error) from None
         except OSError:
-            continue
+            if is_required:
+                return path
         else:
             return path
-    return None if said is None else Path(said)
+    return None
+
+
+def _may_hold_own_state(directory: Path) -> bool:
+    """Return whether this user owns the directory, and a database in it cannot be ruled out."""
+    try:
+        return directory.stat().st_uid == os.geteuid() and _may_exist(directory / FILE_NAME)
+    except OSError:
+        return False
 
 
 def _refusal(error: ExposedError) -> Refused:
@@ -313,15 +327,19 @@ class Files:
     def set_aside(self, error: Exception) -> None:
         """Rename a broken file. The last few of them are preserved for analysis.
 
-        Raises OSError if that fails, or if the file cannot be read: SQLite reports an I/O error as
-        damage, but the file may be whole.
+        Raises OSError if that fails, or if the file cannot be read and so may be intact.
         """
+        self._check_readable()
+        text = f"{self.path} is broken ({error}): set aside as {self._rename('broken')}"
+        self.losses.report("broken", text, "check the disk, and the static instances")
+
+    def _check_readable(self) -> None:
+        """Raise OSError for an unreadable file. SQLite would report an I/O error as damage."""
         for path in (self.path, self._wal):
+            safe_paths.check_kind(path, "remove it", follow=True)
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
                 while file.read(READ_BYTES):
                     pass
-        text = f"{self.path} is broken ({error}): set aside as {self._rename('broken')}"
-        self.losses.report("broken", text, "check the disk, and the static instances")
 
     def set_replacement_aside(self) -> None:
         """Rename a closed file that has taken the place of the one in use. Raises OSError."""
@@ -397,29 +415,22 @@ class Files:
             with contextlib.suppress(OSError):
                 _key_beside(each).unlink()
 
-    def read_copy(self) -> tuple[Read, str | None]:
-        """Read a copy of a file that cannot be written, which SQLite would do to merge its log.
+    def read_only(self) -> tuple[Read, str | None]:
+        """Read the state without writing to any disk.
 
         Returns what could be read, and which file could not, with the cause. Only a missing file
         counts as empty. Raises LaterReleaseError.
         """
-        import shutil  # here, because they are large and rarely needed
-        import tempfile
-
         read, failed = Read(None, 0, 0, {}, [], []), self.path
         try:
             safe_paths.check(self.path.parent)
-            with tempfile.TemporaryDirectory(prefix="discoagent-") as scratch:
-                copy = Path(scratch) / FILE_NAME
-                for path in filter(Path.exists, (self.path, self._wal)):
-                    safe_paths.check_kind(path, "remove it", follow=True)
-                    shutil.copyfile(path, copy.with_name(path.name))
-                check_header(self.path)
-                db = Database(copy)
-                try:
-                    read, failed = db.read(), self._ledger
-                finally:
-                    db.abandon()
+            self._check_readable()
+            check_header(self.path)
+            db = Database(self.path, read_only=True)
+            try:
+                read, failed = read if db.is_blank() else db.read(), self._ledger
+            finally:
+                db.abandon()
             return self._with_ledger(read), None
         except (OSError, sqlite3.Error, BrokenStoreError) as error:
             if not _may_exist(failed):

@@ -60,7 +60,7 @@ class Recall:
 
     def at_start(self, files: Files) -> tuple[Recalled, Database | None, Exception | None]:
         """Return what can be read, with the open file or else with the error."""
-        read, db, error = self._open_or_read_copy(files)
+        read, db, error = self._open_or_read(files)
         is_ours = read.identity == self._identity
         self.may_find = error is not None and (self.unreadable is not None or not is_ours)
         if is_ours:
@@ -72,7 +72,7 @@ class Recall:
         """Return whether the unread state is `found` now. Raises while that is still unknown."""
         if not self.may_find:
             return False
-        read, db, error = self._open_or_read_copy(files)
+        read, db, error = self._open_or_read(files)
         if db is not None:
             db.abandon()
         if self.unreadable is None and read.identity == self._identity:
@@ -117,11 +117,11 @@ class Recall:
             raise
         return db
 
-    def _open_or_read_copy(self, files: Files) -> tuple[Read, Database | None, Exception | None]:
+    def _open_or_read(self, files: Files) -> tuple[Read, Database | None, Exception | None]:
         try:
             db, read = files.open()
         except FILE_ERRORS as error:
-            read, self.unreadable = files.read_copy()
+            read, self.unreadable = files.read_only()
             return read, None, error
         self.unreadable = None
         return read, db, None
