@@ -280,8 +280,8 @@ def _handled(
 ) -> Iterator[None]:
     """Make the event loop call these handlers at these signals until the block ends.
 
-    `afterwards` handles them while the event loop ends, which may wait for a thread. The loop's own
-    handlers would end by restoring the default action, which any thread could then receive.
+    `afterwards` handles them while the event loop ends. The loop's own handlers would end by
+    restoring the default action, which any thread could then receive.
     """
     loop = asyncio.get_running_loop()
     woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)

@@ -7,7 +7,6 @@ answer cannot delay the agent's end.
 import asyncio
 import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from errno import EAGAIN
 from queue import SimpleQueue
@@ -90,6 +89,7 @@ class Workers:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             job()
+            del job  # its result may be large
 
 
 def _succeed(future: "asyncio.Future[T]", result: T) -> None:
@@ -102,22 +102,21 @@ def _fail(future: "asyncio.Future[T]", error: BaseException) -> None:
         future.set_exception(error)
 
 
-class Executor(ThreadPoolExecutor):
-    """An executor whose work waits for a running thread if no further one can be started."""
-
-    def _adjust_thread_count(self) -> None:
-        with suppress(RuntimeError):
-            super()._adjust_thread_count()
-
-
 class AgentLoop(asyncio.SelectorEventLoop):
-    """An event loop that also works, and ends, if no further thread can be started."""
+    """An event loop whose `asyncio.to_thread` uses `Workers`, so no hung call delays the exit."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.set_default_executor(Executor())
+        self._workers = Workers(self)
 
-    async def shutdown_default_executor(self, *arguments: Any) -> None:
-        """Wait for the executor's threads, unless no thread can be started for that."""
-        with suppress(RuntimeError):
-            await super().shutdown_default_executor(*arguments)
+    def run_in_executor(  # type: ignore[override]
+        self, executor: Any, func: Callable[..., T], *args: Any
+    ) -> "asyncio.Future[T]":
+        """Run `func` in a worker thread. The agent has no other executor."""
+        assert executor is None
+        return self._workers.do(lambda: func(*args))
+
+    def close(self) -> None:
+        """Close the loop without waiting for its threads."""
+        self._workers.close()
+        super().close()
