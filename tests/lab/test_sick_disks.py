@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import sys
 
 import pytest
 
@@ -9,6 +10,7 @@ from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.house.project import ROOT
 from tests.lab.sickness import frozen, loop_device, sick_pair
+from tests.processes import free_port
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.lab
@@ -83,12 +85,23 @@ def test_a_file_server_with_the_state_the_settings_and_the_code_hangs(pair):
     shutil.copytree(ROOT / "discoagent", served / "discoagent")
     (served / "agent.toml").touch()
     arguments = ["--state-dir", str(served / "state"), "--config", str(served / "agent.toml")]
-    pair.start(arguments=arguments, tree=served)
+    write_new(pair.directory / "wan.key", NEW)
+    site = ["--set=datacenter=east"]
+    gateway = [
+        f"--set=gateway.key_file={pair.directory}/wan.key",
+        f"--set=gateway.listen=127.0.0.1:{free_port()}",
+    ]
+    pair.start(arguments=arguments + site, of_peer=site + gateway, tree=served)
+    wait_until(lambda: pair.sick.status()["gateways"])
+    metrics = [sys.executable, "-m", "discoagent.cli", "--socket", pair.sick.socket, "metrics"]
     cause = f"the disk of {served}/state does not answer"
 
     with pair.sick.raw() as sick:
         with pair.unharmed_by(pair.host.mount_hangs(served), cause=cause):
             refusal = sick.refusal("broadcast", topic="news", event="late")
+            assert "the gateways were not checked" in str(pair.sick.findings())
+            assert "discoagent_state_error" in pair.disco.metrics()
+            assert "discoagent_state_error" in pair.host.run(*metrics)
         wait_until(lambda: sick.answer_to(sick.send("broadcast", topic="news", event="x"))[1] == 0)
 
     assert isinstance(refusal, AgentUnavailable)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from discoagent.agent.context import Context
 from discoagent.agent.events.watches import Watches
-from discoagent.agent.findings import Finding
+from discoagent.agent.findings import Finding, State
 from discoagent.agent.local_api.operations import ListCall, WatchCall
 from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Reading, Replies
@@ -18,6 +18,7 @@ from discoagent.config.config import Config
 from discoagent.core.entry import Kind
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
 from discoagent.model.instance import DEFAULT_DATACENTER
+from discoagent.system.late_reads import StalledReadError
 
 if TYPE_CHECKING:
     from discoagent.agent.remote.requests import RemoteRequests
@@ -94,7 +95,11 @@ class Datacenters:
 
     async def examine(self) -> Collection[Finding]:
         """Return the doctor's findings about gateways; none in a mesh without one."""
-        remote = self._if_needed()
+        try:
+            remote = self._if_needed()
+        except StalledReadError as error:
+            text = f"the gateways were not checked: {error.message}"
+            return [Finding("disk", State.WARNING, text, "repair the disk or the mount")]
         return () if remote is None else await remote.examine()
 
     def _if_needed(self) -> "RemoteRequests | None":

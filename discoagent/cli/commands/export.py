@@ -50,7 +50,10 @@ def metrics(options: GlobalOptions) -> int:
 def _datacenters(disco: "Disco", status: JsonView) -> Sequence[Datacenter]:
     if not prometheus.may_have_datacenters(status):
         return ()
-    return prometheus.shown_datacenters(status, disco.datacenters())
+    try:
+        return prometheus.shown_datacenters(status, disco.datacenters())
+    except AgentUnavailable:  # a stalled disk may fail this request alone
+        return ()
 
 
 @subcommand(

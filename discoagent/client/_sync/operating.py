@@ -9,6 +9,7 @@ from discoagent.client import calls
 from discoagent.client._sync.connection import ConnectionPool
 from discoagent.client.calls import Diagnosis, LogLevel, LogLine
 from discoagent.client.session import RecordGap
+from discoagent.errors import AgentUnavailable
 from discoagent.model.instance import Event, Json
 
 if TYPE_CHECKING:
@@ -248,8 +249,11 @@ class OperatorMethods:
         from discoagent.client import prometheus
 
         status = self._pool.ask(calls.status())
-        asks = prometheus.may_have_datacenters(status)
-        found = self._pool.ask(calls.datacenters()) if asks else []
+        try:
+            asks = prometheus.may_have_datacenters(status)
+            found = self._pool.ask(calls.datacenters()) if asks else []
+        except AgentUnavailable:  # a stalled disk may fail this request alone
+            return prometheus.text(status)
         return prometheus.text(status, prometheus.shown_datacenters(status, found))
 
     def examine(self) -> list[Diagnosis]:
