@@ -16,7 +16,7 @@ pytestmark = pytest.mark.lab
 
 @pytest.fixture
 def hosts():
-    tree = {KEY: ClusterKey.new().to_text()}
+    tree = {KEY: ClusterKey.new().to_text().rstrip()}  # no final newline, as Ansible writes it
     with contextlib.ExitStack() as stack:
         lab = stack.enter_context(NetLab(3))
         found = {}
