@@ -42,10 +42,11 @@ class Incarnation:
         reload: Reloads,
         next_start: Callable[[], Awaitable[Collection[Finding]]],
         may_rise: Callable[[], bool],
+        leave: Callable[[], None],
     ) -> None:
         """Build the subsystems. The supervisor owns the keyword arguments, which outlive them.
 
-        `Peers`, `Recovery`, `LocalRegistry` and `Doctor` describe those that they get.
+        `Peers`, `Recovery`, `LocalRegistry`, `Doctor` and `Operator` describe those that they get.
         """
         self.context = context
         self.registry = registry = LocalRegistry.of(context, reload)
@@ -70,7 +71,7 @@ class Incarnation:
             datacenters=datacenters,
             next_start=next_start,
         )
-        self._operator = Operator(context, doctor, self.leave)
+        self._operator = Operator(context, doctor, leave)
         self._reads = Reads(
             context,
             instances=registry.instances,
@@ -134,10 +135,6 @@ class Incarnation:
         driver.depart(parting, cause)
         _log.info("left the cluster" if parting is Parting.LEAVE else "stopped")
         lifecycle.end(None)
-
-    def leave(self) -> None:
-        """Leave the cluster at the request of an operator."""
-        self.stop(Parting.LEAVE)
 
     def close(self) -> None:
         """Close everything. Watches get the events that are queued for them.

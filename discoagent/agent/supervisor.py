@@ -11,6 +11,7 @@ import gc
 import logging
 import os
 import resource
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
@@ -39,7 +40,7 @@ from discoagent.errors import AgentUnavailable, Conflict, DiscoError
 from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
 from discoagent.store.rows import Identity
-from discoagent.store.store import Store
+from discoagent.store.store import CLOSE_SECONDS, Store
 from discoagent.system import capabilities, late_reads, logs, network
 from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.systemd import HOST_STATE_SECONDS, Manager, host_stops
@@ -47,6 +48,7 @@ from discoagent.system.systemd import HOST_STATE_SECONDS, Manager, host_stops
 RISES_MAX = 4  # incarnations in RISES_SECONDS that peers can make this agent begin
 RISES_SECONDS = 60.0
 RIVALS_MAX = 2  # how often in a row another running agent may have a higher incarnation
+EXIT_SECONDS = 10.0  # after the wait for the disk, before systemd may kill the agent
 COLLECT_AFTER = (50_000, 4, 500)  # rare, because bulk work creates no cycles; each is short
 
 _log = logging.getLogger("discoagent")
@@ -72,6 +74,7 @@ class Supervisor:
         self._keyring: Keyring
         self._wan_keys: dict[str, Keys] = {}  # by file, as they were last applied
         self._stop: Parting | None = None
+        self._disk_deadline: float | None = None  # shared by all waits of a stop
         self._rises: deque[float] = deque(maxlen=RISES_MAX)
         self._terminating: asyncio.Task[None] | None = None
         self._one_reload = asyncio.Lock()
@@ -85,7 +88,7 @@ class Supervisor:
         or a later release wrote the state.
         """
         _prepare_process()
-        await asyncio.to_thread(int)  # so that the executor has a thread from now on
+        await asyncio.to_thread(int)  # so that the loop has a worker thread from now on
         directory = StateDirectory(self.config.state_dir)
         try:
             check_release(directory.path)  # before any file is written
@@ -110,18 +113,15 @@ class Supervisor:
                 if bind is not None:
                     await self._live(bind, address, store)
             finally:
-                store.close()
+                store.close(self._reserve_disk_wait())
+                self._keyring.close(self._reserve_disk_wait())
         finally:
             directory.release()
         return 0
 
     def _open_store(self, directory: StateDirectory) -> Store:
         """Open the store. Its thread passes its callbacks to the event loop."""
-        loop = asyncio.get_running_loop()
-
-        def tell(method: Callable[..., None], *arguments: object) -> None:
-            with contextlib.suppress(RuntimeError):  # the event loop is closed
-                loop.call_soon_threadsafe(method, *arguments)
+        tell = partial(_call_in_loop, asyncio.get_running_loop())
 
         def returned() -> None:
             try:
@@ -165,14 +165,15 @@ class Supervisor:
                 reload=self._reload,
                 next_start=self._judge_next_start,
                 may_rise=self._may_rise,
+                leave=partial(self.request_stop, leave=True),
             )
             try:
                 incarnation.start(found)
                 if self._reload_waits:  # the former incarnation has ended before it
                     self._reload_waits = False
                     self.reload()
-                if self._stop is not None:  # requested while the host name was looked up
-                    incarnation.stop(self._stop)
+                if self._stop is not None:  # requested before this incarnation began
+                    self._store_and_stop(incarnation)
                 async with self._notifying(incarnation):
                     with late_reads.guarding():
                         why = await context.lifecycle.ended
@@ -233,11 +234,38 @@ class Supervisor:
     def request_stop(self, *, leave: bool) -> None:
         """Stop the agent. With `leave`, peers remove its entries immediately, else after a while.
 
-        Before the start this takes effect as soon as the agent runs. Repeated calls have no effect.
+        Before the start this takes effect as soon as the agent runs. A leave overrides a stop.
         """
-        self._stop = Parting.LEAVE if leave else Parting.RESTART
+        if self._stop is not Parting.LEAVE:
+            self._stop = Parting.LEAVE if leave else Parting.RESTART
         if self._incarnation is not None:
-            self._incarnation.stop(self._stop)
+            self._store_and_stop(self._incarnation)
+
+    def _store_and_stop(self, incarnation: Incarnation) -> None:
+        """Stop the incarnation. Retry a failed store first, because its disk may work again.
+
+        If the retry finds an unread state, the next incarnation merges that state and then stops.
+        """
+        context = incarnation.context
+
+        def stop() -> None:
+            assert self._stop is not None
+            incarnation.stop(self._stop)
+
+        if context.store.needs_rewrite:
+            context.store.retry_now(partial(_call_in_loop, context.loop, stop))
+            context.loop.call_later(self._reserve_disk_wait(), stop)
+        else:
+            stop()
+
+    def _reserve_disk_wait(self) -> float:
+        """Return the seconds that the stop may still wait for the disk, and notify systemd."""
+        now = time.monotonic()
+        if self._disk_deadline is None:
+            self._disk_deadline = now + CLOSE_SECONDS
+        seconds = max(0.0, self._disk_deadline - now)
+        self._manager.extend_timeout(seconds + EXIT_SECONDS)
+        return seconds
 
     def terminate(self) -> None:
         """Handle SIGTERM: leave with `leave_on_stop` or if the host shuts down, else just stop."""
@@ -378,6 +406,13 @@ class Supervisor:
         listening = await network.listenable(bind, "bind")
         await address.choose_first(peers)
         return listening
+
+
+def _call_in_loop(
+    loop: asyncio.AbstractEventLoop, method: Callable[..., None], *arguments: object
+) -> None:
+    with contextlib.suppress(RuntimeError):  # the event loop is closed
+        loop.call_soon_threadsafe(method, *arguments)
 
 
 def _log_reload(

@@ -60,7 +60,7 @@ RETRY_SECONDS = 1.0  # until the file is tried again; twice as long after each f
 RETRY_SECONDS_MAX = 30.0
 RETRY_SECONDS_UNREAD = 4.0  # at most, because instances may be missing meanwhile
 LOOK_SECONDS = 10.0  # between two checks that the file was not removed or replaced
-CLOSE_SECONDS = 5.0  # for which the process waits for the disk when it ends
+CLOSE_SECONDS = 30.0  # for which the process waits for the disk when it ends
 BATCH_BYTES_MAX = 1024 * 1024  # roughly; well below the room of the ledger and `EVENTS_WAITING`
 ROW_BYTES = 200  # that an event or a changed entry counts, beside its bodies
 _UNREADABLE = "unreadable"  # the key of that trouble
@@ -96,10 +96,12 @@ class Store(Reading):
         self._on_written = on_written
         self._on_returned = on_returned
         super().__init__()
-        self._changed = threading.Condition()  # of `_queue`, `_written` and `_closing`
+        self._changed = threading.Condition()  # of `_queue`, `_written`, `_on_retried`, `_closing`
         self._queue: list[Batch] = []
         self._written = 0
+        self._on_retried: list[Callable[[], None]] = []
         self._closing = False
+        self._awaits_entries = False  # the file was reopened, and `replace_entries` must follow
         self._life = StoredIncarnation(0, 0)
         self._ledger: Ledger | None = None
         self._next_ledger: Ledger | None = None  # opened by the writer, for `replace_entries`
@@ -136,6 +138,11 @@ class Store(Reading):
     def away(self) -> bool:
         """True if there is no file to write to at the moment."""
         return self._db is None
+
+    @property
+    def needs_rewrite(self) -> bool:
+        """True from a fault until `replace_entries`: meanwhile `close` would lose changes."""
+        return self._files is not None and (self.away or self._awaits_entries)
 
     @property
     def error(self) -> str | None:
@@ -200,6 +207,7 @@ class Store(Reading):
             if self._ledger is not None:
                 self._ledger.close()
             self._ledger, self._misplaced = ledger, False
+        self._awaits_entries = False
         self._fresh.clear()
         self._batch.whole = True
         self._batch.entries = {pack_key(row.key): pack_row(row) for row in rows}
@@ -295,13 +303,19 @@ class Store(Reading):
         with self._changed:
             return self._changed.wait_for(lambda: self._written >= self._number, seconds)
 
-    def close(self) -> None:
-        """Write all changes and close the file. Wait at most CLOSE_SECONDS for the disk."""
+    def retry_now(self, then: Callable[[], None]) -> None:
+        """Retry the file despite the backoff. The writer calls `then` after any `on_returned`."""
+        with self._changed:
+            self._on_retried.append(then)
+            self._changed.notify_all()
+
+    def close(self, seconds: float = CLOSE_SECONDS) -> None:
+        """Write all changes and close the file. Wait at most `seconds` for the disk."""
         self.hand_over()
         with self._changed:
             self._closing = True
             self._changed.notify_all()
-        self._writer.join(CLOSE_SECONDS)
+        self._writer.join(seconds)
         if self._files is not None and (self._writer.is_alive() or self.away):
             why = self.trouble or "its disk does not answer"
             _log.warning("%s may lack the latest changes, which are then lost: %s", self._path, why)
@@ -330,17 +344,22 @@ class Store(Reading):
         while True:
             left = max(0.0, tried + self._pause - time.monotonic()) if self._files else None
             with self._changed:
-                self._changed.wait_for(lambda: bool(self._queue) or self._closing, left)
+                self._changed.wait_for(
+                    lambda: self._queue or self._on_retried or self._closing, left
+                )
+                on_retried, self._on_retried = self._on_retried, []
                 some = bool(self._queue)
                 closing = self._closing
             if some:
                 self._write_queue()
             elif closing:
                 break
-            if self._files and time.monotonic() >= tried + self._pause:
+            if self._files and (on_retried or time.monotonic() >= tried + self._pause):
                 tried = time.monotonic()
                 with self._waiting_for_disk():
                     self._look(self._files)
+            for then in on_retried:
+                then()
         with self._using, contextlib.suppress(sqlite3.Error):
             if self._db is not None:
                 self._db.close()
@@ -437,6 +456,7 @@ class Store(Reading):
             most = RETRY_SECONDS_UNREAD if self.recall.unreadable else RETRY_SECONDS_MAX
             self._retry = min(max(2 * self._retry, RETRY_SECONDS), most)
             return
+        self._awaits_entries = True
         with self._using:
             self._db = db
         if self._misplaced or self._ledger is None:

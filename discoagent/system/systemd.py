@@ -144,6 +144,10 @@ class Manager:
         """Report that the agent is stopping."""
         self._say({"STOPPING": "1", "STATUS": status})
 
+    def extend_timeout(self, seconds: float) -> None:
+        """Ask the service manager not to kill this process within the next `seconds`."""
+        self._say({"EXTEND_TIMEOUT_USEC": str(round(seconds / MICROSECOND))})
+
     def _say(self, lines: Mapping[str, str]) -> bool:
         """Send a message; return whether it was delivered."""
         if self._socket is None or self._address is None:

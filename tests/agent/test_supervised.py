@@ -45,7 +45,9 @@ def test_an_agent_under_a_manager(manager: Listener) -> None:
         wait_until(lambda: "WATCHDOG=1" in manager.heard())
         assert agent.stop() == 0
 
-        assert manager.heard()[-1] == "STOPPING=1\nSTATUS=stopping"
+        heard = manager.heard()
+        stopping = heard.index("STOPPING=1\nSTATUS=stopping")
+        assert heard[stopping + 1] == "EXTEND_TIMEOUT_USEC=40000000"
 
 
 def test_a_second_incarnation_in_one_process_is_no_end(manager: Listener) -> None:

@@ -6,6 +6,8 @@ import time
 
 import pytest
 
+from tests.house.project import ROOT
+from tests.lab.documented import block
 from tests.lab.installed import installed
 from tests.lab.sickness import NSSWITCH, build_source, frozen, hung_mount, loop_device
 from tests.lab.waiting import until
@@ -14,6 +16,7 @@ pytestmark = pytest.mark.lab
 
 UNITS = ("discoagent", "discoagent-http", "discoagent-dns")
 STATE = "/var/lib/discoagent"
+RUNBOOKS = ROOT / "discoagent/manual/runbooks.md"
 SERVICES = """
 [[service]]
 name = "mounted"
@@ -29,6 +32,11 @@ TREE = {"/srv/checks/ok": "#!/bin/sh\n", "/etc/discoagent/services.d/sick.toml":
 AS_IN_A_CONTAINER = ("setpriv", "--bounding-set", "-sys_resource", "unshare", "--net")
 
 
+def mount_state(host, device):
+    host.check("mknod", "/dev/state", "b", "7", str(os.minor(os.stat(device).st_rdev)))
+    host.check("mount", "--mkdir", "/dev/state", STATE)
+
+
 def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
     def state(service):
         return host.told("get", service)["state"]
@@ -40,8 +48,7 @@ def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
         loop_device(tmp_path / "disk") as device,
         installed("10-owners.conf", tree=TREE, within=AS_IN_A_CONTAINER) as host,
     ):
-        run("mknod", "/dev/state", "b", "7", str(os.minor(os.stat(device).st_rdev)))
-        run("mount", "--mkdir", "/dev/state", STATE)
+        mount_state(host, device)
         shutil.copy(build_source(tmp_path, "/run"), host.path("/usr/lib"))
         host.write("/etc/nsswitch.conf", NSSWITCH)
         host.check("systemctl", "start", *UNITS)
@@ -64,3 +71,58 @@ def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
         assert "cannot be loaded" in findings
         assert "was not checked" in findings
         assert [host.property("MainPID", it) for it in UNITS] == pids
+
+
+@pytest.mark.parametrize("freeze", [11, pytest.param(25, marks=pytest.mark.soak)])
+def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
+    """The shorter freeze just outlasts the unit's TimeoutStopSec."""
+
+    def states():
+        return {it["id"]: it["state"] for it in host.told("list", "--all")}
+
+    def error():
+        return host.told("status")["state_error"]
+
+    def register(name):
+        host.told("register", "db", "--id", name, "--static")
+        expected[name] = "passing"
+
+    def start_after(fault):
+        run("sh", "-ec", f"systemctl stop discoagent; {fault}; systemctl start discoagent")
+        return host.property("MainPID")
+
+    expected = {}
+    with loop_device(tmp_path / "disk") as device, installed() as host:
+        run = host.check
+        mount_state(host, device)
+        run("systemctl", "start", "discoagent")
+        register("first")
+        host.told("maint", "on", "db/first")
+        expected["first"] = "maint"
+
+        pid = start_after(f"chown root {STATE}/*")
+        assert "Permission denied" in error()
+        register("unreadable")
+        run("chown", "-R", "discoagent", STATE)
+        until(lambda: error() is None, "the state to be read")
+        assert (states(), host.property("MainPID")) == (expected, pid)
+
+        pid = start_after(f"mount -o remount,ro {STATE}")
+        assert "Read-only file system" in error()
+        assert states() == expected
+        register("read-only")
+        run("mount", "-o", "remount,rw", STATE)
+        run("sh", "-ec", block(RUNBOOKS, "The state directory cannot be written"))
+        until(lambda: error() is None, "the state to be written")
+        assert (states(), host.property("MainPID")) == (expected, pid)
+
+        with frozen(run, STATE):
+            register("frozen")
+            host.told("deregister", "db/unreadable")
+            del expected["unreadable"]
+            run("systemctl", "stop", "--no-block", "discoagent")
+            time.sleep(freeze)
+        run("systemctl", "stop", "discoagent")
+        assert host.property("Result") == "success"
+        run("systemctl", "start", "discoagent")
+        assert states() == expected

@@ -10,6 +10,7 @@ longer is `insecure`, so the key is on all hosts, and this agent listens with it
 """
 
 import logging
+import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -18,7 +19,7 @@ from discoagent.agent.keys.files import exposed_keys, read_keys
 from discoagent.agent.keys.storage import KeyStorage, StoredRing
 from discoagent.config.config import Config
 from discoagent.core.messages import AHEAD_MS_MAX, EMPTY_RING, KeyRing
-from discoagent.errors import Refused
+from discoagent.errors import DiscoError, Refused
 from discoagent.mesh.curve import Keys, NodeKey
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.store.files import NODE_KEY, check_node_key
@@ -161,6 +162,19 @@ class Keyring:
                 self._restore(stored)
         if self._is_unstored:
             self._is_unstored = not self._write(self.ring, self._chosen)
+
+    def close(self, seconds: float) -> None:
+        """Retry a failed write for the last time; wait about `seconds` at most for the disk."""
+        if not self._is_unstored:
+            return
+        self.on_change = lambda _: None  # the sockets are closed
+        deadline = time.monotonic() + seconds
+        self._storage.wait_until_idle(deadline)  # a stalled call would refuse the retry
+        try:
+            self.retry_storage()
+        except DiscoError as error:
+            _log.warning("the latest change of keys is not stored: %s", error)
+        self._storage.wait_until_idle(deadline)
 
     def _restore(self, stored: StoredRing) -> None:
         """Merge the stored ring with the changes since the start."""

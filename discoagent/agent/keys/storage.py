@@ -6,6 +6,8 @@ Only a missing file is empty. One that cannot be read is never overwritten.
 import json
 import logging
 import os
+import threading
+import time
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
@@ -130,6 +132,12 @@ class KeyStorage:
         new.replace(path)
         durable.sync_directory(path.parent)
         self._written = stored
+
+    def wait_until_idle(self, deadline: float) -> None:
+        """Wait for reads and writes that have timed out, at most until this monotonic time."""
+        idle = threading.Event()
+        self._guard.later(idle.set)
+        idle.wait(deadline - time.monotonic())
 
     def node_key(self, *, at_start: bool) -> NodeKey:
         """Return the key pair of this node, which is made at the first start under its name.

@@ -21,7 +21,7 @@ class Operator:
     """Executes the operations for operators."""
 
     def __init__(self, context: Context, doctor: Doctor, leave: Callable[[], None]) -> None:
-        """`leave` leaves the cluster; the agent ends after this turn."""
+        """`leave` leaves the cluster, and ends the agent in a later turn."""
         privileges, socket = context.privileges, context.socket
         self._context = context
         self._privileges = privileges

@@ -231,8 +231,8 @@ class Persistence:
         self._impatience = None
         self._slow.report(
             None,
-            f"the state directory is slow (> {PATIENCE:g} s): answering before changes are "
-            f"durable in {self._store.directory}",
-            "take load off its disk, or set `state_dir` to a faster one",
+            f"the state directory is slow (> {PATIENCE:g} s), or the agent lacks CPU time: "
+            f"answering before changes are durable in {self._store.directory}",
+            "take load off the disk and the CPU, or set `state_dir` to a faster disk",
         )
         self.release()
