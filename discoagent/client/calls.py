@@ -317,11 +317,17 @@ def at(ms: int, asked: Call[list[Instance]]) -> Call[list[Instance]]:
 
 
 def history(
-    name: str | None, *, since: str | float | None = None, last: bool = False
+    name: str | None,
+    *,
+    since: str | float | None = None,
+    last: bool = False,
+    service: str | None = None,
 ) -> Call[list[Event]]:
     """Ask for the events of one instance or of all; `last`: from its latest registration on."""
     since_ms = None if since is None else milliseconds(since, "since")
     arguments = {"id": name, "since_ms": since_ms, "last": last}
+    if service is not None:  # earlier agents refuse the argument
+        arguments["service"] = service
     return Call("history", arguments, _each(ServiceEvent.from_row), waits=True)
 
 

@@ -86,6 +86,7 @@ class Quality(NamedTuple):
     `stale_ms` if it is too old. `unreachable`: those that a failover without result could not ask.
 
     `others`: some of the `others_count` further instances that the ID of a `history` matches.
+    `others_outcomes` has the state of each, or the cause of its end; agents before 0.9.0 lack it.
     """
 
     partial: bool = False
@@ -96,6 +97,7 @@ class Quality(NamedTuple):
     unreachable: tuple[str, ...] = ()
     others: tuple[str, ...] = ()
     others_count: int = 0
+    others_outcomes: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, result: Mapping[str, Any]) -> "Quality":
@@ -114,6 +116,7 @@ class Quality(NamedTuple):
             tuple(unreachable or ()),
             tuple(map(str, others or ())),
             int(result.get("others_count") or 0),
+            tuple(map(str, result.get("others_outcomes") or ())),
         )
 
 
@@ -321,6 +324,9 @@ def _explained(call: Call[Any], error: DiscoError) -> DiscoError:
         return InvalidRequest(text, kind="old-agent", field=error.field)
     if error.field == "weight" and " argument of " in error.message:
         text = "this agent is too old to update a weight: upgrade it to 0.7.0 or later"
+        return InvalidRequest(text, kind="old-agent", field=error.field)
+    if (call.operation, error.field) == ("history", "service") and " argument of " in error.message:
+        text = "this agent is too old for the history of a service: upgrade it to 0.9.0 or later"
         return InvalidRequest(text, kind="old-agent", field=error.field)
     lacks_argument = error.field in ("dc", "failover") and " argument of " in error.message
     if lacks_argument or (call.operation == "datacenters" and error.field == "operation"):

@@ -23,6 +23,7 @@ from discoagent.agent.events.log_reader import (
 from discoagent.agent.events.log_store import LogStore
 from discoagent.agent.local_api import event_rows, operations
 from discoagent.agent.local_api.queries import (
+    NAMED_MAX,
     Name,
     body_of,
     meant,
@@ -36,7 +37,7 @@ from discoagent.api.rules import Target
 from discoagent.core.effects import EventKind
 from discoagent.core.replica import Replica
 from discoagent.errors import InvalidRequest, NoInstance
-from discoagent.model.instance import rfc3339
+from discoagent.model.instance import Body, rfc3339
 from discoagent.model.rows import Row
 from discoagent.store.database import Reading
 from discoagent.store.rows import LoggedEvent
@@ -47,12 +48,19 @@ AHEAD_MS = 1_000  # tolerance for the clock of the client
 OTHERS_MAX = 5  # further matches of an ID that an answer names
 
 
+class Match(NamedTuple):
+    """An instance that an ID matches, with its state or the cause of its end."""
+
+    name: str
+    outcome: str
+
+
 class Answer(NamedTuple):
     """Pages of rows, the time for which events are missing, and the other matches of the ID."""
 
     pages: Iterator[list[Row]]
     missing: MissingSpan | None
-    others: Sequence[Name] = ()
+    others: Sequence[Match] = ()
 
 
 class HistoryQueries:
@@ -97,6 +105,8 @@ class HistoryQueries:
             answer(caller, call.list.wait_ms, lambda record: _at(self._rows, record, call))
 
         def history(caller: Caller, call: operations.HistoryCall) -> None:
+            if call.service is not None and (call.id is not None or call.last):
+                raise InvalidRequest("service: cannot be combined with an id", field="service")
             since = None if call.since_ms is None else self._wall_ms() - call.since_ms
             rows, me = self._rows, self._me
             answer(caller, call.wait_ms, lambda record: _history(rows, record, call, since, me))
@@ -162,10 +172,12 @@ def _of_this_thread(pages: Iterator[list[Row]]) -> Iterator[list[Row]]:
     yield from pages
 
 
-def _other_matches(others: Sequence[Name]) -> dict[str, object]:
+def _other_matches(others: Sequence[Match]) -> dict[str, object]:
     """Return the keys of a result that name the other matches, if there are any."""
-    named = [f"{service}/{instance}@{node}" for node, (_, service, instance) in others[:OTHERS_MAX]]
-    return {"others": named, "others_count": len(others)} if others else {}
+    if not others:
+        return {}
+    names, outcomes = zip(*others[:OTHERS_MAX], strict=True)
+    return {"others": names, "others_outcomes": outcomes, "others_count": len(others)}
 
 
 def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:
@@ -178,12 +190,15 @@ def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:
 def _history(
     rows: RowFormat, record: LogReader, call: operations.HistoryCall, since: int | None, me: str
 ) -> Answer:
-    if call.id is None:
+    if call.id is not None:
+        history, others = _of_one(record, call.id, me)
+    elif call.service is not None:
+        history, others = _of_service(record, call.service), []
+    else:
         history = record.history(Wanted(), since, include_existing=False)
         missing = since is not None and since < history.begins_ms
         gap = MissingSpan(None, history.begins_ms) if missing else None
         return Answer(_paged(rows, history.events), gap)
-    history, others = _of_one(record, call.id, me)
     events = _latest(history.events) if call.last else history.events
     if since is None:
         missing = not _came(events[0], history.begins_ms)
@@ -195,7 +210,15 @@ def _history(
     )
 
 
-def _of_one(record: LogReader, target: Target, me: str) -> tuple[History, list[Name]]:
+def _of_service(record: LogReader, service: str) -> History:
+    """Return the events of all present and former instances. Raises NoInstance if there is none."""
+    history = record.history(Wanted(frozenset({service})), None, include_existing=True)
+    if not history.events:
+        raise NoInstance(f"{service}: the event log has no service of this name", field="service")
+    return history
+
+
+def _of_one(record: LogReader, target: Target, me: str) -> tuple[History, list[Match]]:
     """Return all events of the instance that a user's ID means, and the ID's other matches.
 
     The instance may no longer exist. The name of a service is enough as in `meant`; its present
@@ -211,14 +234,35 @@ def _of_one(record: LogReader, target: Target, me: str) -> tuple[History, list[N
         by_service = {_name_of(it): it for it in of_service.events}
         history = history if by_id else of_service
     present = [name for name, last in by_service.items() if last.event.entry is not None]
-    name = meant(target, list(by_id), present or list(by_service), me)
+    last = by_id | by_service
+    order = sorted(last, key=lambda it: (-last[it].seen_ms, -last[it].number, it))
+    try:
+        name = meant(target, list(by_id), present or list(by_service), me)
+    except (InvalidRequest, NoInstance) as error:
+        text = _ambiguity(target, [last[it] for it in order])
+        raise type(error)(text, kind=error.kind, field=error.field) from None
     if name is None:
         raise NoInstance(f"{target}: no instance has, or had, this name", field="id")
-    latest = by_id | by_service
-    others = sorted(
-        latest.keys() - {name}, key=lambda it: (-latest[it].seen_ms, -latest[it].number, it)
-    )
+    others = [_match(last[it]) for it in order if it != name]
     return History([it for it in history.events if _name_of(it) == name], history.begins_ms), others
+
+
+def _ambiguity(target: Target, last_events: Sequence[LoggedEvent]) -> str:
+    """Return the error for an ID with several matches, of which none takes precedence."""
+    total = len(last_events)
+    present = sum(it.event.entry is not None for it in last_events)
+    counts = {"present": present, "former": total - present}
+    number = " and ".join(f"{count} {word}" for word, count in counts.items() if count)
+    named = ", ".join(f"{it.name} ({it.outcome})" for it in map(_match, last_events[:NAMED_MAX]))
+    more = f" and {total - NAMED_MAX} more" if total > NAMED_MAX else ""
+    return f"{target} matches {number} instances, name one: {named}{more}"
+
+
+def _match(last: LoggedEvent) -> Match:
+    node, (_, service, instance) = _name_of(last)
+    entry = last.event.entry
+    outcome = last.event.cause.word if entry is None else Body.unpack(body_of(entry)).state
+    return Match(f"{service}/{instance}@{node}", outcome)
 
 
 def _name_of(logged: LoggedEvent) -> Name:

@@ -303,7 +303,7 @@ class AtCall(NamedTuple):
 
 
 class HistoryCall(NamedTuple):
-    """Get past events, of one instance or all, within the last `since_ms` or without a limit.
+    """Get past events, of one instance, a service or all, within the last `since_ms` if given.
 
     `last`: only those since the instance's latest registration.
     """
@@ -312,6 +312,7 @@ class HistoryCall(NamedTuple):
     since_ms: int | None = None
     last: bool = False
     wait_ms: int = 0
+    service: str | None = None
 
 
 class ForgetCall(NamedTuple):
@@ -451,8 +452,8 @@ _ID: Mapping[str, rules.Check] = {"id": rules.target}
 _OWNER: Mapping[str, rules.Check] = {"owner": rules.or_none(rules.owner)}
 _META: Mapping[str, rules.Check] = {"topic": rules.topic, "id": rules.meta_name}
 _LIST: Mapping[str, rules.Check] = {
-    "services": rules.names,
-    "tags": rules.tags,
+    "services": lambda value, field: () if value is None else rules.names(value, field),
+    "tags": lambda value, field: () if value is None else rules.tags(value, field),
     "node": rules.or_none(rules.name),
     "usable": rules.flag,
     "filter": rules.or_none(_filter),
@@ -474,6 +475,7 @@ OPERATIONS: Mapping[str, Operation] = {
             "id": rules.or_none(rules.target),
             "since_ms": rules.or_none(rules.number),
             "last": rules.flag,
+            "service": rules.or_none(rules.name),
             **_WAIT,
         },
     ),

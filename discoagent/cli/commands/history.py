@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 import click
@@ -33,10 +34,11 @@ _AGO = re.compile(r"-\.?\d")
 @subcommand(
     "history",
     example="discoctl history --since 1h\ndiscoctl history web/web-8080@a -o wide\n"
+    "discoctl history --service web --since 2h\n"
     "discoctl history -o json | jq 'map(select(.cause == \"node-down\"))'",
     exits={
         0: "success, even if there are no events",
-        1: "no instance has, or had, this ID; or ID is a service with several of equal precedence",
+        1: "the log has no such ID or service; or ID is a service with several of equal precedence",
         2: "several instances have, or had, this id, and none takes precedence",
         5: "the event log begins later than the time asked for",
     },
@@ -44,22 +46,34 @@ _AGO = re.compile(r"-\.?\d")
 )
 @click.argument("id", metavar="[ID]", required=False, shell_complete=completes("instances"))
 @click.option("--since", type=DURATION, help="Only events of the last DURATION.")
-def history(options: GlobalOptions, id: str | None, since: float | None) -> int:  # noqa: A002
-    """List past events of one instance, or of all.
+@click.option(
+    "--service",
+    metavar="NAME",
+    shell_complete=completes("services"),
+    help="In place of ID: all present and former instances of this service.",
+)
+def history(
+    options: GlobalOptions,
+    id: str | None,  # noqa: A002
+    since: float | None,
+    service: str | None,
+) -> int:
+    """List past events of one instance, of a service, or of all.
 
     The events come from the event log of this node's agent, oldest first, each with its time, cause
     and actor. ID may name an instance that no longer exists. The section [history] of the
     configuration limits the length of the log.
 
     If ID matches several instances, a service's present ones take precedence, and then the one of
-    this node. The others are named on stderr; ID@NODE selects one of them.
+    this node. The others are named on stderr, the latest event first, each with its state or the
+    cause of its end. ID@NODE selects one of them.
 
     Times are those of the node where the event happened; `seen_at` in -o json is the time on this
     node. Changes made while this agent was not running may have the cause `unknown`.
     """
     printer = options.printer()
     with options.disco() as disco:
-        events = disco.history(id, since=since)
+        events = disco.history(id, since=since, service=service)
         printer.events(events)
         if id is not None:
             _name_others(printer, disco, id)
@@ -72,7 +86,9 @@ def _name_others(printer: Printer, disco: "Disco", name: str) -> None:
     if quality.others:
         unnamed = quality.others_count - len(quality.others)
         more = f" and {unnamed} more" if unnamed else ""
-        printer.info(plain(f"{name} also matches {', '.join(quality.others)}{more}"))
+        pairs = zip_longest(quality.others, quality.others_outcomes)
+        named = ", ".join(f"{it} ({outcome})" if outcome else it for it, outcome in pairs)
+        printer.info(plain(f"{name} also matches {named}{more}"))
 
 
 class Moment(Subcommand, click.Group):
@@ -146,7 +162,8 @@ def why(options: GlobalOptions, what: str) -> int:
     come from the event log of this node's agent.
 
     If ID matches several instances, a service's present ones take precedence, and then the one of
-    this node. The others are named on stderr; ID@NODE selects one of them.
+    this node. The others are named on stderr, the latest event first, each with its state or the
+    cause of its end. ID@NODE selects one of them.
 
     For a node: its last contacts, what would change its state, and its past states with their
     reasons. A node takes precedence over an instance of the same name.

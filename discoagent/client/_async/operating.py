@@ -197,12 +197,14 @@ class AsyncOperatorMethods:
         id: str | None = None,  # noqa: A002 - the contract's word
         *,
         since: str | float | None = None,
+        service: str | None = None,
     ) -> list[Event]:
-        """Return the past events of one instance or of all, oldest first.
+        """Return the past events of one instance, of a service, or of all, oldest first.
 
         Args:
             id: SERVICE/INSTANCE@NODE, or a part of it that matches one instance, present or gone.
             since: only events that the agent observed in the last "10m", or so many seconds.
+            service: in place of `id`, all present and former instances of this service.
 
         Returns: events with time, cause and actor; `seen_at` is the time at which this agent
             observed them. An instance from before the log began is `added` with the cause
@@ -216,7 +218,9 @@ class AsyncOperatorMethods:
             for event in await disco.history("web/web-8080", since="1h"):
                 print(event.at, event.kind, event.cause)
         """
-        return await self._pool.ask(calls.history(id, since=since))
+        if service is None:  # after an upgrade, a running program may still have the older `calls`
+            return await self._pool.ask(calls.history(id, since=since))
+        return await self._pool.ask(calls.history(id, since=since, service=service))
 
     async def why_instance(self, id: str) -> list[Event]:  # noqa: A002 - the contract's word
         """Return the events that led to the state of an instance, or to its end, oldest first.

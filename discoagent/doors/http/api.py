@@ -206,9 +206,11 @@ class Api:
         return marked(self._remote, response) if remote else response
 
     async def history(self, request: web.Request) -> web.Response:
-        """Return the past events of one instance or of all, oldest first."""
-        query = Query(request).only("id", "since")
-        events = await self._follower.disco.history(query.one("id"), since=query.one("since"))
+        """Return the past events of one instance, of a service, or of all, oldest first."""
+        query = Query(request).only("id", "since", "service")
+        events = await self._follower.disco.history(
+            query.one("id"), since=query.one("since"), service=query.one("service")
+        )
         return answer([it.to_json() for it in events])
 
     async def why_node(self, request: web.Request) -> web.Response:

@@ -41,6 +41,13 @@ def test_a_list_is_of_what_the_filter_wants(asker: Raw) -> None:
     assert ports("port > 99") == []
 
 
+@pytest.mark.parametrize(("operation", "needed"), [("list", {}), ("at", {"ms": 1})])
+def test_nil_does_not_restrict_a_list(operation, needed):
+    with_nil = parse_call(operation, {**needed, "services": None, "tags": None})
+
+    assert with_nil == parse_call(operation, needed)
+
+
 def test_an_error_names_few_of_many_instances(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its cost does not grow with them: any user may have 250,000, and use the name alone."""
     monkeypatch.setattr(queries, "FOUND_MAX", 20)

@@ -103,7 +103,10 @@ def test_an_id_that_fits_several(there: str, ask: Ask) -> None:
     for command in ("why", "history"):
         answer = ask(command, "1")
         assert answer.code == 2
-        assert "matches 2 instances, name one: db/1@a, web/1@a" in answer.err
+        assert answer.err == (
+            "discoctl: 1 matches 1 present and 1 former instances, name one: "
+            "db/1@a (passing), web/1@a (deregistered)\n"
+        )
 
 
 def test_an_unknown_id(there: str, ask: Ask) -> None:
@@ -127,7 +130,7 @@ def test_a_service_names_its_instance(there: str, ask: Ask) -> None:
     several = ask("history", "web")
 
     assert several.code == 1
-    assert "web has 2 instances, name one: web/web-90@a, web/web-91@a" in several.err
+    assert "web/web-91@a (passing), web/web-90@a (passing), web/1@a (deregistered)" in several.err
 
 
 def test_at_is_list_as_it_was(there: str, ask: Ask) -> None:
@@ -318,7 +321,7 @@ def test_the_other_matches_are_named(pair: Pair, disco: Disco, ask: Ask) -> None
             answer = ask(command, name, "-o", "json")
             exact = ask(command, f"{name}@a", "-o", "json")
             assert (answer.code, answer.out, exact.err) == (0, exact.out, "")
-            assert answer.err == f"discoctl: {name} also matches shop/shop-80@b\n"
+            assert answer.err == f"discoctl: {name} also matches shop/shop-80@b (deregistered)\n"
 
 
 @pytest.mark.parametrize(("service", "kept"), [("cron", "cron"), ("batch", "main")])
@@ -329,8 +332,32 @@ def test_of_many_matches_the_latest_are_named(
     for number in range(7):
         disco.register(service, id=f"run{number}").close()
 
-    named = ", ".join(f"{service}/run{number}@a" for number in (6, 5, 4, 3, 2))
+    named = ", ".join(f"{service}/run{number}@a (deregistered)" for number in (6, 5, 4, 3, 2))
     assert ask("why", service).err == f"discoctl: {service} also matches {named} and 2 more\n"
+
+
+def test_why_of_a_service_whose_instances_have_all_ended(disco, ask):
+    for number in range(14):
+        disco.register("gone", id=f"r{number:02}").close()
+
+    named = ", ".join(f"gone/r{it:02}@a (deregistered)" for it in range(13, 1, -1))
+    said = f"discoctl: gone matches 14 former instances, name one: {named} and 2 more\n"
+    assert ask("why", "gone") == (1, "", said)
+
+
+def test_the_history_of_a_service(pair, disco, ask):
+    disco.register("fleet", id="one").close()
+    disco.register("other", id="fleet")
+    with Disco(pair[1].socket, timeout=disco.timeout) as at_b:
+        at_b.register("fleet", id="two")
+        disco.wait("fleet")
+        answer = ask("history", "--service", "fleet", "-o", "json")
+
+    events = [(it["kind"], (it["instance"] or it["before"])["id"]) for it in answer.json]
+    assert (answer.code, events) == (0, [("added", "one"), ("removed", "one"), ("added", "two")])
+    assert ask("history", "--service", "other", "--since", "1ms") == (0, "", "")
+    assert ask("history", "--service", "flet").code == 1
+    assert ask("history", "one", "--service", "fleet").code == 2
 
 
 @pytest.mark.usefixtures("disco")
