@@ -15,6 +15,7 @@ OPTIONAL = {
     "grpclib": "grpclib>=0.4.8,<0.5",
     "h2": "h2>=4.3",
     "httpx": "httpx>=0.28",
+    "httpx2": "httpx2>=2.0",
     "jinja2": "jinja2>=3.1",
     "re2": "google-re2>=1.1.20240702",
     "requests": "requests>=2.32.3",

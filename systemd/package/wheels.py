@@ -20,6 +20,7 @@ UNUSED_EXTRAS = (
     "channels",
     "socketio",
     "httpx",
+    "httpx2",
     "requests",
 )  # for applications; no program imports them
 OF_ONE_WHEEL = (".dist-info/RECORD", ".dist-info/WHEEL")  # they differ for each Python

@@ -1,20 +1,24 @@
-"""The three adapters behind one blocking interface."""
+"""The adapters behind one blocking interface."""
 
 import asyncio
 import ssl
 from contextlib import contextmanager
+from functools import partial
 
 import httpx
+import httpx2
 import requests
 
 from discoagent import Disco
-from discoagent.adapters.httpx import AsyncTransport, Transport
+from discoagent.adapters import httpx as httpx_adapter
+from discoagent.adapters import httpx2 as httpx2_adapter
 from discoagent.adapters.requests import Adapter
 from discoagent.aio import AsyncDisco
 
 API = "http://api.service.disco.internal"
-NO_CONNECTION = (httpx.ConnectError, requests.ConnectionError)
-NO_ANSWER = (httpx.TransportError, requests.RequestException)
+NO_CONNECTION = (httpx.ConnectError, httpx2.ConnectError, requests.ConnectionError)
+NO_ANSWER = (httpx.TransportError, httpx2.TransportError, requests.RequestException)
+ADAPTERS = {httpx: httpx_adapter, httpx2: httpx2_adapter}
 
 
 def _verify(authority):
@@ -22,21 +26,25 @@ def _verify(authority):
 
 
 @contextmanager
-def with_httpx(socket=None, authority=None, **options):
+def with_httpx(socket=None, authority=None, library=httpx, **options):
     """Yield `call(method, url, body, timeout, headers)`. A `socket` gives the adapter a client."""
     with Disco(socket) as disco:
-        transport = Transport(disco if socket else None, verify=_verify(authority), **options)
-        with httpx.Client(transport=transport, follow_redirects=True) as client:
+        transport = ADAPTERS[library].Transport(
+            disco if socket else None, verify=_verify(authority), **options
+        )
+        with library.Client(transport=transport, follow_redirects=True) as client:
             yield lambda method, url, body=None, timeout=30, headers=None: client.request(
                 method, url, content=body, timeout=timeout, headers=headers
             )
 
 
 @contextmanager
-def with_async_httpx(socket=None, authority=None, **options):
+def with_async_httpx(socket=None, authority=None, library=httpx, **options):
     disco = AsyncDisco(socket)
-    transport = AsyncTransport(disco if socket else None, verify=_verify(authority), **options)
-    client = httpx.AsyncClient(transport=transport, follow_redirects=True)
+    transport = ADAPTERS[library].AsyncTransport(
+        disco if socket else None, verify=_verify(authority), **options
+    )
+    client = library.AsyncClient(transport=transport, follow_redirects=True)
 
     async def streamed(parts):
         for part in parts:
@@ -66,4 +74,10 @@ def with_requests(socket=None, authority=None, **options):
         )
 
 
-CALLERS = {"httpx": with_httpx, "async-httpx": with_async_httpx, "requests": with_requests}
+CALLERS = {
+    "httpx": with_httpx,
+    "async-httpx": with_async_httpx,
+    "httpx2": partial(with_httpx, library=httpx2),
+    "async-httpx2": partial(with_async_httpx, library=httpx2),
+    "requests": with_requests,
+}

@@ -10,6 +10,8 @@ import random
 import re
 import socket
 import ssl
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, suppress
@@ -31,9 +33,18 @@ from discoagent.client._async import resolver as async_resolver
 from discoagent.client._sync import resolver
 from discoagent.system.troubles import Troubles
 from discoagent.testing import Agent
-from tests.adapters.callers import API, CALLERS, NO_ANSWER, NO_CONNECTION, with_httpx, with_requests
+from tests.adapters.callers import (
+    ADAPTERS,
+    API,
+    CALLERS,
+    NO_ANSWER,
+    NO_CONNECTION,
+    with_httpx,
+    with_requests,
+)
 from tests.agent.harness import Raw
 from tests.processes import judge_logs
+from tests.tools import httpx2_adapter
 from tests.waiting import wait_until
 
 PEM = str(Path(__file__).with_name("api.pem"))  # a key, and a self-signed certificate for API
@@ -134,6 +145,11 @@ def serve(disco):
         yield serve
 
 
+@pytest.fixture(params=ADAPTERS, ids=lambda it: it.__name__)
+def library(request):
+    return request.param
+
+
 @pytest.fixture(params=CALLERS)
 def caller(request, agent):
     return CALLERS[request.param]
@@ -211,9 +227,9 @@ def test_calls_go_on_while_the_agent_is_away(serve, monkeypatch):
     with Agent() as agent, ExitStack() as stack:
         stack.enter_context(Disco()).register("api", port=server.port, static=True)
         calls = [stack.enter_context(it(agent.socket)) for it in CALLERS.values()]
-        assert [call("GET", API).status_code for call in calls] == [200] * 3
+        assert [call("GET", API).status_code for call in calls] == [200] * len(calls)
         agent.stop()
-        assert [call("GET", API).status_code for call in calls] == [200] * 3
+        assert [call("GET", API).status_code for call in calls] == [200] * len(calls)
 
 
 @pytest.mark.usefixtures("in_order")
@@ -328,7 +344,8 @@ def test_a_change_by_another_process_shows_soon(call, serve, agent):
 
 @pytest.mark.parametrize("pools", [256, 0])
 def test_tls_verifies_each_name_also_with_an_open_connection(call, serve, monkeypatch, pools):
-    monkeypatch.setattr(httpx_adapter, "TLS_NAMES_MAX", pools)
+    for adapter in ADAPTERS.values():
+        monkeypatch.setattr(adapter, "TLS_NAMES_MAX", pools)
     server = serve(tls=True, tags=["v2"])
 
     assert [call("GET", SECURE).status_code for _ in range(2)] == [200, 200]
@@ -342,7 +359,7 @@ def test_tls_verifies_each_name_also_with_an_open_connection(call, serve, monkey
 
 @pytest.mark.parametrize("kind", ["Transport", "AsyncTransport"])
 @pytest.mark.parametrize("given", ["nothing", "context", "no environment"])
-def test_an_unknown_certificate_is_refused(serve, kind, given):
+def test_an_unknown_certificate_is_refused(library, serve, kind, given):
     """`.ci/versions` also runs this with old versions of httpx."""
     server = serve(tls=True)
     options = {
@@ -352,20 +369,22 @@ def test_an_unknown_certificate_is_refused(serve, kind, given):
     }[given]
 
     async def get_in_a_loop(url):
-        async with httpx.AsyncClient(transport=httpx_adapter.AsyncTransport(**options)) as client:
+        async with library.AsyncClient(
+            transport=ADAPTERS[library].AsyncTransport(**options)
+        ) as client:
             await client.get(url)
 
     def get(url):
         if kind == "AsyncTransport":
             return asyncio.run(get_in_a_loop(url))
-        with httpx.Client(transport=httpx_adapter.Transport(**options)) as client:
+        with library.Client(transport=ADAPTERS[library].Transport(**options)) as client:
             return client.get(url)
 
     for url in (SECURE, f"https://127.0.0.1:{server.port}"):
-        can_verify = url != SECURE or httpx_adapter.TAKES_TLS_NAMES
+        can_verify = url != SECURE or library is not httpx or httpx_adapter.TAKES_TLS_NAMES
         reason = "CERTIFICATE_VERIFY_FAILED" if can_verify else "0.25 or later is needed"
         # Before httpx 0.24, the asynchronous transport passes the error of `ssl` on.
-        with pytest.raises((httpx.ConnectError, ssl.SSLError), match=reason):
+        with pytest.raises((library.ConnectError, ssl.SSLError), match=reason):
             get(url)
     assert server.seen == []
 
@@ -405,7 +424,7 @@ def test_a_proxy_of_the_environment_is_for_other_urls_only(caller, serve, monkey
     assert [it.path for it in other.seen] == ["/near"]
 
 
-@pytest.mark.parametrize("name", ["httpx", "requests"])
+@pytest.mark.parametrize("name", ["httpx", "httpx2", "requests"])
 def test_threads_share_an_adapter(name, serve):
     serve("refuse"), serve(), serve()
     with CALLERS[name]() as call, ThreadPoolExecutor(4) as threads:
@@ -413,7 +432,7 @@ def test_threads_share_an_adapter(name, serve):
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-@pytest.mark.parametrize("name", ["httpx", "requests"])
+@pytest.mark.parametrize("name", ["httpx", "httpx2", "requests"])
 def test_the_child_of_a_fork_has_its_own_connections(name, serve):
     server = serve()
     with CALLERS[name]() as call:
@@ -439,9 +458,9 @@ def test_a_session_works_after_pickling_and_after_close(serve):
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # a closed loop cannot close its connections
-def test_an_async_transport_works_in_the_next_event_loop(serve):
+def test_an_async_transport_works_in_the_next_event_loop(library, serve):
     serve()
-    client = httpx.AsyncClient(transport=httpx_adapter.AsyncTransport())
+    client = library.AsyncClient(transport=ADAPTERS[library].AsyncTransport())
 
     async def last():
         async with aclosing(client):
@@ -525,12 +544,12 @@ class TestBalancing:
 
         assert call("GET", API, headers={"X-Disco-Key": key}).status_code == 202
 
-    def test_the_time_of_a_cancelled_call_counts(self, serve, clock, monkeypatch):
+    def test_the_time_of_a_cancelled_call_counts(self, library, serve, clock, monkeypatch):
         monkeypatch.setattr(attempts, "random", random.Random(1).random)
         hung, _ = serve("hang"), serve()
 
         async def calls():
-            async with httpx.AsyncClient(transport=httpx_adapter.AsyncTransport()) as client:
+            async with library.AsyncClient(transport=ADAPTERS[library].AsyncTransport()) as client:
                 for _ in range(30):
                     before, task = len(hung.seen), asyncio.create_task(client.get(API))
                     while not task.done() and len(hung.seen) == before:
@@ -553,8 +572,11 @@ class TestBalancing:
     @pytest.mark.usefixtures("in_order")
     @pytest.mark.parametrize(
         "error",
-        [OSError("disk"), httpx.ReadError("upstream", request=httpx.Request("GET", API))],
-        ids=str,
+        [
+            OSError("disk"),
+            *(it.ReadError("upstream", request=it.Request("GET", API)) for it in ADAPTERS),
+        ],
+        ids=["disk", "upstream", "upstream2"],
     )
     def test_a_body_that_raises_ejects_nothing(self, call, serve, error):
         serve(201), serve(202)
@@ -564,18 +586,18 @@ class TestBalancing:
             raise error
 
         for _ in range(3):
-            with pytest.raises((OSError, httpx.ReadError)):
+            with pytest.raises((OSError, *(it.ReadError for it in ADAPTERS))):
                 call("POST", API, body())
         assert call("GET", API).status_code == 201
 
     @pytest.mark.usefixtures("in_order")
-    def test_a_full_pool_ejects_nothing(self, serve):
+    def test_a_full_pool_ejects_nothing(self, library, serve):
         serve(201), serve(202)
-        transport = httpx_adapter.Transport(limits=httpx.Limits(max_connections=1))
-        with httpx.Client(transport=transport) as client:
+        transport = ADAPTERS[library].Transport(limits=library.Limits(max_connections=1))
+        with library.Client(transport=transport) as client:
             with client.stream("GET", API):
                 for _ in range(3):
-                    with pytest.raises(httpx.PoolTimeout):
+                    with pytest.raises(library.PoolTimeout):
                         client.get(API, timeout=0.001)
             assert client.get(API).status_code == 201
 
@@ -666,30 +688,54 @@ class TestNoWorseThanChance:
         assert [len(it.seen) for it in servers] == pytest.approx([25] * 4, abs=12)
 
 
-def test_a_plain_call_loads_no_certificates(serve, monkeypatch):
+def test_a_plain_call_loads_no_certificates(library, serve, monkeypatch):
     serve()
     loaded = []
-    monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", lambda *_, **__: loaded.append(1))
+    for loader in ("load_verify_locations", "set_default_verify_paths"):
+        monkeypatch.setattr(ssl.SSLContext, loader, lambda *_, **__: loaded.append(1))
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
         monkeypatch.delenv(name, raising=False)
-    with httpx.Client(transport=httpx_adapter.Transport()) as client:
+    with library.Client(transport=ADAPTERS[library].Transport()) as client:
         assert client.get(API).status_code == 200
         assert not loaded
-        with pytest.raises(httpx.TransportError):
+        with pytest.raises(library.TransportError):
             client.get(SECURE, timeout=0.1)
         assert loaded
 
 
-def test_the_certificates_of_the_environment_are_read_at_once(serve, monkeypatch):
+def test_the_certificates_of_the_environment_are_read_at_once(library, serve, monkeypatch):
     serve(tls=True)
     with monkeypatch.context() as patch:
         patch.setenv("SSL_CERT_FILE", PEM)
-        transport = httpx_adapter.Transport()
-    with httpx.Client(transport=transport) as client:
+        transport = ADAPTERS[library].Transport()
+    with library.Client(transport=transport) as client:
         assert client.get(SECURE).status_code == 200
 
 
-def test_the_scheme_of_secure_websockets_gets_the_given_verification(serve):
+def test_the_scheme_of_secure_websockets_gets_the_given_verification(library, serve):
     serve(tls=True)
-    with httpx.Client(transport=httpx_adapter.Transport(verify=False)) as client:
+    with library.Client(transport=ADAPTERS[library].Transport(verify=False)) as client:
         assert client.get(API.replace("http", "wss")).status_code == 200
+
+
+def test_the_httpx2_adapter_is_generated_from_that_of_httpx():
+    stored = httpx2_adapter.TARGET.read_text(encoding="utf-8")
+
+    assert stored == httpx2_adapter.generated(), "run: python -m tests.tools.httpx2_adapter"
+
+
+def test_httpx2_needs_no_httpx(serve):
+    serve(201)
+    program = f"""
+import sys
+sys.modules.update(httpx=None, httpcore=None)
+import httpx2
+from discoagent.adapters.httpx2 import Transport
+with httpx2.Client(transport=Transport()) as client:
+    print(client.get({API!r}).status_code)
+    try:
+        client.get("http://none.service.disco.internal")
+    except httpx2.ConnectError:
+        print("no instance")
+"""
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"201\nno instance\n"

@@ -27,12 +27,12 @@ from pathlib import Path
 FILE = "surface.json"
 MODULES = (
     *("discoagent", "discoagent.aio", "discoagent.client", "discoagent.errors"),
-    *(f"discoagent.adapters.{it}" for it in ("httpx", "requests", "phoenix")),
+    *(f"discoagent.adapters.{it}" for it in ("httpx", "httpx2", "requests", "phoenix")),
     *(f"discoagent.adapters.{it}" for it in ("channels", "socketio")),
     "discoagent.testing",
 )
 # What a class inherits from these libraries depends on their version, and is theirs to keep.
-LIBRARIES = ("httpx", "requests", "channels", "socketio")
+LIBRARIES = ("httpx", "httpx2", "requests", "channels", "socketio")
 # The only way to these names in the first release.
 IMPORTS = ("discoagent.checks.Check", "discoagent.client.calls.Spec")
 INTERNAL = re.compile(

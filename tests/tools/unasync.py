@@ -49,13 +49,13 @@ def made(name: str) -> str:
     for pattern, replacement in RULES:
         text = pattern.sub(replacement, text)
     text = f"# Made from _async/{name} by tests/tools/unasync.py.\n{text}"
-    return _ruff(_ruff(text, name, "check", "--select=I", "--fix"), name, "format")
+    path = CLIENT / "_sync" / name
+    return ruff(ruff(text, path, "check", "--select=I", "--fix"), path, "format")
 
 
-def _ruff(text: str, name: str, *arguments: str) -> str:
+def ruff(text: str, path: Path, *arguments: str) -> str:
     """Sort imports or wrap lines, as the rest of the project has them."""
     command = [sys.executable, "-m", "ruff", *arguments, "--quiet", "-", "--stdin-filename"]
-    path = CLIENT / "_sync" / name
     return subprocess.run(
         [*command, str(path)], input=text, capture_output=True, text=True, check=True
     ).stdout
