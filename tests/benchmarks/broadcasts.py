@@ -3,7 +3,7 @@
 The latency of one message after quiet, and the rate of a plain loop of 100-byte messages until the
 listener has all: between two agents, and within one. The floor is one Redis server. Then the time
 of a registration while another user floods the agents with messages; its floor is a flood of
-queries. Last, a message to 10,000 listeners. It needs redis-server and `pip install redis`.
+queries. Last, a message to 10,000 listeners. Needs redis-server and `pip install redis hiredis`.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 One process sends paced messages of 100 bytes to another: to one channel, to a group of one, and to
 a group of 500; then to a group of one without a pause. The figures are the CPU time of all
 processes for a message, with both agents or the Redis server, and the time until the last member
-has it. The floors need redis-server and `pip install channels_redis`.
+has it. The floors need redis-server and `pip install channels_redis hiredis`.
 """
 
 import json

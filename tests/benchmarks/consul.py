@@ -30,6 +30,8 @@ SMALL = 20  # instances
 QUIET = 0.02  # seconds in which a blocking query reaches its server
 TURN = 100  # registrations, after which the other system has its turn
 REGISTER = "agent/service/register"
+# The cache comes last, because Consul then keeps refreshing it in the background.
+READ_MODES = ("", "?stale", "?cached")
 NUMBERS = count(100_000)  # of instances that are new
 
 
@@ -57,11 +59,13 @@ def _measure(much: Load) -> None:
         _fill(systems, "small", SMALL)
         _latency(systems, "small", SMALL, much.samples)
         if _installed("wrk", "health/service a second"):
-            for query in ("", "?cached"):
+            for query in READ_MODES:
                 rates = _in_turns(systems, much.rounds, partial(_wrk, query, much.seconds))
                 _rate(f"health/service{query}, {SMALL} instances", rates)
         if _installed("dnsperf", "DNS queries a second"):
-            _rate("DNS queries", _in_turns(systems, much.rounds, partial(_dnsperf, much.seconds)))
+            for setting in ("defaults", "use_cache"):
+                rates = _in_turns(systems, much.rounds, partial(_dnsperf, setting, much.seconds))
+                _rate(f"DNS queries, Consul with {setting}", rates)
         _memory(systems, f"{SMALL} instances")
         for size in much.sizes:
             _rate(f"registrations in turn, {size:,}", _fill(systems, f"of{size}", size))
@@ -116,17 +120,19 @@ def _until_held(system: System, service: str, size: int) -> None:
 
 
 def _latency(systems: Sequence[System], service: str, size: int, samples: int) -> None:
-    times = _in_turns(systems, samples, partial(_until_seen, service, size))
-    _lead(
-        f"register -> blocking query, {size:,} instances", times, "{:.2f} ms", more_is_better=False
-    )
+    for mode in READ_MODES:
+        times = _in_turns(systems, samples, partial(_until_seen, service, mode, size))
+        figure = f"register -> blocking query{mode}, {size:,} instances"
+        _lead(figure, times, "{:.2f} ms", more_is_better=False)
 
 
-def _until_seen(service: str, size: int, system: System) -> float:
+def _until_seen(service: str, mode: str, size: int, system: System) -> float:
     """Return the milliseconds from a registration to the last byte of an answer that has it."""
     reader, body = system.reader.http, definition(service, next(NUMBERS))
     wanted = f'"{body["ID"]}"'.encode()
-    reader.send("GET", f"health/service/{service}?index={reader.index}")
+    query = f"health/service/{service}{mode}{'&' if mode else '?'}index="
+    _until_held(system, service + mode, size)
+    reader.send("GET", query + reader.index)
     load.pause(QUIET)
     began = time.perf_counter()
     system.writer.send("PUT", REGISTER, body)
@@ -135,10 +141,10 @@ def _until_seen(service: str, size: int, system: System) -> float:
         took = time.perf_counter() - began
         if wanted in answer:
             break
-        reader.send("GET", f"health/service/{service}?index={reader.index}")
+        reader.send("GET", query + reader.index)
     system.writer.receive()
     system.writer.put(f"agent/service/deregister/{body['ID']}")
-    _until_held(system, service, size)
+    _until_held(system, service + mode, size)
     return took * 1000
 
 
@@ -154,8 +160,8 @@ def _wrk(query: str, seconds: int, system: System) -> float:
     return float(re.findall(r"Requests/sec:\s+(\S+)", printed)[0])
 
 
-def _dnsperf(seconds: int, system: System) -> float:
-    host, port = system.reader.dns
+def _dnsperf(setting: str, seconds: int, system: System) -> float:
+    host, port = system.default_dns if setting == "defaults" else system.reader.dns
     with scratch_directory() as directory:
         file = directory / "queries"
         file.write_text("small.service.consul A\n")

@@ -4,8 +4,10 @@ One change at a time after quiet, each beside the bare ZeroMQ chain in the same 
 
     discoagent  a registration on one agent, a watcher on another
     redis       SET and PUBLISH on a server, a subscriber of its replica
-    etcd        a put into the one server, a watch of the same one: no other server must agree
-    serf        a user event on one agent, a stream of events from another
+    etcd        a put into the one server, a watch of the same one: no other server must agree;
+                by its JSON gateway, and by its native gRPC
+    serf        a user event on one agent, a stream of events from another; with its default
+                timing (lan), and with its fastest (local)
 
 Then the resident memory of each process is printed.
 Programs that are not installed are left out (Debian: redis-server, etcd-server, serf).
@@ -15,16 +17,20 @@ The comparison with Consul is the benchmark `consul`.
 import base64
 import http.client
 import json
+import queue
+import random
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
 
+import grpc
 import msgpack
 
 from tests.agent.harness import Cluster, scratch_directory
@@ -34,8 +40,9 @@ from tests.benchmarks.propagation import Way, bare_chain, measured, through_agen
 from tests.waiting import wait_until
 
 ROUNDS = 5
-SAMPLES = 100
+SAMPLES = 40
 HOST = "127.0.0.1"
+GOSSIP_SECONDS = {"lan": 0.2, "local": 0.1}  # by Serf's profile
 
 
 def main(*, rounds: int = ROUNDS, samples: int = SAMPLES) -> None:
@@ -47,8 +54,10 @@ def main(*, rounds: int = ROUNDS, samples: int = SAMPLES) -> None:
         _memory("discoagent", cluster["b"].pid)
         for name, program, run in (
             ("redis", "redis-server", _redis),
-            ("etcd", "etcd", _etcd),
-            ("serf", "serf", _serf),
+            ("etcd, JSON", "etcd", partial(_etcd, _etcd_by_json)),
+            ("etcd, gRPC", "etcd", partial(_etcd, _etcd_by_grpc)),
+            ("serf, lan", "serf", partial(_serf, "lan")),
+            ("serf, local", "serf", partial(_serf, "local")),
         ):
             if shutil.which(program) is None:
                 row(name, f"{program} is not installed")
@@ -132,40 +141,65 @@ def _redis(directory: Path) -> Iterator[Way]:
         yield Way(change, partial(asker.recv, 65536))
 
 
-# -- etcd: the JSON gateway, https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway
+# -- etcd: https://etcd.io/docs/v3.5/learning/api
 
 
 @contextmanager
-def _etcd(directory: Path) -> Iterator[Way]:
+def _etcd(client: Callable[[int], Iterator[Way]], directory: Path) -> Iterator[Way]:
     clients, peers = (f"http://{HOST}:{port}" for port in _ports(2))
     command = ["etcd", "--data-dir", str(directory / "data"), "--listen-client-urls", clients]
     command += ["--advertise-client-urls", clients, "--listen-peer-urls", peers]
     command += ["--initial-advertise-peer-urls", peers, "--initial-cluster", f"default={peers}"]
     port = int(clients.rpartition(":")[2])
     with _running(directory, *command):
-        asker, watcher = (http.client.HTTPConnection(HOST, port, timeout=30) for _ in range(2))
-
-        def post(connection: http.client.HTTPConnection, path: str, body: Any) -> Any:
-            connection.request("POST", path, json.dumps(body))
-            return connection.getresponse()
-
-        def put(value: str) -> bool:
-            answer = post(asker, "/v3/kv/put", {"key": "d2Vi", "value": value})
-            answer.read()
-            return bool(answer.status == 200)
-
         _connected(port).close()
-        wait_until(partial(put, ""))  # once it has elected itself
-        stream = post(watcher, "/v3/watch", {"create_request": {"key": "d2Vi"}})
+        yield from client(port)
+
+
+def _etcd_by_json(port: int) -> Iterator[Way]:
+    asker, watcher = (http.client.HTTPConnection(HOST, port, timeout=30) for _ in range(2))
+
+    def post(connection: http.client.HTTPConnection, path: str, body: Any) -> Any:
+        connection.request("POST", path, json.dumps(body))
+        return connection.getresponse()
+
+    def put(value: str) -> bool:
+        answer = post(asker, "/v3/kv/put", {"key": "d2Vi", "value": value})
+        answer.read()
+        return bool(answer.status == 200)
+
+    wait_until(partial(put, ""))  # once it has elected itself
+    stream = post(watcher, "/v3/watch", {"create_request": {"key": "d2Vi"}})
+    stream.readline()
+
+    def change(frame: bytes) -> None:
+        put(base64.b64encode(frame).decode())
         stream.readline()
 
+    yield Way(change, lambda: None)
+    asker.close()
+    watcher.close()
+
+
+def _etcd_by_grpc(port: int) -> Iterator[Way]:
+    def field(number: int, value: bytes) -> bytes:
+        """Encode a protobuf field of less than 16 KiB."""
+        return bytes([number << 3 | 2, len(value) & 127 | 128, len(value) >> 7]) + value
+
+    key, requests = field(1, b"web"), queue.SimpleQueue()
+    with grpc.insecure_channel(f"{HOST}:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
+        put = channel.unary_unary("/etcdserverpb.KV/Put")
+        put(key, wait_for_ready=True, timeout=30)
+        requests.put(field(1, key))
+        events = channel.stream_stream("/etcdserverpb.Watch/Watch")(iter(requests.get, None))
+        next(events)
+
         def change(frame: bytes) -> None:
-            put(base64.b64encode(frame).decode())
-            stream.readline()
+            put(key + field(2, frame))
+            next(events)
 
         yield Way(change, lambda: None)
-        asker.close()
-        watcher.close()
+        requests.put(None)
 
 
 # -- serf: RPC, https://github.com/hashicorp/serf/blob/master/docs/agent/rpc.html.markdown
@@ -200,12 +234,12 @@ class _SerfClient:
 
 
 @contextmanager
-def _serf(directory: Path) -> Iterator[Way]:
+def _serf(profile: str, directory: Path) -> Iterator[Way]:
     first, second, rpc, other_rpc = _ports(4)
 
     def agent(node: str, port: int, control: int, *more: str) -> AbstractContextManager[None]:
         command = ["serf", "agent", f"-node={node}", f"-bind={HOST}:{port}", *more]
-        return _running(directory, *command, f"-rpc-addr={HOST}:{control}")
+        return _running(directory, *command, f"-profile={profile}", f"-rpc-addr={HOST}:{control}")
 
     with agent("a", first, rpc), agent("b", second, other_rpc, f"-retry-join={HOST}:{first}"):
         asker, watcher = _SerfClient(rpc), _SerfClient(other_rpc)
@@ -218,7 +252,8 @@ def _serf(directory: Path) -> Iterator[Way]:
             watcher.next()
             watcher.next()  # a header, then the event
 
-        yield Way(change, lambda: None)
+        # An event that directly followed the last one would always just miss a round of gossip.
+        yield Way(change, lambda: time.sleep(random.uniform(0, GOSSIP_SECONDS[profile])))
         asker.close()
         watcher.close()
 

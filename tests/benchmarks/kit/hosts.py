@@ -68,6 +68,7 @@ class System(NamedTuple):
 
     writer: Client
     reader: Host
+    default_dns: Address  # of a host without tuned settings
 
 
 @contextmanager
@@ -88,12 +89,15 @@ def discoagent() -> Iterator[System]:
         closing(Client(("127.0.0.1", door.port))) as writer,
         doors_of(cluster["e"]) as reader,
     ):
-        yield System(writer, reader)
+        yield System(writer, reader, reader.dns)
 
 
 @contextmanager
 def consul() -> Iterator[System]:
-    """Run three servers and two clients with a gossip key, on Consul's fixed ports."""
+    """Run three servers and two clients with a gossip key, on Consul's fixed ports.
+
+    They have the Raft timing that Consul recommends for production, and the reader caches DNS.
+    """
     hosts = [f"127.0.1.{number + 1}" for number in range(AGENTS)]
     shared = {
         "disable_update_check": True,
@@ -101,15 +105,17 @@ def consul() -> Iterator[System]:
         "retry_join": hosts[:SERVERS],
         "retry_interval": "1s",
         "log_level": "warn",
+        "performance": {"raft_multiplier": 1},
     }
     with scratch_directory() as directory, ExitStack() as stack:
         for place, host in enumerate(hosts):
             role = {"server": True, "bootstrap_expect": SERVERS} if place < SERVERS else {}
-            pid = stack.enter_context(_consul_agent(directory / host, shared | role))
+            dns = {"dns_config": {"use_cache": host == hosts[-1]}}
+            pid = stack.enter_context(_consul_agent(directory / host, shared | role | dns))
         writer, reader = (stack.enter_context(closing(Client((it, 8500)))) for it in hosts[-2:])
         for client in (writer, reader):
             wait_until(lambda client=client: _has_all_nodes(client), PATIENCE)  # type: ignore[misc]
-        yield System(writer, Host(reader, (hosts[-1], 8600), {"agent": pid}))
+        yield System(writer, Host(reader, (hosts[-1], 8600), {"agent": pid}), (hosts[-2], 8600))
 
 
 @contextmanager
