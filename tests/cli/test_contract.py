@@ -12,7 +12,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from discoagent.cli.app import COMMANDS
-from discoagent.cli.commands.schema import ARRAY, LINES, ONE, OUTPUTS, page, schema_of
+from discoagent.cli.commands.schema import ARRAY, LINES, ONE, OUTPUTS, schema_of
 from discoagent.client import Disco
 from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults, schemas
@@ -316,6 +316,9 @@ def test_a_schema_is_printed_whole(name: str, ask: Ask) -> None:
     assert {it.split("/")[2] for it in references} == set(answer.json["$defs"])
     assert all(it.startswith("#/$defs/") for it in references)
     assert '"additionalProperties": false' not in answer.out
+    assert all(
+        it["title"].isidentifier() and it["description"] for it in answer.json["$defs"].values()
+    )
 
 
 def test_an_unknown_output(ask: Ask) -> None:
@@ -328,7 +331,6 @@ def test_the_page_of_all_outputs(ask: Ask) -> None:
     """The page of the manual explains each field, in plain words."""
     text = ask("manual", "outputs").out
 
-    assert text == page()
     assert "| `discoctl list` | array of [instance](#instance) |" in text
     assert "| `kind` | `process`, `lease`, `static` |" in text
     assert "| `nodes.state` | `same`, `behind`, `silent` |" in text

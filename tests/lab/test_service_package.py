@@ -114,6 +114,7 @@ def test_what_the_package_has(packages):
     rules = "usr/share/discoagent/alerts.yml"
     expected = [
         *(f"usr/share/doc/discoagent/manual/{page.name}" for page in WRITTEN),
+        "usr/share/doc/discoagent/manual/openapi.json",
         *(f"usr/lib/systemd/system/{unit.name}" for unit in ROOT.glob("systemd/*.service")),
         *("usr/share/man/man1/discoctl.1.gz", "usr/share/man/man5/agent.toml.5.gz"),
         "usr/share/bash-completion/completions/discoctl",

@@ -12,7 +12,7 @@ from discoagent.cli.commands.manual.pages import (
     split_target,
 )
 from tests.house.project import PACKAGE, ROOT, shown
-from tests.manual.documents import BLOCK, MANUAL, WRITTEN
+from tests.manual.documents import BLOCK, MANUAL, README, WRITTEN
 
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]*))?\)")
 # In backquotes with any target, or elsewhere with a section. Capitals are placeholders.
@@ -59,7 +59,22 @@ def test_the_manual_links_to_nothing_outside_the_wheel(path):
 
 
 def test_every_page_is_listed():
-    assert set(MANUAL.glob("*.md")) == set(WRITTEN)
+    assert {it.stem for it in MANUAL.glob("*.md")} == {*PAGES, "README"}
+
+
+def test_every_page_is_within_two_links_of_the_readme():
+    near = {file for file, _ in links(README) if file.suffix == ".md"}
+    reached = near | {file for page in near for file, _ in links(page)}
+
+    assert {*MANUAL.glob("*.md"), MANUAL / "openapi.json"} - reached == set()
+
+
+def test_each_example_has_a_line():
+    index = ROOT / "examples" / "README.md"
+    examples = {it for it in index.parent.glob("[a-z]*") if it.suffix != ".png"}
+
+    assert examples - {file for file, _ in links(index)} == set()
+    assert dead_links(index) == []
 
 
 def can_be_pasted(argument):

@@ -6,6 +6,8 @@ import pytest
 from discoagent.cli import output
 from discoagent.cli.commands.manual.layout import lay_out
 from discoagent.cli.commands.manual.pages import PAGES, read, sections
+from tests.manual.documents import MANUAL
+from tests.tools import manual_pages
 from tests.tools.man_pages import PAGES as MAN_PAGES
 from tests.tools.man_pages import pages
 
@@ -15,6 +17,13 @@ def test_the_man_pages_are_made_from_the_present_texts() -> None:
     committed = {path.name: path.read_text(encoding="utf-8") for path in MAN_PAGES.iterdir()}
 
     assert committed == pages()
+
+
+def test_no_generated_page_is_stale():
+    generated = manual_pages.files()
+    stale = [it for it in generated if (MANUAL / it).read_text(encoding="utf-8") != generated[it]]
+
+    assert stale == [], "run: python -m tests.tools.manual_pages"
 
 
 @pytest.mark.parametrize("columns", [60, 80, 100])

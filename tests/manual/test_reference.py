@@ -4,6 +4,7 @@ import dataclasses
 import functools
 import importlib
 import inspect
+import json
 import pkgutil
 import re
 import typing
@@ -289,6 +290,14 @@ def test_routes(offered):
     listed = (it for it in explained(page("http")) if re.match(r"[A-Z]+ /", it))
 
     assert {re.sub(r"(?<=/)[A-Z]+", "*", it) for it in listed} == served
+
+
+def test_the_openapi_document_has_every_route_but_consuls(offered):
+    paths = json.loads((MANUAL / "openapi.json").read_text(encoding="utf-8"))["paths"]
+    others = re.compile(r"HEAD |\w+ /v1/(agent|catalog|health|kv|query|status)/")
+
+    described = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
+    assert described == {it for it in offered["routes"] if not others.match(it)}
 
 
 def test_parameters_of_routes():

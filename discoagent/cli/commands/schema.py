@@ -1,11 +1,10 @@
 """`schema`: the JSON schemas of all outputs, for programs that read them.
 
-The files in `schemas/` are the promise that the tests check; `page` makes a page for people of
-them. A field exists forever: new ones are added, none is removed.
+The files in `schemas/` are the promise that the tests check, and the source of the manual's page
+`outputs`. A field exists forever: new ones are added, none is removed.
 """
 
 import json
-from collections.abc import Iterator
 from functools import cache
 from importlib.resources import files
 from typing import Any, NamedTuple
@@ -144,100 +143,20 @@ def _complete(value: Any, used: dict[str, Json]) -> Any:
     }
 
 
+def type_name(schema: str) -> str:
+    """Return the name of a schema as that of a class, such as `PresenceEvent`."""
+    return schema.title().replace("-", "")
+
+
 def _referred(reference: str, used: dict[str, Json]) -> str:
     file, _, inside = reference.partition("#")
     name = file.removesuffix(SUFFIX)
     if name not in used:
         used[name] = {}  # so that a schema may refer to itself
-        used[name] = _complete(schemas()[name], used)
+        found = _complete(schemas()[name], used)
+        # Code generators name a type after its title.
+        used[name] = found | {"title": type_name(name), "description": found["title"]}
     return f"#/$defs/{name}{inside}"
-
-
-# -- for people ------------------------------------------------------------------------------------
-
-
-def page() -> str:
-    """Return all outputs as Markdown: a table of the commands, and one of the fields of each value.
-
-    Fields of a value within another one have its name in front: `nodes.state`.
-    """
-    begin = (
-        "# JSON outputs\n\nAll commands that print data do it in JSON with `-o json`, and one "
-        "value a line with `-o jsonl`. Later versions only add fields. `discoctl schema COMMAND` "
-        "prints the JSON schema of an output, for programs."
-    )
-    commands: list[tuple[str, ...]] = [
-        ("Command", "Output"),
-        *((f"`discoctl {it.usage}`", _linked(it)) for it in OUTPUTS if it.command != "error"),
-        ("any command that fails, on stderr", "[error](#error)"),
-    ]
-    parts = [begin, "\n".join(_markdown_table(commands))]
-    for name, schema in schemas().items():
-        rows = [(f"`{field}`", kind, text) for field, kind, text in fields(schema)]
-        parts.append(f"## {name}\n\n{schema['title']}.{_values(schema)}")
-        if rows:
-            parts.append("\n".join(_markdown_table([("Field", "Type", "Meaning"), *rows])))
-    return "\n\n".join(parts) + "\n"
-
-
-def fields(schema: Json, within: str = "") -> Iterator[tuple[str, str, str]]:
-    """Yield name, type and meaning of each field of a schema, also of the values within it."""
-    found: dict[str, list[Json]] = {}  # a value of several forms may have a field in each
-    for form in (schema, *schema.get("oneOf", ())):
-        for name, inner in form.get("properties", {}).items():
-            found.setdefault(name, []).append(inner)
-    for name, forms in found.items():
-        kinds = dict.fromkeys(kind(it) for it in forms)
-        yield f"{within}{name}", ", ".join(kinds), forms[0]["description"]
-        yield from fields(forms[0].get("items", forms[0]), f"{within}{name}.")
-
-
-def kind(schema: Json) -> str:
-    """Return the type of a value in words, such as `array of [instance](#instance) or null`."""
-    if "$ref" in schema:
-        name, _, inside = schema["$ref"].partition("#")
-        name = name.removesuffix(SUFFIX)
-        if inside:
-            return kind(schemas()[name]["properties"][inside.rpartition("/")[2]])
-        return f"[{name}](#{name})"
-    if "oneOf" in schema:
-        return " or ".join(kind(each) for each in schema["oneOf"])
-    if "enum" in schema or "const" in schema:
-        return _choices(schema)
-    named = schema.get("type", "value")
-    named = named if isinstance(named, list) else [named]
-    return " or ".join(_kind_of(schema, each) for each in named)
-
-
-def _kind_of(schema: Json, named: str) -> str:
-    if named == "array" and "items" in schema:
-        inner = schema["items"]
-        return f"array of {'objects' if 'properties' in inner else kind(inner)}"
-    return named
-
-
-def _choices(schema: Json) -> str:
-    words = schema.get("enum", [schema.get("const")])
-    return ", ".join(f"`{json.dumps(it) if not isinstance(it, str) else it}`" for it in words)
-
-
-def _values(schema: Json) -> str:
-    """Return a sentence with the possible values of a schema that has no fields."""
-    if "properties" in schema or any("properties" in it for it in schema.get("oneOf", ())):
-        return ""
-    return f" Type: {kind(schema)}."
-
-
-def _linked(it: JsonOutput) -> str:
-    return SHAPES[it.shape].format(f"[{it.schema}](#{it.schema})")
-
-
-def _markdown_table(rows: list[tuple[str, ...]]) -> Iterator[str]:
-    """Yield the lines of a table; the first row has the titles."""
-    for number, row in enumerate(rows):
-        yield f"| {' | '.join(cell.replace('|', chr(92) + '|') for cell in row)} |"
-        if number == 0:
-            yield f"|{' --- |' * len(row)}"
 
 
 # -- the command -----------------------------------------------------------------------------------
