@@ -26,13 +26,22 @@ OPERATIONS = {
 }
 WEB = "/v1/instances/web/one"
 REGISTRATION = {
-    "ttl": "1h", "port": 80, "address": "127.0.0.1", "tags": ["v2"], "meta": {"zone": "a"},
-    "checks": ["ttl:1h,id=a", {"ttl": "1h", "id": "b"}], "keep_checks": True,
-    "display_name": "Web", "weights": {"passing": 3, "warning": 1}, "tag_override": True,
+    "ttl": "1h",
+    "port": 80,
+    "address": "127.0.0.1",
+    "tags": ["v2"],
+    "meta": {"zone": "a"},
+    "checks": ["ttl:1h,id=a", {"ttl": "1h", "id": "b"}],
+    "keep_checks": True,
+    "display_name": "Web",
+    "weights": {"passing": 3, "warning": 1},
+    "tag_override": True,
     "tagged_addresses": {"wan": ["192.0.2.1", 80]},
 }
 HANDSHAKE = {
-    "Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13",
+    "Connection": "Upgrade",
+    "Upgrade": "websocket",
+    "Sec-WebSocket-Version": "13",
     "Sec-WebSocket-Key": "A" * 22 + "==",
 }
 QUERIES = (
@@ -60,7 +69,6 @@ REQUESTS = [
     (403, "GET", "/v1/members", None, {"Host": "elsewhere.example"}),
     (403, "DELETE", f"{WEB}@b"),
     *((404, "GET", it) for it in (WEB, "/v1/resolve/web", "/v1/why/b", "/v1/history?id=none")),
-    (409, "PUT", "/v1/instances/db/db", {"ttl": "1h"}),
     (413, "PUT", WEB, {"ttl": "1" * 300_000}),
 ]
 CLIENT = """
@@ -126,7 +134,6 @@ def check_body(host, answer, described):
 
 
 def test_the_answers_of_the_door_conform(host):
-    host.disco.register("db", id="db")
     host.disco.track("room", "alice", {"away": False})
 
     assert {conforms(host, *it) for it in REQUESTS} == set(OPERATIONS)

@@ -50,6 +50,7 @@ VARIABLE = (
     (re.compile(r"\bdev-(\d)\.\d+\.\d+"), r"REF\1"),
     (re.compile(r"\b\d+(\.\d+)? ?(ms|s|m|h|d)\b( \d+ ?[smh]\b)?"), "SPAN"),
     (re.compile(r"(?<=\bpid )\d+|(?<=\bprocess )\d+|(?<=PID: )\d+|(?<=\bworker-)\d+"), "N"),
+    (re.compile(r'"(pid|uid|unit)": [^,\n]+|"http/\d+"'), "OWNER"),
     (re.compile(r"python3?(\.\d+)?\b"), "python"),
     (re.compile(r"[ \t]+"), " "),
 )
