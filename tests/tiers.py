@@ -161,6 +161,7 @@ DEAR = {
     "doors/test_dns_work.py": (),
     "doors/test_lean.py": ("test_the_dns_door_loads_the_whole_parser_for_an_unusual_query",),
     "doors/test_load.py": (),
+    "doors/test_openapi.py": ("test_the_answers_of_the_door_conform",),
     "doors/test_presence.py": ("test_queries", "test_a_server_tracks_replaces_and_untracks_by_id"),
     "doors/test_program.py": (),
     "doors/test_read_token.py": ("test_it_changes_nothing_by_any_route",),

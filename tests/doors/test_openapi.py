@@ -134,9 +134,8 @@ def check_body(host, answer, described):
 
 
 def test_the_answers_of_the_door_conform(host):
-    host.disco.track("room", "alice", {"away": False})
-
-    assert {conforms(host, *it) for it in REQUESTS} == set(OPERATIONS)
+    with host.disco.track("room", "alice", {"away": False}):
+        assert {conforms(host, *it) for it in REQUESTS} == set(OPERATIONS)
     host.stop_agent()
     conforms(host, 503, "GET", "/metrics/cluster")
 
