@@ -18,7 +18,8 @@ from discoagent.model.rows import ID, NAME, NODE, Row
 
 _ENDING = re.compile(r"(?:\.service\.(?:disco\.internal|consul)\.?)?(?::[0-9]+)?\Z")
 _LIST_BYTES, _ENDPOINT_BYTES = 1_200, 500  # estimates of the memory of a cached service
-_SPLIT_LABELS = 8  # a name is split into tag and service only within so many labels of either end
+# A name is split only so near to its ends. No native service name has more than 64 labels.
+_TAG_LABELS, _SERVICE_LABELS = 8, 64
 
 
 @dataclass
@@ -55,8 +56,8 @@ NO_SERVICE = EndpointList({})
 def meanings(name: str) -> Iterator[tuple[str | None, str]]:
     """Yield each tag, or None, and service that a name may stand for, in the order of DNS."""
     labels = _ENDING.sub("", name.lower(), count=1).split(".")
-    if middle := labels[_SPLIT_LABELS:-_SPLIT_LABELS]:  # all splits would take quadratic time
-        labels[_SPLIT_LABELS:-_SPLIT_LABELS] = [".".join(middle)]
+    if middle := labels[_TAG_LABELS:-_SERVICE_LABELS]:  # all splits would take quadratic time
+        labels[_TAG_LABELS:-_SERVICE_LABELS] = [".".join(middle)]
     for tag, service in readings(labels):
         yield tag, service_of(service.encode().decode("latin-1"))  # it expects the bytes of a query
 

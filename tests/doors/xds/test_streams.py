@@ -61,7 +61,7 @@ def test_a_hostname_for_grpcio_lasts_while_its_endpoint_is_listed(ads, disco, do
 
 def test_a_name_with_many_labels_is_split_only_near_its_ends():
     labels = [tag.count(".") + 1 for tag, _ in meanings(".".join("a" * 250)) if tag]
-    assert labels == [*range(1, 9), *range(242, 250)]
+    assert labels == [*range(1, 9), *range(186, 250)]
 
 
 def test_names_are_matched_as_in_dns(ads, disco, door):
