@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 
 (FORMER,) = (it for it in RELEASES if it.version == "0.4.0")
 UPGRADE = block(MANUAL / "compatibility.md", "Upgrade with pip")
+ROLLBACK = UPGRADE.replace("discoagent --check", "runuser -u discoagent -- discoagent --check")
 MORE = """
 useradd --no-create-home --groups discoagent app
 discoctl keygen /etc/discoagent/wan.key
@@ -54,7 +55,7 @@ def test_an_upgrade_closes_the_keys_and_a_rollback_starts(tmp_path):
         assert host.do("discoagent --check-config") == "the configuration is valid\n"
         assert restarts_as(host) == __version__
 
-        host.do(UPGRADE, former)
+        host.do(ROLLBACK, former)
         assert restarts_as(host) == FORMER.version
         host.do("runuser -u discoagent -- discoagent --check-config")
 

@@ -1,5 +1,6 @@
 """The manual's timing for large clusters is the one that the simulator and `scale` run."""
 
+import re
 from dataclasses import asdict
 
 from discoagent.cli import views
@@ -7,6 +8,7 @@ from discoagent.config import config
 from discoagent.sim.profile import UNHURRIED
 from tests.agent.harness import Cluster
 from tests.cli.test_output import WHEN
+from tests.house.project import ROOT
 from tests.manual.documents import BLOCK, MANUAL
 from tests.sim.test_large_timing import LIMITS_RAISED
 
@@ -32,3 +34,12 @@ def test_the_status_of_an_agent_with_that_timing_has_the_line_of_the_manual():
 
     assert f"\nTiming: {line}\n" in (MANUAL / "production.md").read_text(encoding="utf-8")
     assert status["timing"]["forget_after_ms"] == 3_600_000
+
+
+def test_memory_low_of_the_slice_is_the_sum_of_the_units():
+    setting = re.compile(r"^MemoryLow=(\d+)M$", re.MULTILINE)
+    units = "\n".join(it.read_text() for it in (ROOT / "systemd").glob("*.service"))
+
+    (documented,) = setting.findall((MANUAL / "production.md").read_text(encoding="utf-8"))
+
+    assert int(documented) == sum(map(int, setting.findall(units)))
