@@ -218,7 +218,7 @@ def has_old_workers(host):
 
 
 def go_back(hosts, callers):
-    free_ports, start = blocks(GUIDE, "Go back to Consul")
+    free_ports, start = blocks(GUIDE, "Roll back to Consul")
     nginx, to_beside, to_direct, remove = blocks(GUIDE, "Programs with one address for Consul")
     set_up_nginx(hosts, nginx, to_consul=False)
     callers.restart(NGINX)
