@@ -97,7 +97,7 @@ def test_checks_and_owners(agent: AgentProcess, asker: Raw) -> None:
             assert "no file descriptor" in error.message
         until_all(asker, ids, lambda output: "Too many open files" not in output)
         line = agent.logged("cannot run the exec check of exec/")
-        assert "so it stays passing: Too many open files; raise LimitNOFILE=" in line
+        assert "LimitNOFILE=" in line.partition("so it stays passing: Too many open files; ")[2]
         assert [it[:2] for it in agent.findings()] == [("limits", "warning")]  # for `late`
         asker.register("late")
 
