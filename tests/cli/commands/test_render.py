@@ -226,6 +226,19 @@ def rendering(out: Path, *options: str) -> Iterator["subprocess.Popen[str]"]:
         yield process
 
 
+def test_a_later_loss_does_not_prolong_the_wait_of_an_older_file(own_disco, out):
+    template(out).write_text(WEB + WEB.replace("web", "api"))
+    out.write_text(FORMER)
+    api = own_disco.register("api", port=81, address="10.0.0.2")
+    with started("render", str(template(out)), str(out), "--allow-empty", "1h") as process:
+        assert remark(process).endswith("stays as it is for now: no instances of web")
+        api.close()
+        own_disco.register("web", port=80, address="10.0.0.1")
+
+        assert remark(process).endswith(f"{KEEPS} api")
+        wait_until(lambda: out.read_text() == "10.0.0.1:80\n10.0.0.2:81\n")
+
+
 def test_changes_are_followed(own_disco: Disco, agent: Agent, out: Path) -> None:
     """Each change makes a new file and runs the command; a restart of the agent changes nothing."""
     log = out.with_name("log")

@@ -201,6 +201,8 @@ class Rendering:
         again = time.monotonic() + NAMES_SECONDS if self._template.used_names else None
         is_new = text != self._target.read()
         if is_new and (blocking := self._blocking_services()):
+            if self._is_inherited:  # so that a service that is lost meanwhile does not block too
+                self._grace.last = self._template.snapshots()
             if unknown := [it for it in blocking if self._grace.deadlines[it] == inf]:
                 self.hindrance = self._why_unknown(unknown)
                 return self._wait(now)
