@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,7 +26,7 @@ from discoagent.cli.command import (
 )
 from discoagent.cli.output import dump, info
 from discoagent.cli.views import INSTANCES, plain
-from discoagent.errors import TimeoutExpired
+from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.model.instance import Instance
 from discoagent.system.output_files import OutputFile
 
@@ -277,6 +278,8 @@ def wait_until(
             if subject is not None and node not in (None, subject.node):
                 continue
             complete = found.apply(event)
+            if event.kind == "synced" and node is not None and not found.all():
+                _warn_of_unknown_node(options, disco, node)
             if complete and met(found.all()):
                 break
     except PatienceOverError:
@@ -293,6 +296,13 @@ def wait_until(
             raise TimeoutExpired(f"{service}: {text}{where}; {error}") from error
         raise
     return found.all()
+
+
+def _warn_of_unknown_node(options: GlobalOptions, disco: "Disco", node: str) -> None:
+    """Report a likely typo. It is no error, because the node may still join."""
+    with suppress(AgentUnavailable):
+        if all(it.node != node for it in disco.members()):
+            info(f"there is no node {node}; `discoctl members` lists all", quiet=options.quiet)
 
 
 def wait_remote(

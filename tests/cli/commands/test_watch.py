@@ -170,6 +170,7 @@ def test_wait_for_one_node(pair: Pair, disco: Disco, ask: Ask) -> None:
             other.register("web", id="w2")
             assert wait.communicate(timeout=ANSWER_SECONDS)[0] == "web/w1@b\nweb/w2@b\n"
     assert ask(*on_b, "--gone") == (0, "", "")
+    assert "there is no node b.example;" in ask("wait", "web", "--node", "b.example", "--gone").err
     assert ask("wait", "web", "--node", "", "--gone").code == 2
 
 
