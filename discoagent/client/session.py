@@ -86,7 +86,8 @@ class Quality(NamedTuple):
     `stale_ms` if it is too old. `unreachable`: those that a failover without result could not ask.
 
     `others`: some of the `others_count` further instances that the ID of a `history` matches.
-    `others_outcomes` has the state of each, or the cause of its end; agents before 0.9.0 lack it.
+    `others_outcomes` has the state of each, or the cause of its end, and `others_rest` counts the
+    remaining ones in words. Agents before 0.9.0 send neither.
     """
 
     partial: bool = False
@@ -98,6 +99,7 @@ class Quality(NamedTuple):
     others: tuple[str, ...] = ()
     others_count: int = 0
     others_outcomes: tuple[str, ...] = ()
+    others_rest: str = ""
 
     @classmethod
     def of(cls, result: Mapping[str, Any]) -> "Quality":
@@ -117,6 +119,7 @@ class Quality(NamedTuple):
             tuple(map(str, others or ())),
             int(result.get("others_count") or 0),
             tuple(map(str, result.get("others_outcomes") or ())),
+            str(result.get("others_rest") or ""),
         )
 
 

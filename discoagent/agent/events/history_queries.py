@@ -6,7 +6,7 @@ events.
 
 import asyncio
 import weakref
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -177,7 +177,12 @@ def _other_matches(others: Sequence[Match]) -> dict[str, object]:
     if not others:
         return {}
     names, outcomes = zip(*others[:OTHERS_MAX], strict=True)
-    return {"others": names, "others_outcomes": outcomes, "others_count": len(others)}
+    return {
+        "others": names,
+        "others_outcomes": outcomes,
+        "others_count": len(others),
+        "others_rest": _tally(others[OTHERS_MAX:]),
+    }
 
 
 def _at(rows: RowFormat, record: LogReader, call: operations.AtCall) -> Answer:
@@ -253,9 +258,20 @@ def _ambiguity(target: Target, last_events: Sequence[LoggedEvent]) -> str:
     present = sum(it.event.entry is not None for it in last_events)
     counts = {"present": present, "former": total - present}
     number = " and ".join(f"{count} {word}" for word, count in counts.items() if count)
-    named = ", ".join(f"{it.name} ({it.outcome})" for it in map(_match, last_events[:NAMED_MAX]))
-    more = f" and {total - NAMED_MAX} more" if total > NAMED_MAX else ""
+    matches = [_match(it) for it in last_events]
+    named = ", ".join(f"{it.name} ({it.outcome})" for it in matches[:NAMED_MAX])
+    more = (
+        f" and {total - NAMED_MAX} more ({_tally(matches[NAMED_MAX:])})"
+        if total > NAMED_MAX
+        else ""
+    )
     return f"{target} matches {number} instances, name one: {named}{more}"
+
+
+def _tally(matches: Sequence[Match]) -> str:
+    """Count the unnamed matches by outcome, so that later clean stops do not hide a crash."""
+    counts = Counter(it.outcome for it in matches).most_common(NAMED_MAX)
+    return ", ".join(f"{count} {outcome}" for outcome, count in counts)
 
 
 def _match(last: LoggedEvent) -> Match:

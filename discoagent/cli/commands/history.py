@@ -86,6 +86,7 @@ def _name_others(printer: Printer, disco: "Disco", name: str) -> None:
     if quality.others:
         unnamed = quality.others_count - len(quality.others)
         more = f" and {unnamed} more" if unnamed else ""
+        more += f" ({quality.others_rest})" if quality.others_rest else ""
         pairs = zip_longest(quality.others, quality.others_outcomes)
         named = ", ".join(f"{it} ({outcome})" if outcome else it for it, outcome in pairs)
         printer.info(plain(f"{name} also matches {named}{more}"))
@@ -164,6 +165,8 @@ def why(options: GlobalOptions, what: str) -> int:
     If ID matches several instances, a service's present ones take precedence, and then the one of
     this node. The others are named on stderr, the latest event first, each with its state or the
     cause of its end. ID@NODE selects one of them.
+
+    `discoctl history --service NAME` lists the events of all instances of a service.
 
     For a node: its last contacts, what would change its state, and its past states with their
     reasons. A node takes precedence over an instance of the same name.

@@ -211,7 +211,8 @@ class AsyncOperatorMethods:
             `unknown`.
 
         Raises:
-            InvalidRequest: `id` matches several instances, and not exactly one of this node.
+            NoInstance: nothing matches, or `id` names a service with several instances.
+            InvalidRequest: several instances have this id, and none takes precedence.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
@@ -232,7 +233,8 @@ class AsyncOperatorMethods:
 
         Raises:
             NoInstance: there is no such instance, and none in the event log.
-            InvalidRequest: `id` matches several instances, and not exactly one of this node.
+            InvalidRequest: several instances have this id, and none takes precedence. For the name
+                of a service with several instances, that error is NoInstance.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:

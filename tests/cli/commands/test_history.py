@@ -333,7 +333,10 @@ def test_of_many_matches_the_latest_are_named(
         disco.register(service, id=f"run{number}").close()
 
     named = ", ".join(f"{service}/run{number}@a (deregistered)" for number in (6, 5, 4, 3, 2))
-    assert ask("why", service).err == f"discoctl: {service} also matches {named} and 2 more\n"
+    assert (
+        ask("why", service).err
+        == f"discoctl: {service} also matches {named} and 2 more (2 deregistered)\n"
+    )
 
 
 def test_why_of_a_service_whose_instances_have_all_ended(disco, ask):
@@ -341,7 +344,8 @@ def test_why_of_a_service_whose_instances_have_all_ended(disco, ask):
         disco.register("gone", id=f"r{number:02}").close()
 
     named = ", ".join(f"gone/r{it:02}@a (deregistered)" for it in range(13, 1, -1))
-    said = f"discoctl: gone matches 14 former instances, name one: {named} and 2 more\n"
+    said = f"discoctl: gone matches 14 former instances, name one: {named}"
+    said += " and 2 more (2 deregistered)\n"
     assert ask("why", "gone") == (1, "", said)
 
 
