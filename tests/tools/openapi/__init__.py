@@ -9,7 +9,7 @@ from tests.tools.openapi import components, routes
 DESCRIPTION = (
     "The own routes of `discoagent-http`, without those of Consul's API. `http.md` explains them. "
     "Later releases may add fields. Every GET route also accepts HEAD, except the event streams "
-    "and the WebSocket."
+    "and the WebSocket. Those need a client for Server-Sent Events or WebSockets."
 )
 TOKEN = "The token of `http.token_file`, or that of `http.read_token_file` for queries."
 

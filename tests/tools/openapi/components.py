@@ -7,6 +7,7 @@ from discoagent.cli.commands.schema import SUFFIX, schemas, type_name
 
 STRING, INTEGER, BOOLEAN = {"type": "string"}, {"type": "integer"}, {"type": "boolean"}
 OBJECT = {"type": "object", "additionalProperties": True}
+WEIGHT = INTEGER | {"minimum": 0, "maximum": 65_535}
 CHECK = {
     "description": "a string as for `discoctl register --check`, or an object as in a service file",
     "oneOf": [STRING, OBJECT],
@@ -67,7 +68,7 @@ def _object(title, required, **properties):
 def _of_the_door():
     """Return the schemas that no command of `discoctl` prints."""
     instance = schemas()["instance"]["properties"]
-    same = ("port", "tags", "meta", "display_name", "weights", "tagged_addresses", "tag_override")
+    same = ("port", "tags", "meta", "display_name", "tagged_addresses", "tag_override")
     return {
         "registration": _object(
             "A lease, which ends unless it is renewed within `ttl`",
@@ -75,6 +76,12 @@ def _of_the_door():
             ttl=STRING | {"description": "a duration, such as `30s`"},
             address=STRING | {"description": "where to connect to; by default the node's address"},
             **{name: instance[name] for name in same},
+            weights={
+                "type": "object",
+                "description": "the instance's share of requests in each state",
+                "properties": {"passing": WEIGHT | {"minimum": 1}, "warning": WEIGHT},
+                "required": ["passing", "warning"],
+            },
             checks=array(CHECK),
             keep_checks=BOOLEAN | {"description": "keep the checks that the instance already has"},
         ),

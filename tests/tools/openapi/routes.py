@@ -12,7 +12,7 @@ ERRORS = {
     "400": ("Invalid", "A parameter or the body is invalid. Nothing was changed."),
     "403": ("Refused", "The access rules or the agent's policy refuse the request."),
     "404": ("NotFound", "There is no such instance, service, check or node."),
-    "409": ("Conflict", "The id belongs to another process."),
+    "409": ("Conflict", "The agent reports a conflict with another registration."),
     "413": ("TooLarge", "The body is too large."),
     "500": ("Internal", "An internal error."),
     "503": ("Unavailable", "The agent or a datacenter is unreachable, or a limit is reached."),
