@@ -16,7 +16,7 @@ from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 3_600  # for each benchmark, except `soak`
 OPTIONS = {
-    "ageing": ("full_tables",),
+    "ageing": ("full_tables", "ages"),
     "busy": ("cases", "seconds", "baseline"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
@@ -93,6 +93,7 @@ def descriptions() -> str:
     help="Duration of each measurement of `busy`.",
 )
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
+@click.option("--ages", type=click.IntRange(2), help="Rounds of churn in `ageing`; by default 10.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
 def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: object) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""

@@ -65,8 +65,14 @@ class Life(NamedTuple):
     agent: str = small_tables.__name__
 
 
-def main(life: Life = Life(), *, full_tables: bool = False) -> None:  # noqa: B008 - immutable
+def main(
+    life: Life = Life(),  # noqa: B008 - immutable
+    *,
+    full_tables: bool = False,
+    ages: int | None = None,
+) -> None:
     """Measure in a network namespace, where the kernel counts no other's connection attempts."""
+    life = life._replace(ages=ages or life.ages)
     if full_tables:
         life = life._replace(waves=FULL_TABLES_WAVES, agent=DAEMON)
     namespace.run(__name__, life)
