@@ -17,11 +17,12 @@ from discoagent.agent.findings import Finding, State
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.keys.files import Keys, read_wan_keys
 from discoagent.agent.keys.keyring import Keyring
+from discoagent.agent.keys.storage import KEY_RING
 from discoagent.agent.local_api.socket import check_place
 from discoagent.api.socket_path import candidate_paths
 from discoagent.config.config import Config, ConfigError
 from discoagent.mesh.listeners import bind_error
-from discoagent.store.files import check_directory, check_release
+from discoagent.store.files import FILE_NAME, LEDGER_NAME, NODE_KEY, check_directory, check_release
 from discoagent.system import network, ports
 from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.verdicts import Verdict, split_remedy
@@ -72,6 +73,7 @@ def check_files(config: Config, verdict: Verdict, running: Running | None = None
         with verdict.catching():
             directory = check_directory(config.state_dir)
             check_release(None if running else directory)
+            verdict.warnings += _inaccessible_state(directory) if directory else []
     wan: dict[str, Keys] = {}
     keyring, keys = None, Keys()
     with verdict.catching():
@@ -84,6 +86,22 @@ def check_files(config: Config, verdict: Verdict, running: Running | None = None
     if config.socket is not None:
         with verdict.catching():
             check_place(config.socket)
+
+
+def _inaccessible_state(directory: Path) -> list[str]:
+    """Warn of files without which the agent would start, but lack its state or its node key."""
+    needed = dict.fromkeys((FILE_NAME, LEDGER_NAME), os.R_OK | os.W_OK)
+    needed |= dict.fromkeys((NODE_KEY, KEY_RING), os.R_OK)
+    names = [
+        name
+        for name, access in needed.items()
+        if os.path.exists(directory / name) and not os.access(directory / name, access)
+    ]
+    text = (
+        f"uid {os.geteuid()} lacks access to {', '.join(names)} in {directory}; "
+        "correct the owner and the mode, or a read-only mount, before a restart"
+    )
+    return [text] if names else []
 
 
 async def check_addresses(config: Config, verdict: Verdict) -> None:

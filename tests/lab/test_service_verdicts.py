@@ -194,6 +194,14 @@ def test_root_checks_a_candidate_that_names_the_files_of_the_unit(restored):
         assert (done.returncode, "cluster.key belongs to uid" in done.stderr) == (4, True), done
 
 
+def test_a_node_key_of_root_gets_a_warning(host):
+    key = "/var/lib/discoagent/node.key"
+    checked = host.sh(f"chown root {key}; discoagent --check-config")
+    host.do(f"chown discoagent {key}")
+
+    assert (checked.returncode, "lacks access to node.key in" in checked.stderr) == (0, True)
+
+
 def test_a_local_user_can_read_no_secret(host):
     assert readable_secrets(host) == set()
 

@@ -202,7 +202,7 @@ def _answering_store(store: StateFacts) -> Iterator[Finding]:
             "state",
             State.PROBLEM,
             f"{store.directory} cannot be written: {store.trouble}",
-            "make the directory writable for the agent's user; the agent retries by itself",
+            "make the directory and its files writable for the agent's user; the agent retries",
         )
     elif store.trouble is None:
         yield Finding("state", State.OK, f"{store.directory} is writable")
