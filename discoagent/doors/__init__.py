@@ -20,5 +20,5 @@ xds/         `discoagent-xds`: services as endpoints, for gRPC channels and Envo
 
 For the own datacenter the last three cost the agent one watch, however many questions they answer,
 and go on answering while the agent restarts. A door is a process of its own so that its clients
-cannot delay the agent; `tests/benchmarks/README.md` shows by how much they would.
+cannot delay the agent.
 """
