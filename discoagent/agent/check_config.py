@@ -118,7 +118,7 @@ def _trust_user_of_unit() -> None:
     """Let root accept the keys, service files and directories of the user who will run."""
     if os.geteuid() == 0 and (account := Unit(AGENT).account) is not None:
         safe_paths.unit_users.add(account.pw_uid)
-        key_files.unit_users[account.pw_uid] = account.pw_gid
+        key_files.unit_users.add(account.pw_uid)
 
 
 async def _register_services(loaded: Config) -> ReloadOutcome:

@@ -19,8 +19,8 @@ from discoagent.system.unit_files import AGENT
 
 Keys = tuple[ClusterKey, ...]
 
-# Like `safe_paths.unit_users`, which a running agent of 0.8.0 lacks; each uid with its gid.
-unit_users: dict[int, int] = {}
+# Like `safe_paths.unit_users`, which a running agent of 0.8.0 lacks.
+unit_users: set[int] = set()
 
 
 def read_keys(path: str, field: str, tried: str | None = None, sharers: str = "") -> Keys:
@@ -99,9 +99,7 @@ def _check(field: str, path: str, found: os.stat_result) -> None:
     mode, trusted = stat.S_IMODE(found.st_mode), (0, os.geteuid(), *unit_users)
     if found.st_uid not in trusted:
         problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user"
-    elif mode & 0o007 or (
-        mode & 0o040 and found.st_gid not in (os.getegid(), *unit_users.values())
-    ):
+    elif mode & 0o007 or (mode & 0o040 and found.st_gid != os.getegid()):
         problem = f"may be read by other users (mode {mode:04o})"
     elif mode & 0o020:
         problem = f"may be written by its group (mode {mode:04o})"
