@@ -21,8 +21,23 @@ KINDS = {
     ),
 }
 PAGES = {name: kind for kind, names in KINDS.items() for name in names}
-# Users may still have links with the anchor of a page's former title.
-_FORMER_TITLES = {"containers": "register-containers-of-docker-or-podman"}
+# Users may still have links with the anchor of a former heading.
+_RENAMED = {
+    "compatibility#upgrading-going-back-and-what-a-release-promises": "compatibility",
+    "concepts#nodes-which-hosts-are-there": "concepts#nodes-failure-detection",
+    "consul#go-back-to-consul": "consul#roll-back-to-consul",
+    "consul#in-step-2-copy-each-change": "consul#in-step-2-mirror-writes",
+    "consul#in-step-3-let-discoagent-answer": "consul#in-step-3-serve-from-discoagent",
+    "consul#in-step-4-follow-the-door-and-remove-nginx": (
+        "consul#in-step-4-switch-ports-and-remove-nginx"
+    ),
+    "consul#the-way-back-with-nginx": "consul#roll-back-with-nginx",
+    "containers#register-containers-of-docker-or-podman": "containers",
+    "containers#what-was-not-run": "containers-reference#test-coverage",
+    "datacenters#ask-another-datacenter": "datacenters#query-another-datacenter",
+    "kubernetes#what-was-not-run": "kubernetes#test-coverage",
+    "python#avoid-a-sick-instance": "python#avoid-unhealthy-instances",
+}
 
 EXAMPLE = re.compile(r"^(```.*?^```$)", re.MULTILINE | re.DOTALL)
 _HEADING = re.compile(r"^```.*?^```$|^(#+) ([^\n]*)", re.MULTILINE | re.DOTALL)
@@ -73,8 +88,10 @@ def split_target(target: str) -> tuple[str, str]:
 
 def find_section(page: str, anchor: str) -> Section | None:
     """Return the section with this anchor, or the only one whose anchor begins with these words."""
+    if renamed := _RENAMED.get(f"{page}#{anchor_of(anchor)}"):
+        page, anchor = split_target(renamed)
     known = sections(read(page))
-    if not anchor or anchor_of(anchor) == _FORMER_TITLES.get(page):
+    if not anchor:
         return known[0]
     anchor = anchor_of(anchor)
     found = [it for it in known if it.anchor == anchor]
