@@ -91,6 +91,12 @@ def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
         run("sh", "-ec", f"systemctl stop discoagent; {fault}; systemctl start discoagent")
         return host.property("MainPID")
 
+    def assert_recovers(pid):
+        # Not by polling `status`: restoring an unread state closes the local connections.
+        journal = ("journalctl", "-o", "cat", f"_PID={pid}")
+        until(lambda: "agent.db can be written again" in run(*journal), "the recovery")
+        assert (error(), states(), host.property("MainPID")) == (None, expected, pid)
+
     expected = {}
     with loop_device(tmp_path / "disk") as device, installed() as host:
         run = host.check
@@ -104,8 +110,7 @@ def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
         assert "Permission denied" in error()
         register("unreadable")
         run("chown", "-R", "discoagent", STATE)
-        until(lambda: error() is None, "the state to be read")
-        assert (states(), host.property("MainPID")) == (expected, pid)
+        assert_recovers(pid)
 
         pid = start_after(f"mount -o remount,ro {STATE}")
         assert "Read-only file system" in error()
@@ -113,8 +118,7 @@ def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
         register("read-only")
         run("mount", "-o", "remount,rw", STATE)
         run("sh", "-ec", block(RUNBOOKS, "The state directory cannot be written"))
-        until(lambda: error() is None, "the state to be written")
-        assert (states(), host.property("MainPID")) == (expected, pid)
+        assert_recovers(pid)
 
         with frozen(run, STATE):
             register("frozen")
