@@ -37,6 +37,14 @@ def mount_state(host, device):
     host.check("mount", "--mkdir", "/dev/state", STATE)
 
 
+def states(host):
+    return {it["id"]: it["state"] for it in host.told("list", "--all")}
+
+
+def state_error(host):
+    return host.told("status")["state_error"]
+
+
 def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
     def state(service):
         return host.told("get", service)["state"]
@@ -77,12 +85,6 @@ def test_they_start_in_a_container_and_the_watchdog_does_not_fire(tmp_path):
 def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
     """The shorter freeze just outlasts the unit's TimeoutStopSec."""
 
-    def states():
-        return {it["id"]: it["state"] for it in host.told("list", "--all")}
-
-    def error():
-        return host.told("status")["state_error"]
-
     def register(name):
         host.told("register", "db", "--id", name, "--static")
         expected[name] = "passing"
@@ -95,7 +97,7 @@ def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
         # Not by polling `status`: restoring an unread state closes the local connections.
         journal = ("journalctl", "-o", "cat", f"_PID={pid}")
         until(lambda: "agent.db can be written again" in run(*journal), "the recovery")
-        assert (error(), states(), host.property("MainPID")) == (None, expected, pid)
+        assert (state_error(host), states(host), host.property("MainPID")) == (None, expected, pid)
 
     expected = {}
     with loop_device(tmp_path / "disk") as device, installed() as host:
@@ -107,14 +109,14 @@ def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
         expected["first"] = "maint"
 
         pid = start_after(f"chown root {STATE}/*")
-        assert "Permission denied" in error()
+        assert "Permission denied" in state_error(host)
         register("unreadable")
         run("chown", "-R", "discoagent", STATE)
         assert_recovers(pid)
 
         pid = start_after(f"mount -o remount,ro {STATE}")
-        assert "Read-only file system" in error()
-        assert states() == expected
+        assert "Read-only file system" in state_error(host)
+        assert states(host) == expected
         register("read-only")
         run("mount", "-o", "remount,rw", STATE)
         run("sh", "-ec", block(RUNBOOKS, "The state directory cannot be written"))
@@ -129,4 +131,4 @@ def test_the_default_state_directory_survives_its_faults(tmp_path, freeze):
         run("systemctl", "stop", "discoagent")
         assert host.property("Result") == "success"
         run("systemctl", "start", "discoagent")
-        assert states() == expected
+        assert states(host) == expected
