@@ -36,8 +36,8 @@ from discoagent.system.troubles import Troubles
 
 WATCHES_MAX = 10_000
 WATCHES_PER_USER_MAX = 1_000  # because each event costs time for each watch
-TOPIC_WATCHES_MAX = 40_000  # of one topic each, beside those: an event concerns few of them
-TOPIC_WATCHES_PER_USER_MAX = 10_000
+TOPIC_WATCHES_MAX = 100_000  # of one topic each, beside those: an event concerns few of them
+TOPIC_WATCHES_PER_USER_MAX = 50_000
 NAMES_MAX = 200_000  # of services and topics in all watches; each takes half a kilobyte
 PACKED_BYTES_MAX = 32 * 1024 * 1024  # of events between two searches for watches with old events
 PENDING_PER_USER = 2_000_000  # events that wait for all watches of a user together
