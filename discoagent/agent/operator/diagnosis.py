@@ -12,6 +12,7 @@ from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
 from discoagent.store.recall import READ_REMEDY, UNREAD_EFFECT
+from discoagent.system.extras import numbers
 from discoagent.system.troubles import Trouble
 
 DISK_FREE_MIN = 16 * 1024 * 1024
@@ -266,7 +267,7 @@ def trouble_finding(trouble: Trouble) -> Finding:
 
 def _versions(facts: Facts) -> Iterator[Finding]:
     """Report all versions. They may differ as long as they have a common wire version."""
-    others = sorted({peer.version for peer in facts.peers if peer.version})
+    others = sorted({peer.version for peer in facts.peers if peer.version}, key=numbers)
     text = f"this agent has version {facts.version}"
     yield Finding(
         "version", State.OK, f"{text}, its peers have {', '.join(others)}" if others else text

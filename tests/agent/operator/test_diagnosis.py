@@ -83,6 +83,11 @@ def test_an_overload_is_blamed_instead_of_the_network(changes, overload, state, 
     assert not [word for word in ("port", "firewall", "network") if word in other.advice]
 
 
+def test_versions_are_sorted_by_their_numbers() -> None:
+    facts = HEALTHY._replace(peers=(B._replace(version="0.10.0"), C._replace(version="0.9.0")))
+    assert any(it.text.endswith("its peers have 0.9.0, 0.10.0") for it in diagnose(facts))
+
+
 def test_a_healthy_agent() -> None:
     """Nothing but what is well, and nothing to do."""
     found = diagnose(HEALTHY)
