@@ -110,6 +110,7 @@ class Incarnation:
         """Run the slower checks, at the interval at which missed keys are sent again."""
         self.recovery.check_disk()
         self._peers.maintain()
+        self._reads.presence_index.drop_idle()
         return SEND_AGAIN
 
     def reconfigure(self, config: Config) -> None:

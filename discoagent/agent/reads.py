@@ -13,6 +13,7 @@ from discoagent.agent.context import Context
 from discoagent.agent.events.resume import ResumeRequest
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.local_api import operations
+from discoagent.agent.local_api.presence_index import PresenceIndex
 from discoagent.agent.local_api.queries import EntryQueries, Scope, pages_of
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Reading, Replies
 from discoagent.agent.operator.log_stream import LogStreams
@@ -48,6 +49,7 @@ class Reads:
         self._privileges = context.privileges
         self._readiness = context.readiness
         self._queries = context.queries
+        self.presence_index = PresenceIndex(context.driver, context.queries.rows)
         self._instances = instances
         self._watches = watches
         self._monitors = monitors
@@ -157,13 +159,26 @@ class Reads:
 
     def _presence(self, caller: Caller, call: operations.PresenceCall) -> None:
         def answer(queries: EntryQueries, quality: Quality) -> None:
-            self._replies.pages(caller, pages_of(queries.metas(call.topic)), quality())
+            if call.key is not None and self._is_indexed(queries):
+                rows = self.presence_index.metas(call.topic, call.key)
+            else:
+                rows = queries.metas(call.topic, call.key)
+            self._replies.pages(caller, pages_of(rows), quality())
 
         self._read(caller, call, Kind.PRESENCE, [call.topic], answer)
 
     def _topics(self, caller: Caller, call: operations.TopicsCall) -> None:
-        answer = partial(self._gradually, caller, "topics", EntryQueries.topics)
-        self._read(caller, call, Kind.PRESENCE, (), answer)
+        only = frozenset(call.only)
+
+        def count(queries: EntryQueries) -> Iterator[list[tuple[str, int, int]]]:
+            source = self.presence_index if only and self._is_indexed(queries) else queries
+            return source.topics(only)
+
+        answer = partial(self._gradually, caller, "topics", count)
+        self._read(caller, call, Kind.PRESENCE, only, answer)
+
+    def _is_indexed(self, queries: EntryQueries) -> bool:
+        return queries is self._queries and self._readiness.ready
 
     # -- streams
 

@@ -465,6 +465,8 @@ def status_lines(it: JsonView, when: When) -> Iterator[tuple[str, str]]:
     for source in it.get("join", ()):
         yield "Join", plain(_source_line(source, alone=it["alone"]))
     yield "Instances", f"{it['instances']['local']} local, {it['instances']['total']} in all"
+    if (metas := it.get("metas")) and metas["total"]:
+        yield "Metas", f"{metas['local']} local, {metas['total']} in all"
     yield "Bind", plain(f"{it['bind']}, advertised as {it['advertise']}")
     if timing := it.get("timing"):
         yield "Timing", plain(_timing_line(timing))

@@ -75,6 +75,12 @@ def families(status: JsonView, datacenters: Sequence[Datacenter] = ()) -> Iterat
         "Instances registered here, and in the whole cluster.",
         [({"where": where}, number) for where, number in status["instances"].items()],
     )
+    if status.get("metas") is not None:  # agents up to 0.9.0 lack it
+        yield _gauge(
+            "presence_metas",
+            "Presence metas tracked here, and in the whole cluster.",
+            [({"where": where}, number) for where, number in status["metas"].items()],
+        )
     if status.get("cpu_ms") is not None:  # agents up to 0.8.0 lack both
         what = "CPU time of the agent's process. Its event loop can use one core."
         yield Family(

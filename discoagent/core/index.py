@@ -18,6 +18,7 @@ from discoagent.core.node import SHOWN_KINDS, Node
 from discoagent.core.ring import RingBudget, Segment
 
 PART_ENTRIES = 500  # that one part of a long answer is about
+SORTED_AT_ONCE = 4_000  # entries of named groups; that is cheaper than a scan of all entries
 PART_WORK = 25  # a part counts as at least so many entries: it may have had other kinds
 SAMPLED = 50  # every so many entries of a sorted run may be the border of a part
 NOT_TAKEN = Removal(UNKNOWN, 0)
@@ -206,8 +207,10 @@ class VisibleIndex:
         The caller can do other work between two parts, however many places there are.
         """
         groups = {(kind, name) for name in names}
-        if groups and sum(map(self._size, groups)) <= PART_ENTRIES:
-            return iter((self.lookup(kind, names, node),))
+        if groups and sum(map(self._size, groups)) <= SORTED_AT_ONCE:
+            places = self.lookup(kind, names, node)
+            starts = range(0, len(places) or 1, PART_ENTRIES)
+            return (places[start : start + PART_ENTRIES] for start in starts)
         return in_order(self.parts(kind, node), frozenset(names))
 
     def some(

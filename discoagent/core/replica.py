@@ -480,6 +480,10 @@ class Replica:
         """Yield (node, entry) of all entries of any kind that are visible now, unsorted."""
         return self._members.index.everything()
 
+    def count(self, kind: Kind) -> int:
+        """Return the number of visible entries of this kind, from the counters of the nodes."""
+        return sum(node.count(kind) for node in self._members.index.nodes.values())
+
     def names(self, kind: Kind) -> list[str]:
         """Return the names of this kind with visible entries, sorted."""
         return self._members.index.groups(kind)

@@ -22,6 +22,13 @@ class InstanceCounts(TypedDict):
     total: int
 
 
+class MetaCounts(TypedDict):
+    """The number of presence metas of this node, and of the whole cluster."""
+
+    local: int
+    total: int
+
+
 class SeedSource(TypedDict):
     """What `beacon` or an `exec=` in `join` has found: the number of addresses, and a few."""
 
@@ -65,6 +72,7 @@ class StatusResult(TypedDict):
     state_unread: bool
     members: dict[MemberState, int]
     instances: InstanceCounts
+    metas: MetaCounts | None
     counters: dict[str, int]
 
 

@@ -28,6 +28,8 @@ def test_queries(host):
     with host.disco.track("a/b c", "alice", {"n": 1}) as alice:
         assert host.door.ask("/v1/presence").json == [{"topic": "a/b c", "keys": 1, "metas": 1}]
         assert host.door.ask("/v1/presence?topic=a/b%20c").json == {"alice": [alice.meta]}
+        assert host.door.ask("/v1/presence?topic=a/b%20c&key=alice").json == {"alice": [alice.meta]}
+        assert host.door.ask("/v1/presence?topic=a/b%20c&key=bob").json == {}
     assert host.door.ask("/v1/presence?topic=none").json == {}
     for path in ("presence?topic=", "presence?key=a", "socket/websocket"):
         assert host.door.ask(f"/v1/{path}").json["error"]["kind"] == "invalid"

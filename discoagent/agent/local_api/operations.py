@@ -345,18 +345,20 @@ class LeaveCall(NamedTuple):
 
 
 class PresenceCall(NamedTuple):
-    """List the metas of a topic."""
+    """List the metas of a topic, or of one of its keys."""
 
     topic: str
     wait_ms: int = 0
     dc: str | None = None
+    key: str | None = None
 
 
 class TopicsCall(NamedTuple):
-    """List the topics, with counts of their keys and metas."""
+    """List the topics, with counts of their keys and metas; an empty `only` means all."""
 
     wait_ms: int = 0
     dc: str | None = None
+    only: tuple[str, ...] = ()
 
 
 class TrackCall(NamedTuple):
@@ -485,8 +487,10 @@ OPERATIONS: Mapping[str, Operation] = {
     "members": Operation(MembersCall, _WAIT),
     "status": Operation(StatusCall, {"ready_ms": rules.wait_ms}),
     "ping": Operation(PingCall, {}),
-    "presence": Operation(PresenceCall, {"topic": rules.topic, **_WAIT, **_DC}),
-    "topics": Operation(TopicsCall, {**_WAIT, **_DC}),
+    "presence": Operation(
+        PresenceCall, {"topic": rules.topic, "key": rules.or_none(rules.topic), **_WAIT, **_DC}
+    ),
+    "topics": Operation(TopicsCall, {"only": rules.topics, **_WAIT, **_DC}),
     "track": Operation(
         TrackCall,
         {

@@ -1,6 +1,6 @@
 """Queries for instances, services and members. They read the replica, and change nothing."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from time import monotonic
@@ -365,21 +365,28 @@ class EntryQueries:
                 yield []
         yield rows
 
-    def metas(self, topic: str) -> Iterator[list[Row]]:
-        """Yield the rows of a topic's metas in parts, some of them empty."""
+    def metas(self, topic: str, key: str | None = None) -> Iterator[list[Row]]:
+        """Yield the rows of a topic's metas, or of one key's, in parts, some of them empty."""
+        wanted = None if key is None else key.encode()
         for places in self._visible.spread(Kind.PRESENCE, (topic,)):
-            yield [self.rows.of(node, entry) for _, _, node, entry in places]
+            yield [
+                self.rows.of(node, entry)
+                for _, _, node, entry in places
+                if wanted is None or packed_key(body_of(entry)) == wanted
+            ]
 
-    def topics(self) -> Iterator[list[tuple[str, int, int]]]:
+    def topics(self, only: Collection[str] = ()) -> Iterator[list[tuple[str, int, int]]]:
         """Return each topic with the numbers of its keys and metas, sorted; as `services`."""
-        keys: dict[str, Counter[bytes]] = {}
+        keys: defaultdict[str, dict[bytes, int]] = defaultdict(dict)
         for _, entries in self._visible.parts(Kind.PRESENCE):
             for entry in entries:
-                keys.setdefault(entry.name, Counter())[packed_key(body_of(entry))] += 1
+                if not only or entry.name in only:
+                    metas, key = keys[entry.name], packed_key(body_of(entry))
+                    metas[key] = metas.get(key, 0) + 1
             yield []
         rows: list[tuple[str, int, int]] = []
         for topic in sorted(keys):
-            rows.append((topic, len(keys[topic]), keys[topic].total()))
+            rows.append((topic, len(keys[topic]), sum(keys[topic].values())))
             if len(rows) % COUNTED_TOGETHER == 0:
                 yield []
         yield rows

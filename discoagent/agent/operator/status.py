@@ -16,6 +16,7 @@ from discoagent.agent.peers.peers import Peers
 from discoagent.agent.remote.datacenters import Datacenters
 from discoagent.api.protocol import API_VERSION
 from discoagent.api.rules import WAIT_MS_MAX
+from discoagent.core.entry import Kind
 from discoagent.model.instance import rfc3339
 from discoagent.wire.codec import WIRE_VERSION
 
@@ -80,7 +81,7 @@ class AgentStatus:
             "api": API_VERSION,
             "wire": WIRE_VERSION,
             "pid": os.getpid(),
-            "offers": ["resume", "owner", "retry"],
+            "offers": ["resume", "owner", "retry", "key", "only"],
         }
 
     def report(self) -> dict[str, Any]:
@@ -118,6 +119,10 @@ class AgentStatus:
             },
             "members": members,
             "instances": instances,
+            "metas": {
+                "local": self._replica.own.counts[Kind.PRESENCE],
+                "total": self._replica.count(Kind.PRESENCE),
+            },
             "counters": self._counted(),
         }
 

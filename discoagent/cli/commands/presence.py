@@ -32,24 +32,28 @@ NO_META = {
 
 @subcommand(
     "presence",
-    example="discoctl presence\ndiscoctl presence room:1 -o json",
-    exits={1: "no key is tracked in TOPIC", **NOT_READY_OR_SILENT},
+    example="discoctl presence\ndiscoctl presence room:1 -o json\n"
+    "discoctl presence room:1 --key alice",
+    exits={1: "TOPIC has no keys, or not KEY", **NOT_READY_OR_SILENT},
     formats=output.NAMED,
 )
 @click.argument("topic", required=False, metavar="[TOPIC]", shell_complete=completes("topics"))
+@click.option("--key", metavar="KEY", help="Show only this key of TOPIC.")
 @dc_option
-def presence(options: GlobalOptions, topic: str | None, dc: str | None) -> int:
+def presence(options: GlobalOptions, topic: str | None, key: str | None, dc: str | None) -> int:
     """List the topics of presence, or the keys of one topic.
 
     A key, such as a user in a chat room, has one meta for each `discoctl track` on any node: the
     same user on two devices is one key with two metas.
     """
+    if key is not None and topic is None:
+        usage("--key needs a TOPIC: discoctl presence TOPIC --key KEY", "key")
     printer = options.printer()
     with options.disco() as disco:
         if topic is None:
             printer.many(disco.presence(dc=dc), TOPICS)
             return finish(printer, disco)
-        metas = disco.tracked(topic, dc=dc)
+        metas = disco.tracked(topic, key=key, dc=dc)
         _print_metas(printer, metas)
         return finish(printer, disco, 0 if metas else 1)
 

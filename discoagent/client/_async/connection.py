@@ -97,6 +97,7 @@ class AsyncConnection:
         """Connect as `Connection` does; `on_lost` is called when the connection ends."""
         self.lost: DiscoError | None = None
         self._connection = Connection(path)
+        self._connection.corked = False  # after an upgrade, the loaded class may predate this flag
         self.real_path = self._connection.real_path
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
@@ -173,13 +174,20 @@ class AsyncConnection:
         source = iter(asked)
         try:
             while True:
-                for call in islice(source, WINDOW - len(waiting)):
+                batch = list(islice(source, WINDOW - len(waiting)))
+                for count, call in enumerate(batch, 1):
                     then = late and partial(late, len(outcomes) + len(waiting))
+                    self._connection.corked = count < len(batch)  # one write for the batch
                     waiting.append(self._done(expired) if expired else self._send_call(call, then))
+                if len(batch) > 1 and self.lost is None:
+                    self._write_when_possible()  # an invalid last call has not flushed the others
                 if not waiting:
                     return outcomes, expired.error if expired is not None else self.lost
                 first = waiting.popleft()
-                if expired is not None and not first.done():
+                if first.done():
+                    outcomes.append(first.result())
+                    continue
+                if expired is not None:
                     first.cancel()
                     outcomes.append(expired)
                     continue
@@ -190,6 +198,7 @@ class AsyncConnection:
                     outcomes.append(self._after_timeout(first, timeout))
                     expired = outcomes[-1] if first.cancelled() else None
         finally:
+            self._connection.corked = False
             for future in waiting:
                 future.cancel()
 
@@ -281,7 +290,8 @@ class AsyncConnection:
 
     def _send(self, frame: bytes) -> None:
         self._connection.send(frame)
-        self._write_when_possible()
+        if not self._connection.corked:
+            self._write_when_possible()
 
     def _write_when_possible(self) -> None:
         if not self._connection.backlogged:
@@ -438,7 +448,12 @@ class AsyncConnectionPool:
             self.check()
             former = self._connection
             connection = await self.connect()
-            outcome = await connection.ask(call.within(self.timeout), timeout)
+            try:
+                if call.if_offered and call.repeatable:
+                    await connection.greeting(timeout)  # tells which arguments the agent offers
+                outcome = await connection.ask(call.within(self.timeout), timeout)
+            except AgentUnavailable as error:
+                outcome = CallOutcome(error=error)
             ended = outcome.error is connection.lost and isinstance(outcome.error, AgentUnavailable)
             if not (ended and call.repeatable and connection is former):
                 break

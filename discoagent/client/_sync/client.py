@@ -302,55 +302,86 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
     def presence(self, *, dc: str | None = None) -> "list[results.TopicSummary]": ...
 
     @overload
-    def presence(self, topic: str, *, dc: str | None = None) -> "dict[str, list[Json]]": ...
+    def presence(
+        self, topic: str, *, key: str | None = None, dc: str | None = None
+    ) -> "dict[str, list[Json]]": ...
 
     def presence(
-        self, topic: str | None = None, *, dc: str | None = None
+        self, topic: str | None = None, *, key: str | None = None, dc: str | None = None
     ) -> "list[results.TopicSummary] | dict[str, list[Json]]":
         """Return the keys that are present in a topic with their metas, or all topics.
 
         Args:
             topic: the topic; None: all topics, with the numbers of their keys and metas.
+            key: return only this key of the topic. That is fast in a topic of any size.
             dc: the datacenter to ask; None: the own.
 
         Returns: {KEY: [meta with "ref"...]}, sorted by key and ref; for all topics [{"topic",
             "keys", "metas"}].
 
         Raises:
-            InvalidRequest: `topic` breaks its rule.
+            InvalidRequest: `topic` or `key` breaks its rule.
             DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
-            if "alice" in disco.presence("room:1"):
+            if disco.presence("room:1", key="alice"):
                 print("alice is there")
         """
+        from discoagent.client import lookups
         from discoagent.model.presence import by_key
 
-        if topic is None:
-            return self._pool.ask(calls.topics(dc=dc))
-        return by_key(self._pool.ask(calls.presence(topic, dc=dc)))
+        if topic is not None:
+            return by_key(self._pool.ask(lookups.metas(topic, key, dc)))
+        if key is not None:
+            raise InvalidRequest("key: needs a topic", field="key")
+        return self._pool.ask(calls.topics(dc=dc))
 
-    def tracked(self, topic: str, *, dc: str | None = None) -> "list[Tracked]":
+    def topics(self, *topics: str, dc: str | None = None) -> "list[results.TopicSummary]":
+        """Count the keys and metas of topics, without reading their lists.
+
+        Args:
+            topics: the topics; none: all.
+            dc: the datacenter to ask; None: the own.
+
+        Returns: [{"topic", "keys", "metas"}], sorted by topic. Empty topics are left out.
+
+        Raises:
+            InvalidRequest: a topic breaks its rule.
+            DatacenterUnreachable: `dc` does not answer.
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked.
+
+        Example:
+            online = sum(it["keys"] for it in disco.topics("room:1"))
+        """
+        from discoagent.client import lookups
+
+        return self._pool.ask(lookups.topics(topics, dc))
+
+    def tracked(
+        self, topic: str, *, key: str | None = None, dc: str | None = None
+    ) -> "list[Tracked]":
         """Return the metas of a topic as `presence` does, each with owner, lifetime and times.
 
         Args:
             topic: the topic.
+            key: return only the metas of this key.
             dc: the datacenter to ask; None: the own.
 
         Returns: the metas, sorted by key and ref.
 
         Raises:
-            InvalidRequest: `topic` breaks its rule.
+            InvalidRequest: `topic` or `key` breaks its rule.
             DatacenterUnreachable: `dc` does not answer.
             AgentUnavailable, TimeoutExpired: the agent cannot be asked.
 
         Example:
             print([(it.key, it.node) for it in disco.tracked("room:1")])
         """
+        from discoagent.client import lookups
         from discoagent.model.presence import in_order
 
-        return in_order(self._pool.ask(calls.presence(topic, dc=dc)))
+        return in_order(self._pool.ask(lookups.metas(topic, key, dc)))
 
     def wait(
         self,

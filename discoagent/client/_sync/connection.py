@@ -91,7 +91,8 @@ class Connection:
 
     `descriptor` is for an event loop: it calls `receive_packed` when that is readable, and while
     the connection is `congested` also when it is writable. `overdue`: by the number of a request,
-    what wants its outcome even after the timeout.
+    what wants its outcome even after the timeout. While `corked` is set, `send` only queues its
+    frame, so that a pipeline needs one write.
     """
 
     def __init__(self, path: str | None, timeout: float = 0.0) -> None:
@@ -104,6 +105,7 @@ class Connection:
         self.session = Session()
         self.broken: DiscoError | None = None
         self.reused = False
+        self.corked = False
         self.overdue: dict[int, Callable[[CallOutcome], None]] = {}
         self._greeting: Greeting | None = None
         self._reader = MessageReader(ANSWER_BYTES_MAX)
@@ -170,7 +172,8 @@ class Connection:
         if len(self._unsent) > UNSENT_BYTES_MAX:
             raise TimeoutExpired(f"the agent on {self.path} takes no more requests")
         self._unsent += framed(frame)
-        self._flush()
+        if not self.corked:
+            self._flush()
 
     def _flush(self) -> None:
         """Send queued requests as far as the kernel has room, once the handshake is complete."""
@@ -393,7 +396,12 @@ class ConnectionPool:
         timeout = self.timeout + call.extra_seconds
         while True:
             with self.connection(changes=not call.repeatable) as connection:
-                outcome = connection.ask(call.within(self.timeout), timeout)
+                try:
+                    if call.if_offered and call.repeatable:
+                        connection.greeting(timeout)  # tells which arguments the agent offers
+                    outcome = connection.ask(call.within(self.timeout), timeout)
+                except AgentUnavailable as error:
+                    outcome = CallOutcome(error=error)
             if not (
                 isinstance(connection.broken, AgentUnavailable)
                 and connection.reused

@@ -63,10 +63,14 @@ class PresenceRoutes:
 
     async def presence(self, request: web.Request) -> web.Response:
         """Return the topics, or the keys of one with their metas."""
-        query = Query(request).only("topic", "dc")
+        query = Query(request).only("topic", "key", "dc")
         topic, dc = query.one("topic"), other_datacenter(self._follower, query)
         disco = self._follower.disco if dc is None else self._remote
-        found = await (disco.presence(dc=dc) if topic is None else disco.presence(topic, dc=dc))
+        if (key := query.one("key")) is not None and topic is None:
+            raise InvalidRequest("key: needs a topic", field="key")
+        found = await (
+            disco.presence(dc=dc) if topic is None else disco.presence(topic, key=key, dc=dc)
+        )
         return answer(found) if dc is None else marked(disco, answer(found))
 
     async def socket(self, request: web.Request) -> web.StreamResponse:

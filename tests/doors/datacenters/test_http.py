@@ -59,6 +59,22 @@ def test_the_json_is_that_of_the_library(east):
     assert [(it["name"], it["state"]) for it in found] == [("east", "local"), ("west", "reachable")]
 
 
+def test_a_lookup_by_key_and_a_count(east):
+    with (
+        east.there.track("room", "alice") as alice,
+        east.there.track("room", "bob"),
+        east.here.track("room", "alice"),
+    ):
+        counts = [{"topic": "room", "keys": 2, "metas": 2}]
+        wait_until(lambda: east.here.topics("room", "Room", "empty", dc="west") == counts)
+
+        assert east.here.topics("Room", dc="west") == []
+        assert east.here.presence("room", key="carol", dc="west") == {}
+        found = east.http.ask("/v1/presence?topic=room&key=alice&dc=west").json
+        assert found == {"alice": [alice.meta]}
+    wait_until(lambda: not east.here.topics("room", dc="west"))
+
+
 def test_events(east):
     with closing(Stream(east.http, "/v1/watch?service=told&dc=west")) as stream:
         stream.next("synced")

@@ -40,6 +40,7 @@ IN_QUERY = {  # `*`: it may be repeated; `+`: it is also required
     "id": (STRING, "Only the events of this instance."),
     "since": (STRING, "Only the events of this last period, such as `1h`."),
     "topic": (STRING, "List the keys of this topic instead of all topics."),
+    "presence:key": (STRING, "Return only this key of the topic."),
     "topic+": (array(STRING), "The topics to listen to."),
     "from": (STRING, "Resume after this event id. The header `Last-Event-ID` takes precedence."),
     "note": (STRING, "The output of the check."),
@@ -85,7 +86,8 @@ def error_responses():
 
 
 def _parameter(key, place, schema, description):
-    found = {"name": key.rstrip("*+"), "in": place, "description": description, "schema": schema}
+    name = key.rpartition(":")[2].rstrip("*+")  # a prefix tells two meanings of a name apart
+    found = {"name": name, "in": place, "description": description, "schema": schema}
     return found | {"required": place == "path" or key.endswith("+")}
 
 
@@ -146,7 +148,7 @@ ROUTES = (
         "presence",
         "List the topics, or the keys of one topic",
         _ok({"oneOf": [array(ref("topic")), ref("presence")]}),
-        "topic dc",
+        "topic presence:key dc",
     ),
     Route(
         "GET /v1/socket/websocket",
