@@ -1,0 +1,65 @@
+"""Removes the metas of ended processes in slices.
+
+Removing thousands at once would stall the event loop. It would also overflow the ring before the
+next push, so that peers would lose the causes.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from discoagent.agent.registry.entries import Entries
+from discoagent.core.entry import Key
+from discoagent.core.replica import Replica
+
+SLICE_METAS = 250  # removed in one turn of the event loop
+UNPUSHED_MAX = 2 * SLICE_METAS  # further slices wait for the push
+PUSH_POLL_SECONDS = 0.005
+
+
+class EndedMetas:
+    """The metas that await their removal. Processes take turns, so a small one hardly waits."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, entries: Entries, replica: Replica) -> None:
+        self._loop = loop
+        self._entries = entries
+        self._replica = replica
+        self._queue: deque[tuple[Iterator[Key], str]] = deque()
+        self._budget = SLICE_METAS  # what is left of this turn's slice
+        self._next_turn: asyncio.Handle | None = None
+
+    def remove(self, keys: Iterable[Key], cause: str) -> None:
+        """Remove the metas of one process, beginning at once if this turn's slice has room."""
+        self._queue.append((iter(keys), cause))
+        self._remove_slice()
+
+    def close(self) -> None:
+        """Drop the queue. The next start finds that these processes have ended."""
+        self._queue.clear()
+        if self._next_turn is not None:
+            self._next_turn.cancel()
+
+    def _remove_slice(self) -> None:
+        while self._queue and self._budget:
+            remaining, cause = self._queue.popleft()
+            keys = list(islice(remaining, self._budget))
+            self._budget -= len(keys)
+            if not self._budget:
+                self._queue.append((remaining, cause))
+            self._entries.ended(list(filter(self._is_orphan, keys)), cause)
+        if self._next_turn is None:
+            self._next_turn = self._loop.call_soon(self._begin_turn)
+
+    def _begin_turn(self) -> None:
+        if self._queue and self._replica.unpushed >= UNPUSHED_MAX:
+            self._next_turn = self._loop.call_later(PUSH_POLL_SECONDS, self._begin_turn)
+            return
+        self._next_turn, self._budget = None, SLICE_METAS
+        if self._queue:
+            self._remove_slice()
+
+    def _is_orphan(self, key: Key) -> bool:
+        """Return False if the meta is gone, or a successor has tracked one with the same id."""
+        entry = self._entries.get(key)
+        return entry is not None and not self._entries.owner_is_running(entry)
