@@ -50,6 +50,10 @@ DEAR = {
     "agent/local_api/test_file_limit.py": (),
     "agent/local_api/test_fuzz.py": (),
     "agent/local_api/test_local_socket.py": (),
+    "agent/local_api/test_presence_index.py": (
+        "test_changes_while_the_index_is_built",
+        "test_the_first_request_of_a_client_gets_only_its_key",
+    ),
     "agent/local_api/test_queries.py": (),
     "agent/local_api/test_socket_file.py": (),
     "agent/log/test_log_of_agents.py": (),
@@ -63,6 +67,9 @@ DEAR = {
     "agent/recovery/test_restart_state.py": (),
     "agent/recovery/test_unread_state.py": (),
     "agent/registry/test_causes.py": (),
+    "agent/registry/test_ended_metas.py": (
+        "test_a_successor_keeps_a_meta_whose_removal_was_queued",
+    ),
     "agent/registry/test_named_checks.py": (),
     "agent/remote/test_changes.py": (),
     "agent/remote/test_queries.py": (
@@ -87,6 +94,7 @@ DEAR = {
     "agent/test_insider.py": (),
     "agent/test_late_peers.py": (),
     "agent/test_lost_messages.py": (),
+    "agent/test_many_topics.py": (),
     "agent/test_next_start.py": (),
     "agent/test_node_names.py": (),
     "agent/test_troubles.py": (),

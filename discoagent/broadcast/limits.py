@@ -25,7 +25,7 @@ CURSOR_LIFE = 2 * RING_SECONDS
 FORGOTTEN_MAX = 1_024  # senders that were forgotten, and whose return is awaited
 DRIFT = 0.001  # the part by which the clock of another host may run faster
 
-LISTENERS_MAX, LISTENERS_PER_USER_MAX = 40_000, 10_000
+LISTENERS_MAX, LISTENERS_PER_USER_MAX = 100_000, 50_000
 TOPICS_MAX = 200_000  # in all listeners; equal listeners of a user count once
 QUEUE_BYTES, QUEUES_BYTES = 8 * MIB, 64 * MIB
 

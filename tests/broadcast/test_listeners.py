@@ -43,11 +43,11 @@ def test_over_the_quota_the_queue_that_has_waited_longest_is_emptied():
 
 
 @pytest.mark.parametrize("equal", [True, False])
-def test_a_large_message_for_ten_thousand_listeners_counts_once(equal):
+def test_a_large_message_for_all_listeners_of_a_user_counts_once(equal):
     node = Node("a")
     topics = (("all",) if equal else ("all", str(it)) for it in range(LISTENERS_PER_USER_MAX))
     listeners = [node.listen(0, *it) for it in topics]
-    with pytest.raises(InvalidRequest, match="uid 0 has 10000 listeners") as refused:
+    with pytest.raises(InvalidRequest, match="uid 0 has 50000 listeners") as refused:
         node.listen(0, "one more")
     node.listen(0, "of another user", uid=1)
     node.post("all", "large", 1, size=16_000)
@@ -57,7 +57,7 @@ def test_a_large_message_for_ten_thousand_listeners_counts_once(equal):
         steps += 1
 
     assert refused.value.kind == "limit"
-    assert node.listeners.waiting_bytes < 700_000
+    assert node.listeners.waiting_bytes < 70 * LISTENERS_PER_USER_MAX
     assert steps == 1 if equal else steps > 30
     assert list(node.listeners.woken) == listeners
     assert all(node.heard(it) == ["large"] for it in listeners)

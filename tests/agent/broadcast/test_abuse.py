@@ -10,7 +10,7 @@ import pytest
 from discoagent import Disco
 from discoagent.aio import AsyncDisco
 from discoagent.broadcast.allowance import BURST
-from discoagent.broadcast.limits import LISTENERS_PER_USER_MAX, USER_BYTES_PER_SECOND
+from discoagent.broadcast.limits import USER_BYTES_PER_SECOND
 from tests.agent.harness import Cluster
 from tests.agent.keyed import KeyedCluster
 from tests.soak import in_soak
@@ -58,7 +58,7 @@ def test_a_flood_and_a_stuck_listener(seconds):
 def test_ten_thousand_listeners_get_a_large_message():
     async def story(a, b):
         async with AsyncDisco(b.socket, timeout=DEADLINE) as disco:
-            topics = [("all", f"user:{it % 5_000}") for it in range(LISTENERS_PER_USER_MAX)]
+            topics = [("all", f"user:{it % 5_000}") for it in range(10_000)]
             listeners = [disco.listen(*it) for it in topics]
             for first in range(0, len(listeners), 500):
                 await asyncio.gather(*listeners[first : first + 500])
@@ -68,7 +68,7 @@ def test_ten_thousand_listeners_get_a_large_message():
 
     with Cluster("a", "b") as cluster:
         before = cluster["b"].resident_kb
-        assert asyncio.run(story(cluster["a"], cluster["b"])) == {"message": LISTENERS_PER_USER_MAX}
+        assert asyncio.run(story(cluster["a"], cluster["b"])) == {"message": 10_000}
         assert cluster["b"].peak_kb - before < 40 * MIB  # a copy for each would be 80
         assert suspects(cluster) == []
 
