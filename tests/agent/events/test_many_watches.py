@@ -11,11 +11,13 @@ from discoagent.agent.events.log_reader import Wanted
 from discoagent.agent.local_api.queries import Scope
 from discoagent.aio import AsyncDisco
 from discoagent.core.entry import Entry, Kind
+from discoagent.errors import InvalidRequest
 from discoagent.store import database
 from discoagent.store.rows import Bounds
 from tests.agent.events.test_log_reader import record, story
 from tests.agent.events.token_world import Watcher, World
 from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.local_world import in_world
 from tests.core.vocabulary import calls_of, entry
 from tests.waiting import DEADLINE
 
@@ -75,6 +77,21 @@ def test_a_log_that_lacks_events_is_not_read_for_each_watch(world, monkeypatch):
     for number, watcher in enumerate(watchers[1:], 1):
         world.go_on(watcher, "a")
         assert watcher.told == [("added", str(number))]
+
+
+def test_a_user_at_the_limit_of_topic_watches_leaves_room_for_another() -> None:
+    async def story(world) -> None:
+        def watch(number: int, uid: int) -> None:
+            world.watches.open(b"w", number, Scope(None, frozenset({f"user:{number}"})), uid=uid)
+
+        for number in range(50_000):
+            watch(number, uid=7)
+        with pytest.raises(InvalidRequest, match="uid 7 has 50000 watches of one topic, the max"):
+            watch(50_000, uid=7)
+        watch(50_000, uid=8)
+        world.watches.open(b"v", 1, Scope(), uid=7)
+
+    in_world(story)
 
 
 @pytest.fixture

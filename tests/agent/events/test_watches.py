@@ -351,22 +351,6 @@ def test_watches_of_one_topic_have_a_quota_of_their_own(monkeypatch: pytest.Monk
     in_world(story)
 
 
-@pytest.mark.thorough
-def test_a_user_at_the_limit_of_topic_watches_leaves_room_for_another() -> None:
-    async def story(world: World) -> None:
-        def watch(number: int, uid: int) -> None:
-            world.watches.open(b"w", number, Scope(None, frozenset({f"user:{number}"})), uid=uid)
-
-        for number in range(50_000):
-            watch(number, uid=7)
-        with pytest.raises(InvalidRequest, match="uid 7 has 50000 watches of one topic, the max"):
-            watch(50_000, uid=7)
-        watch(50_000, uid=8)
-        world.watches.open(b"v", 1, Scope(), uid=7)
-
-    in_world(story)
-
-
 def test_waiting_events_are_bounded_for_each_user(monkeypatch: pytest.MonkeyPatch) -> None:
     """Long queues are cut; a short one, and those of other users, lose nothing."""
     monkeypatch.setattr(module, "PENDING_PER_USER", 100)
