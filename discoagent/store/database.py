@@ -16,8 +16,8 @@ but the last `EVENTS_LEAST` events always stay, so that tokens remain valid.
 
 Only the events of instances count for the rows and bytes that stay. Chunks beyond these limits for
 events of any kind are *thinned*: they lose the events of metas. Earlier releases see gaps there,
-and ignore the table of *tallies*, which has the share of instances in each chunk. An agent without
-topic watches thins its events before it stores them.
+and ignore the table of *tallies*, which has the share of instances in each chunk. In a busy
+cluster an agent thins its events before it stores them, and *backfills* the latest when it stops.
 """
 
 import sqlite3
@@ -63,6 +63,7 @@ SCHEMA_VERSION = 2
 SCHEMA_VERSION_MAX = 255  # a higher number is damage, not a later release
 APPLICATION_ID = 0x64697363  # "disc", in the file's header
 ROWS_SLACK = 1_000  # obsolete rows that are allowed, beyond one for each entry
+ROWS_EXTRA_MAX = 50_000  # two more for each entry, up to this many: a start must read them all
 LIVES_KEPT = 64
 BUSY_SECONDS = 1.0  # another process may read the file
 STALL_SECONDS = 2.0  # for one transaction or query, beyond which nothing waits for the disk
@@ -281,6 +282,19 @@ class Log:
         if self._appended >= EVENTS_SLACK:
             self._appended = 0
             self._trim(events[-1].seen_ms)
+
+    def backfill(self, life: int, events: list[LoggedEvent]) -> None:
+        """Replace the chunks that these consecutive events cover completely."""
+        first, last = self._db.execute(
+            "SELECT min(first), max(last) FROM events WHERE life = ? AND first >= ? AND last <= ?",
+            (life, events[0].number, events[-1].number),
+        ).fetchone()
+        if not (isinstance(first, int) and isinstance(last, int)):
+            return
+        for table in ("events", "tallies"):
+            sql = f"DELETE FROM {table} WHERE life = ? AND first BETWEEN ? AND ?"  # noqa: S608 - no user input
+            self._db.execute(sql, (life, first, last))
+        self._insert(life, [it for it in events if first <= it.number <= last], thin=False)
 
     def _insert(self, life: int, events: list[LoggedEvent], *, thin: bool) -> None:
         rows, tallies = [], []
@@ -549,16 +563,21 @@ class Database:
         if batch.changes_entries:
             self._write_entries(batch)
             insert(self._db, "meta", [("rows", self._rows)])
-        if batch.events:
-            self.log.append(life, list(batch.events))
-            batch.noted["number"] = batch.events[-1].number
-        if batch.checkpoint is not None:
-            self.log.keep_checkpoint(life, batch.checkpoint)
+        self._write_log(life, batch)
         for name, value in batch.noted.items():
             assert name in StoredIncarnation._fields
             sql = f"UPDATE lives SET {name} = ? WHERE incarnation = ?"  # noqa: S608 - asserted above
             self._db.execute(sql, (value, life))
         self._write_peers(batch)
+
+    def _write_log(self, life: int, batch: Batch) -> None:
+        if batch.events:
+            self.log.append(life, list(batch.events))
+            batch.noted["number"] = batch.events[-1].number
+        if batch.backfill:
+            self.log.backfill(life, batch.backfill)
+        if batch.checkpoint is not None:
+            self.log.keep_checkpoint(life, batch.checkpoint)
 
     def _write_entries(self, batch: Batch) -> None:
         if batch.whole:
@@ -567,7 +586,7 @@ class Database:
         rows = [(key, row, _checksum(key, row)) for key, row in batch.entries.items()]
         insert(self._db, "entries (key, row, checksum)", rows)
         self._rows += len(rows)
-        if self._rows > 2 * batch.live + ROWS_SLACK:
+        if self._rows > 2 * batch.live + min(2 * batch.live, ROWS_EXTRA_MAX) + ROWS_SLACK:
             self._drop_former_rows()
 
     def _drop_former_rows(self) -> None:

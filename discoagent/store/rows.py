@@ -70,7 +70,7 @@ class StoredEntry(NamedTuple):
     private: Sequence[dict[str, Any]] | None = None  # see `agent/stored/local_state.py`
     address_given: bool | None = None
     endpoint: str | None = None  # in the row of the member record: the advertised one
-    topics_watched_ms: int | None = None  # likewise: when a topic watch was last open
+    topics_watched_ms: int | None = None  # reserved: nil makes 0.9.0 store all presence events
 
     @property
     def key(self) -> Key:
@@ -320,10 +320,12 @@ class Batch:
 
     `entries` has the packed row of each changed key, None if the entry was removed; with `whole`
     there are no other entries. `number` is that of the last change, `live` the number of entries
-    after it. `noted` has fields of the current incarnation, by name.
+    after it. `noted` has fields of the current incarnation, by name. `backfill` has consecutive
+    events that replace their thinned form in the log.
     """
 
     __slots__ = (
+        "backfill",
         "checkpoint",
         "entries",
         "events",
@@ -345,6 +347,7 @@ class Batch:
         self.entries: PackedRows = {}
         self.live = 0
         self.events: list[LoggedEvent] = []
+        self.backfill: list[LoggedEvent] = []
         self.peers: dict[str, KnownPeer] = {}
         self.gone_peers: set[str] = set()
         self.noted: dict[str, Any] = {}
@@ -370,6 +373,7 @@ class Batch:
             self.entries.update(later.entries)
             self.live = later.live
         self.add_events(later.events)
+        self.backfill = later.backfill or self.backfill
         self.peers = {
             endpoint: peer
             for endpoint, peer in self.peers.items()

@@ -238,6 +238,11 @@ class Store(Reading):
         self._empty = False
         return len(new)
 
+    def backfill_events(self, events: list[LoggedEvent]) -> None:
+        """Store consecutive events in full that were already appended, some of them thinned."""
+        self._batch.backfill = events
+        self._empty = False
+
     def note(self, **fields: bytes | int | None) -> None:
         """Store these fields of the current incarnation, named as in `StoredIncarnation`."""
         self._batch.noted.update(fields)

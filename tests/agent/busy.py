@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 from discoagent import Disco
 from discoagent.model.presence import Tracked
-from tests.agent.harness import Cluster, scratch_directory
+from tests.agent.harness import Cluster, Events, scratch_directory
 from tests.agent.restarting import NO_CLIENT_AWAITED
 from tests.waiting import DEADLINE, wait_until
 
@@ -97,14 +97,21 @@ def visit(agent):
     return keys[0]
 
 
+def join_all(agent, keys, topic="room"):
+    """Let users join a topic, and return the refs of their metas."""
+    with agent.raw() as raw:
+        return [Tracked.from_row(raw.ask("track", topic=topic, key=it)["row"]).ref for it in keys]
+
+
 def watch_topic(agent, topic="room", **options):
     """Watch a topic until `synced`; return the kinds of the events before it, and its token."""
     kinds = []
     with agent.raw() as raw:
-        events = raw.watch(topics=[topic], **options)
+        number = raw.send("watch", services=None, topics=[topic], wait_ms=WAIT_MS, **options)
+        events = Events(raw, number)
         while (event := next(events)).kind != "synced":
             kinds.append(event.kind)
-        raw.send("cancel", watch=events.number)
+        raw.send("cancel", watch=number)
         raw.ask("ping")
     return kinds, event.token
 

@@ -109,9 +109,14 @@ class EventLog:
         """The events in memory, oldest first."""
         return list(self._log)
 
+    @property
+    def evicted(self) -> int:
+        """The number of the last event that is no longer in memory."""
+        return self.number - len(self._log)
+
     def between(self, after: int, upto: int) -> list[LoggedEvent]:
         """Return those events between two numbers that are in memory."""
-        before = self.number - len(self._log)
+        before = self.evicted
         return list(islice(self._log, max(after - before, 0), max(upto - before, 0)))
 
     def giver(self, number: int) -> Giver | None:

@@ -5,7 +5,6 @@ from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.history_queries import HistoryQueries
 from discoagent.agent.events.log_store import LogStore, continued
 from discoagent.agent.events.resume import Resumer
-from discoagent.agent.events.topic_retention import TopicRetention
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.stored.persistence import Persistence
@@ -36,8 +35,6 @@ class EventStream:
             loop=loop,
             wall_ms=wall_ms,
         )
-        days = context.config.history.days
-        self._retention = TopicRetention(former, self.persistence, wall_ms, days)
         continues = continued(former, self._me, clock_of(former.entries))
         self._event_log = EventLog(replica, wall_ms, continues)
         self._log_store = LogStore(
@@ -49,7 +46,6 @@ class EventStream:
             write_ahead=self.persistence.write_ahead,
             wall_ms=wall_ms,
             loop=loop,
-            stores_metas=self._retention.is_needed,
         )
         self.history = HistoryQueries(
             loop=loop,
@@ -58,7 +54,7 @@ class EventStream:
             log_store=self._log_store,
             store=store,
             wall_ms=wall_ms,
-            days=days,
+            days=context.config.history.days,
             rows=queries.rows,
         )
         self.watches = Watches(
@@ -72,7 +68,6 @@ class EventStream:
                 replica, self._event_log, self._log_store, queries.shown, wall_ms, rows=queries.rows
             ),
             wall_ms=wall_ms,
-            on_topic_watch=self._retention.renew,
         )
         context.driver.publish_to(self.publish)
         context.readiness.wait(WAIT_MS_MAX, self.begin)  # before any query
@@ -116,9 +111,7 @@ class EventStream:
         self._log_store.write_soon()
 
     def tick(self) -> None:
-        """Record open topic watches, and the nodes whose position has changed without an event."""
-        if self.watches.topic_watches:
-            self._retention.renew()
+        """Record the nodes whose position has changed without an event."""
         if self._event_log.update_vector():
             self._log_store.write_soon()
 

@@ -3,13 +3,18 @@
 If another node is exactly where the previous incarnation left it, the log continues for that node.
 Nodes that changed while the agent was not running are *lost* for a watch, and nodes that did not
 exist before are *fresh*.
+
+Presence events serve only topic watches that resume, so they are stored only while they are few.
+Beyond that they are thinned, and a clean stop stores those that are still in memory.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from types import MappingProxyType
 from typing import NamedTuple
 
+from discoagent.agent.events.allowance import Allowance
 from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.log_index import Excerpt, LogIndex
 from discoagent.api.token import Giver, Vector
@@ -27,6 +32,8 @@ from discoagent.store.store import Store
 
 WRITE_AFTER = 0.1  # seconds until an event is passed to the store
 WRITE_AFTER_NODE = 0.0002  # additional seconds for each node, whose position is written as well
+STORED_PRESENCE_RATE = 10  # events a second
+STORED_PRESENCE_BURST = 500
 CHECKPOINT_AFTER = 1.0  # seconds after the beginning of the log
 CHECKPOINT_EVENTS = EVENTS_LEAST // 2  # so that the stored events have one
 CHECKPOINT_SECONDS = 3_600.0  # at least, if most of those events were thinned out
@@ -65,12 +72,10 @@ class LogStore:
         write_ahead: Callable[[], object],
         wall_ms: Callable[[], int],
         loop: asyncio.AbstractEventLoop,
-        stores_metas: Callable[[], bool] = lambda: True,
     ) -> None:
         """`shown` returns all visible entries with their nodes.
 
         `write_ahead` persists this node's entries: an event is never stored without its entry.
-        `stores_metas` returns whether the events of metas are needed on disk.
         """
         self._life = life
         self._event_log = event_log
@@ -80,7 +85,8 @@ class LogStore:
         self._write_ahead = write_ahead
         self._wall_ms = wall_ms
         self._loop = loop
-        self._stores_metas = stores_metas
+        self._allowance = Allowance(STORED_PRESENCE_RATE, STORED_PRESENCE_BURST)
+        self.last_thinned = 0  # the number of the last event that exceeded the allowance
         self._writing: asyncio.TimerHandle | None = None
         self._checkpoint_after: int | None = None  # the event of the last one, if any
         self._checkpoint_at = 0.0
@@ -117,11 +123,13 @@ class LogStore:
             self._writing = self._loop.call_later(seconds, self._write)
 
     def close(self) -> None:
-        """Write the remaining events."""
+        """Write the remaining events, and those in memory that were thinned."""
         if self._checkpointing is not None:
             self._checkpointing.cancel()
         self._checkpoint_after = None  # the next incarnation makes its own
         self._write()
+        if self.last_thinned > self._event_log.evicted:
+            self._store.backfill_events(self._event_log.tail)
 
     def incarnations(self) -> list[StoredIncarnation]:
         """Return all incarnations for the next one, including the current one."""
@@ -160,32 +168,49 @@ class LogStore:
         """Return all events of this incarnation; None if the log lacks some."""
         return await self._after(self._life, 0, metas=metas)
 
-    async def _after(self, life: StoredIncarnation, number: int, *, metas: bool) -> Excerpt | None:
+    async def latest(self, number: int) -> Excerpt | None:
+        """Return this incarnation's events after a number, or else after the log's last gap."""
+        return await self._after(self._life, number, metas=True, partial=True)
+
+    async def _after(
+        self, life: StoredIncarnation, number: int, *, metas: bool, partial: bool = False
+    ) -> Excerpt | None:
         """Return the events of an incarnation after a number, until its end or until now.
 
         After a restart all watches resume at once, so each event is read once for all of them.
         """
         key = life.incarnation
-        present = key == self._life.incarnation
         async with self._reading:
-            index = self._indexes.get((key, metas))
-            if index is None:
-                index = LogIndex(self._event_log.number if present else life.number, metas=metas)
-                self._indexes[key, metas] = index
-                self._loop.call_later(INDEX_SECONDS, self._indexes.pop, (key, metas))
-            if not await self._reach_back(index, key, number):
-                return None
-            if present and not await self._reach_now(index, key):
+            index = self._index(life, metas=metas)
+            while not await self._reach_back(index, key, number):
+                if not partial:
+                    return None
+                number = index.lacking + 1
+            if key == self._life.incarnation and not await self._reach_now(index, key):
                 return None
             return Excerpt(index, number, index.upto) if number <= index.upto else None
 
+    def _index(self, life: StoredIncarnation, *, metas: bool) -> LogIndex:
+        """Return the shared index of an incarnation's events."""
+        key, present = (life.incarnation, metas), life.incarnation == self._life.incarnation
+        index = self._indexes.get(key)
+        if index is None:
+            self._loop.call_later(INDEX_SECONDS, self._indexes.pop, key)
+        # An index cannot grow across presence events that were thinned and have left memory.
+        if index is None or (present and metas and index.upto < self._event_log.evicted):
+            number = self._event_log.number if present else life.number
+            index = self._indexes[key] = LogIndex(number, metas=metas)
+        return index
+
     async def _reach_back(self, index: LogIndex, life: int, number: int) -> bool:
         """Extend an index back to a number; return False if the log lacks events."""
-        far = index.lacking < number < index.after - INDEXED_TOGETHER
+        far = index.lacking < 0 and number < index.after - INDEXED_TOGETHER
         if far and await self._read(index, life, number, number + 1) is None:
             index.lacking = number
         while index.lacking < number < index.after:
             after = max(number, index.after - INDEXED_TOGETHER)
+            if index.lacking >= 0:  # bisect, or each watch with a later token would read again
+                after = max(after, (index.lacking + index.after) // 2)
             events = await self._read(index, life, after, index.after)
             if events is None:
                 index.lacking = after
@@ -282,7 +307,10 @@ class LogStore:
             self._writing = None
         self._event_log.update_vector()
         events, self._event_log.unwritten = self._event_log.unwritten, []
-        self._stored_events += self._store.append_events(events, metas=self._stores_metas())
+        is_calm = self._allowance.spend(sum(it.of_meta for it in events), self._loop.time())
+        if not is_calm:
+            self.last_thinned = events[-1].number
+        self._stored_events += self._store.append_events(events, metas=is_calm)
         self._store.note(vector=self._event_log.packed(), seen_ms=self._wall_ms())
         self._write_ahead()
         self._look_at_checkpoint()
@@ -305,6 +333,7 @@ def _next(
     return LogSegment(life.incarnation, events, same, lost, fresh)
 
 
+@lru_cache(maxsize=16)  # all watches that resume after a restart need the same few
 def _positions(packed: bytes) -> Positions:
     """Unpack stored positions; none if they are malformed."""
     try:

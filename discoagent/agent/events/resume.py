@@ -4,6 +4,9 @@ The log has exactly the events after the number that this agent issued. Otherwis
 token is used. A node with the same position has not changed. If this agent has followed a node's
 chain since then, it has every step. For any other node the watch gets a `reset` and all current
 entries.
+
+Each `reset` has a token, whose size grows with the cluster. So a running watch of topics gets a
+single `reset` of all nodes if more than a few have changed. Its client shows only the differences.
 """
 
 import asyncio
@@ -13,21 +16,27 @@ from itertools import chain
 from time import monotonic
 from typing import NamedTuple
 
+from discoagent.agent.events.allowance import Allowance
 from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.log_index import Excerpt
 from discoagent.agent.events.log_store import LogSegment, LogStore
 from discoagent.agent.local_api import event_rows
-from discoagent.agent.local_api.queries import Scope, sifted
+from discoagent.agent.local_api.queries import Name, Scope, sifted
 from discoagent.agent.local_api.rows import PLAIN, RowFormat
 from discoagent.api.token import Giver, Token, Vector, write
 from discoagent.core.batching import PAUSE_MAX
 from discoagent.core.effects import EntryEvent
+from discoagent.core.entry import Entry
+from discoagent.core.limits import PEER_RINGS_STEPS_MAX, RING_STEPS_MIN
 from discoagent.core.replica import Replica, Shown
 from discoagent.store.rows import LoggedEvent, Position
 
 REACH_SECONDS = PAUSE_MAX + 0.5  # to reach the clocks in another agent's token, even if held back
 LOOK_AGAIN = 0.02
 PASSED_PER_TURN = 200  # changes that a watch does not get, before other connections get a turn
+NODE_RESETS_MAX = 2  # for a running watch of topics; beyond that it gets one reset of all nodes
+RING_WALK_RATE = 5_000  # steps a second, for all topic watches whose events were thinned
+RING_WALK_BURST = 100_000
 
 
 class ResumeRequest(NamedTuple):
@@ -49,6 +58,10 @@ class ResumeRequest(NamedTuple):
     def incarnation(self) -> int | None:
         """The incarnation to which the number `seen` belongs."""
         return self.token.giver.incarnation if self.token.giver else None
+
+    def prefers_one_reset(self, nodes: int) -> bool:
+        """Return whether one reset of all nodes should replace the resets of so many."""
+        return self.steps and self.scope.services is None and nodes > NODE_RESETS_MAX
 
 
 class Resumer:
@@ -72,6 +85,7 @@ class Resumer:
         self._rows = rows
         self._wall_ms = wall_ms
         self._own_until: float | None = None  # the end of the wait for what this agent once knew
+        self._ring_walks = Allowance(RING_WALK_RATE, RING_WALK_BURST)
 
     async def prepare(self, token: Token) -> None:
         """Wait briefly until this agent knows what the token's issuer knew, unless it has a log."""
@@ -90,6 +104,11 @@ class Resumer:
             # One wait for all: only a few watches of a user are here at a time.
             self._own_until = self._own_until or monotonic() + REACH_SECONDS
             await self._reach(token.vector, self._own_until)
+        is_own = token.giver is not None and token.giver.node == self._replica.id.node
+        if is_own and request.scope.services is None and self._event_log.begun:
+            events = await self._topics_beyond_log(request)
+            if events is not None:
+                return events
         continued = self._event_log.continues
         own = continued is not None and token.vector.get(self._replica.id.node) == continued
         present = await self._log_store.present(metas=metas) if own or request.steps else None
@@ -126,6 +145,8 @@ class Resumer:
         *former, last = segments
         resent = sorted(last.lost | last.fresh)
         parts = [self._follow(request, segment, vector) for segment in former]
+        if request.prefers_one_reset(len(resent)):
+            return chain(*parts, self._reset_and_replay(request, last.events))
         if request.steps and resent:
             changes = _by_node(last.events, request.scope)
             parts += [
@@ -167,6 +188,49 @@ class Resumer:
             elif request.scope.wanted is not None or count % PASSED_PER_TURN == 0:
                 yield event_rows.BREATH
         move(upto)
+
+    # -- one reset of all nodes
+
+    async def _topics_beyond_log(self, request: ResumeRequest) -> Iterator[bytes] | None:
+        """Resume with one reset if that is too costly node by node; otherwise return None."""
+        _, giver, seen = request.token
+        assert giver is not None
+        assert seen is not None
+        self._event_log.update_vector()
+        now = self._event_log.positions
+        changed = {node for node, _ in now.items() ^ seen.items()}
+        restarted = giver.incarnation != self._replica.id.incarnation
+        received = 0 if restarted else max(giver.number, request.seen)
+        if request.prefers_one_reset(len(changed)):
+            if (events := await self._log_store.latest(received)) is None:
+                return self._resend_all(request)
+            return self._reset_and_replay(request, events)
+        # The rings have no index by topic, so each watch walks the changes of all topics.
+        is_thinned = received < self._log_store.last_thinned
+        if is_thinned and not self._ring_walks.spend(_ring_steps(seen, now), monotonic()):
+            return self._resend_all(request)
+        return None
+
+    def _reset_and_replay(self, request: ResumeRequest, events: Excerpt) -> Iterator[bytes]:
+        """Return a reset, the entries before these latest events, `told`, the events, `synced`."""
+        at, lost = self._wall_ms(), self._event_log.lost
+        changes, last_seen = _unseen(events.of(request.scope), request.token.vector or {})
+        found = _before(self._shown(request.scope, None), [it.event for it in changes])
+        # An exact token needs all positions since the baseline, and no omitted event after it.
+        exact_after = events.upto if events.after else last_seen
+        parts: list[Iterable[bytes]] = [
+            [event_rows.mark("reset", at, lost)],
+            event_rows.entries(self._rows, "added", at, found, lost),
+            [event_rows.mark("told", at, None)],
+            (event_rows.event(self._rows, it, lost) for it in changes if it.number <= exact_after),
+        ]
+        if changes and changes[-1].number > exact_after:
+            vector = Vector(self._event_log.baseline)
+            for node, position in events.source.moves(0, exact_after).items():
+                vector.move(node, position)
+            rest = LogSegment(self._replica.id.incarnation, events._replace(after=exact_after))
+            parts.append(self._follow(request, rest, vector))
+        return chain(*parts, self._synced())
 
     # -- node by node
 
@@ -246,14 +310,8 @@ class Resumer:
     ) -> Iterator[bytes]:
         """Yield the entries of a node as they were before the first event of this incarnation."""
         everything = self._shown(request.scope._replace(wanted=None), node)
-        there = {it.entry.key: it.entry for it in everything if it is not None}
-        for event in reversed(changes):
-            if event.entry is not None:
-                there.pop(event.entry.key, None)
-            if event.before is not None:
-                there[event.before.key] = event.before
         shown = sifted(
-            (Shown(node, it) for it in there.values()),
+            filter(None, _before(everything, changes)),
             lambda it: request.scope.shows(it.node, it.entry),
         )
         begins = (self._event_log.baseline or {}).get(node)
@@ -304,6 +362,45 @@ def _by_node(events: Excerpt, scope: Scope) -> defaultdict[str, list[EntryEvent]
             event = event._replace(clock=each.position[1])
         found[event.node].append(event)
     return found
+
+
+def _before(shown: Iterable[Shown | None], changes: list[EntryEvent]) -> Iterator[Shown | None]:
+    """Yield the entries as they were before these changes."""
+    former: dict[Name, Entry | None] = {}
+    for event in reversed(changes):
+        entry = event.entry or event.before
+        assert entry is not None
+        former[event.node, entry.key] = event.before
+    yield from (it for it in shown if it is None or (it.node, it.entry.key) not in former)
+    yield from (Shown(node, it) for (node, _), it in former.items() if it is not None)
+
+
+def _unseen(
+    events: Iterable[LoggedEvent], seen: Mapping[str, Position]
+) -> tuple[list[LoggedEvent], int]:
+    """Omit each node's first events if a token covers them; also return the last omitted number.
+
+    A restarted agent that first syncs with a lagging peer logs changes that its watches have seen.
+    """
+    unseen: list[LoggedEvent] = []
+    ahead: set[str] = set()
+    last_seen = 0
+    for each in events:
+        node, position = each.event.node, each.position or (0, 0)
+        incarnation, clock = seen.get(node, (0, 0))
+        if node not in ahead and position[0] == incarnation and 0 < position[1] <= clock:
+            last_seen = each.number
+        else:
+            ahead.add(node)
+            unseen.append(each)
+    return unseen, last_seen
+
+
+def _ring_steps(seen: Mapping[str, Position], now: Mapping[str, Position]) -> int:
+    """Estimate how many steps the rings hold between two vectors."""
+    pairs = ((seen[node], now[node]) for node in seen.keys() & now.keys())
+    steps = sum(max(after[1] - before[1], 0) for before, after in pairs if before[0] == after[0])
+    return min(steps, PEER_RINGS_STEPS_MAX + RING_STEPS_MIN)
 
 
 def _reached(now: Position | None, seen: Position) -> bool:

@@ -216,14 +216,8 @@ class Watches:
         resumer: Resumer,
         wall_ms: Callable[[], int],
         rows: RowFormat = PLAIN,
-        on_topic_watch: Callable[[], None] = lambda: None,
     ) -> None:
-        """`shown` returns the current entries.
-
-        `on_topic_watch` is called when a watch of this datacenter's topics opens.
-        """
-        self._on_topic_watch = on_topic_watch
-        self.topic_watches = 0  # how many of those are open
+        """`shown` returns the current entries."""
         self._loop = loop
         self._send = send
         self._stream = stream
@@ -280,9 +274,6 @@ class Watches:
         watch = OpenWatch(name, number, feed, remote)
         self._watches[name, number] = watch
         self._of.setdefault(name, {})[number] = watch
-        if _has_local_topics(scope):
-            self.topic_watches += 1
-            self._on_topic_watch()
         return watch
 
     def begin(self, watch: OpenWatch) -> None:
@@ -409,7 +400,6 @@ class Watches:
         self._places_for(feed.scope).give_back(feed.uid)
         feed.leave(watch)
         feed.watches -= 1
-        self.topic_watches -= _has_local_topics(feed.scope)
         if not feed.watches:
             del self._feeds[feed.uid, feed.scope, feed.marked]
             groups = feed.scope.groups()
@@ -571,7 +561,3 @@ class Watches:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-
-
-def _has_local_topics(scope: Scope) -> bool:
-    return scope.topics is not None and not scope.datacenter

@@ -81,7 +81,6 @@ class Persistence:
         self._over = False
         self._marked = 0  # the clock that the stored entries belong to
         self._incomplete_until = 0
-        self.topics_watched_ms = 0  # a part of the mark: see `events/topic_retention.py`
         self._slow = Troubles("disk")
 
     def begin(self, incomplete_until: int) -> StoredEntry:
@@ -96,26 +95,13 @@ class Persistence:
             self.write_ahead()
             self._keep({MEMBER_KEY: self._mark_of(self._marked, incomplete_until)})
 
-    def store_topic_watch(self, watched_ms: int) -> None:
-        """Make a new value of `topics_watched_ms` survive a kill."""
-        self.topics_watched_ms = watched_ms
-        if not self._over:
-            self._keep({MEMBER_KEY: self._mark_of(self._marked, self._incomplete_until)})
-            self.write_ahead()
-
     def _mark(self) -> StoredEntry:
         self._marked = self._own.clock
         return self._mark_of(self._marked, self._incomplete_until)
 
     def _mark_of(self, clock: int, incomplete_until: int = 0) -> StoredEntry:
         endpoint = self._own.record.endpoint if self._own.record else None
-        return mark(
-            clock,
-            incomplete_until,
-            endpoint=endpoint,
-            boot=self._boot,
-            topics_watched_ms=self.topics_watched_ms,
-        )
+        return mark(clock, incomplete_until, endpoint=endpoint, boot=self._boot)
 
     def note(self, event: EntryEvent) -> None:
         """Record a change of one of this node's entries."""

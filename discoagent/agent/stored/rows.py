@@ -186,7 +186,6 @@ def mark(
     *,
     endpoint: str | None = None,
     boot: int | None = None,
-    topics_watched_ms: int | None = None,
 ) -> StoredEntry:
     """Return the row that stands for the member record: the clock that the entries belong to.
 
@@ -203,7 +202,6 @@ def mark(
         boot=boot,
         address_given=False,
         endpoint=endpoint,
-        topics_watched_ms=topics_watched_ms,
     )
 
 

@@ -30,7 +30,6 @@ class Bystander:
             write_ahead=lambda: None,
             wall_ms=lambda: self._ms,
             loop=asyncio.get_running_loop(),
-            stores_metas=lambda: False,
         )
         self._log.begin()
 
@@ -52,6 +51,7 @@ class Bystander:
 def test_presence_causes_only_the_checkpoints_that_history_days_needs(tmp_path, monkeypatch):
     monkeypatch.setattr(log_store, "CHECKPOINT_EVENTS", EVENTS)
     monkeypatch.setattr(log_store, "CHECKPOINT_SHARE", 0)
+    monkeypatch.setattr(log_store, "STORED_PRESENCE_BURST", 0)
     monkeypatch.setattr(database, "EVENTS_LEAST", 2 * EVENTS)
     monkeypatch.setattr(database, "EVENTS_SLACK", 1)
 

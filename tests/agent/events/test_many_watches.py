@@ -2,7 +2,6 @@
 
 import asyncio
 import resource
-from dataclasses import replace
 
 import pytest
 
@@ -10,12 +9,11 @@ from discoagent.agent.events import event_log, log_store
 from discoagent.agent.events.log_reader import Wanted
 from discoagent.agent.local_api.queries import Scope
 from discoagent.aio import AsyncDisco
-from discoagent.core.entry import Entry, Kind
 from discoagent.errors import InvalidRequest
 from discoagent.store import database
 from discoagent.store.rows import Bounds
 from tests.agent.events.test_log_reader import record, story
-from tests.agent.events.token_world import Watcher, World
+from tests.agent.events.token_world import meta, quiet
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.local_world import in_world
 from tests.core.vocabulary import calls_of, entry
@@ -24,15 +22,10 @@ from tests.waiting import DEADLINE
 pytestmark = pytest.mark.usefixtures("patience")
 
 
-def meta(topic: str, number: int) -> Entry:
-    return replace(entry(str(number), name=topic), kind=Kind.PRESENCE)
-
-
-def quiet(world: World, topic: str, *, steps: bool = False) -> Watcher:
-    """Return a watcher of a topic that went away from agent a."""
-    watcher = world.watch("a", Scope(None, frozenset({topic})))
-    watcher.at, watcher.steps = None, steps
-    return watcher
+@pytest.fixture(autouse=True)
+def calm(monkeypatch):
+    """Store all events, as if they had come slowly. `test_busy_tokens.py` has the other case."""
+    monkeypatch.setattr(log_store, "STORED_PRESENCE_BURST", 1_000_000)
 
 
 @pytest.mark.parametrize("restart", [False, True])

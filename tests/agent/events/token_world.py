@@ -22,7 +22,7 @@ from discoagent.agent.local_api.rows import PLAIN
 from discoagent.agent.stored.rows import clock_of, mark
 from discoagent.api import token
 from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent, EventKind
-from discoagent.core.entry import Cause, MemberRecord
+from discoagent.core.entry import Cause, Entry, Kind, MemberRecord
 from discoagent.core.replica import Replica, Shown
 from discoagent.store.recall import Recalled
 from discoagent.store.rows import Identity, StoredIncarnation
@@ -97,6 +97,7 @@ class World(Cluster):
         self.set_back_ms = 0  # are all clocks on the wall
         self.watchers: list[Watcher] = []
         self.stores: dict[str, Store] = {}
+        self._resumers: dict[LogStore, Resumer] = {}
         self._ended: dict[str, Replica] = {}
 
     def wall_ms(self) -> int:
@@ -218,6 +219,7 @@ class World(Cluster):
             lambda scope, of: self._present(replica, scope, of),
             lambda: WALL_MS,
         )
+        resumer = self._resumers.setdefault(self.pasts[node], resumer)
         request = ResumeRequest(token.read(watcher.token), watcher.scope, steps=watcher.steps)
         watcher.resets.clear()
         watcher.told.clear()
@@ -279,4 +281,15 @@ def away(world: World, at: str) -> Watcher:
     """Return a watcher that has seen all there is at an agent, and went away."""
     watcher = world.watch(at)
     watcher.at = None
+    return watcher
+
+
+def meta(topic: str, number: int) -> Entry:
+    return replace(entry(str(number), name=topic), kind=Kind.PRESENCE)
+
+
+def quiet(world: World, topic: str, *, steps: bool = False) -> Watcher:
+    """Return a watcher of a topic that went away from agent a."""
+    watcher = world.watch("a", Scope(None, frozenset({topic})))
+    watcher.at, watcher.steps = None, steps
     return watcher

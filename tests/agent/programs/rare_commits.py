@@ -1,14 +1,13 @@
 """An agent that makes only urgent commits after its first one, and keeps few events in memory.
 
-Two files beside its socket control it. While `no-ledger` exists, the ledger refuses changes, as a
-full or resting one does. `days` has the number of days by which the wall clock is ahead.
+While the file `no-ledger` exists beside its socket, the ledger refuses changes, as a full or
+resting one does.
 """
 
 import sys
 from pathlib import Path
 
 from discoagent.agent.command import main
-from discoagent.agent.driver import Clock
 from discoagent.agent.events import event_log, event_stream, log_store
 from discoagent.agent.stored import persistence
 from discoagent.store import database, ledger, store
@@ -28,16 +27,12 @@ def delay_commits():
 
 if __name__ == "__main__":
     directory = Path(sys.argv[sys.argv.index("--socket") + 1]).parent
-    append, wall_ms = ledger.Ledger.append, Clock.wall_ms
+    append = ledger.Ledger.append
 
     def append_if_allowed(*arguments, **options):
         return not (directory / "no-ledger").exists() and append(*arguments, **options)
 
-    def wall_ms_ahead(clock):
-        days = directory / "days"
-        return wall_ms(clock) + (int(days.read_text()) * database.DAY_MS if days.exists() else 0)
-
-    ledger.Ledger.append, Clock.wall_ms = append_if_allowed, wall_ms_ahead
+    ledger.Ledger.append = append_if_allowed
     event_log.EVENTS_KEPT, store.LOOK_SECONDS = EVENTS_KEPT, 0.1
     delay_commits()
     main()

@@ -1,0 +1,23 @@
+"""When the obsolete rows of the table of entries are deleted."""
+
+from contextlib import closing
+
+import pytest
+
+from discoagent.store import database
+from tests.store.stores import PATIENCE, begun, opened, row, table
+
+
+@pytest.mark.parametrize(("extra", "sizes"), [(50_000, [20, 30, 40, 10]), (10, [20, 30, 10, 20])])
+def test_an_entry_may_have_three_obsolete_rows_up_to_a_limit(tmp_path, monkeypatch, extra, sizes):
+    monkeypatch.setattr(database, "ROWS_SLACK", 0)
+    monkeypatch.setattr(database, "ROWS_EXTRA_MAX", extra)
+    entries = [row(str(number)) for number in range(10)]
+    with closing(begun(tmp_path, *entries)) as store:
+        for version, size in enumerate(sizes):
+            latest = {it.key: it._replace(body=b"%d" % version) for it in entries}
+            store.keep(latest, len(latest))
+            assert store.flush(PATIENCE)
+            assert store._db._db.execute("SELECT count(*) FROM entries").fetchone() == (size,)
+    with closing(opened(tmp_path)) as store:
+        assert table(store) == latest
