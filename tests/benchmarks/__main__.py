@@ -10,21 +10,23 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import browsers, busy, mesh
+from tests.benchmarks import browsers, busy, mesh, web_host
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 3_600  # for each benchmark, except `soak`
+CASES = {"browsers": browsers.CASES, "busy": busy.CASES, "web_host": tuple(web_host.CASES)}
 OPTIONS = {
     "ageing": ("full_tables", "ages"),
     "busy": ("cases", "seconds", "baseline"),
+    "web_host": ("cases", "seconds", "baseline"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
     "scale": ("baseline",),
     "wave": ("agents", "factor", "baseline"),
     "door_weight": ("baseline",),
-    "browsers": ("authorize",),
+    "browsers": ("authorize", "cases", "seconds", "baseline"),
 }
 
 
@@ -77,26 +79,29 @@ def descriptions() -> str:
 @click.option(
     "--baseline",
     metavar="COMMIT",
-    help="Run `busy`, `door_weight`, `mesh`, `overload`, `scale` and `wave` also with this commit.",
+    help=f"Run this commit too: {', '.join(it for it in OPTIONS if 'baseline' in OPTIONS[it])}.",
 )
 @click.option(
     "--case",
     "cases",
-    type=click.Choice(busy.CASES),
+    type=click.Choice([case for cases in CASES.values() for case in cases]),
     multiple=True,
-    default=busy.CASES,
-    help="The cases of `busy`; by default all.",
+    help="The cases of a benchmark that has several; by default all.",
 )
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="Duration of each measurement of `busy`.",
+    help="Duration of each measurement of `browsers`, `busy` and `web_host`.",
 )
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--ages", type=click.IntRange(2), help="Rounds of churn in `ageing`; by default 10.")
 @click.option("--runs", type=click.IntRange(1), default=1, help="Repeat each, and print medians.")
-def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: object) -> None:
+def main(
+    wanted: tuple[str, ...], file: Path | None, runs: int, cases: tuple[str, ...], **options: object
+) -> None:
     """Measure discoagent. Each figure stands beside its floor from the same run, if it has one."""
+    if unknown := set(cases).difference(*(CASES.get(name, ()) for name in wanted)):
+        raise click.UsageError(f"{min(unknown)} is not a case of {' or '.join(wanted)}")
     for package in (discoagent.__path__[0], Path(__file__).parents[1]):
         compileall.compile_dir(package, quiet=2)  # as an installer does
     signal.signal(signal.SIGALRM, _over)
@@ -107,6 +112,7 @@ def main(wanted: tuple[str, ...], file: Path | None, runs: int, **options: objec
         signal.alarm(runs * SECONDS_MAX if name != "soak" else 0)
         first = len(report.figures)
         run = importlib.import_module(f"tests.benchmarks.{name}").main
+        options["cases"] = [it for it in CASES.get(name, ()) if it in cases or not cases]
         for _ in range(runs):
             run(**({it: options[it] for it in OPTIONS.get(name, ())}))
         signal.alarm(0)

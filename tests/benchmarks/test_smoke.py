@@ -43,6 +43,7 @@ from tests.benchmarks import (
     unread_streams,
     wan_port,
     wave,
+    web_host,
     xds,
 )
 from tests.benchmarks.__main__ import main, names
@@ -195,6 +196,16 @@ def test_a_benchmark_prints_its_figures(name: str, capsys: pytest.CaptureFixture
     assert all(line.endswith(("met", "MISSED", " -")) for line in printed[3:])
 
 
+@pytest.mark.parametrize("case", web_host.CASES)
+def test_the_benchmark_of_a_web_host(case: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Each case verifies its own lists. No goal may name a figure that is not measured."""
+    web_host.compare(case, web_host.Size(metas=20, hosts=3, seconds=0.2), [TODAY])
+
+    printed, goals = capsys.readouterr().out, web_host.CASES[case]
+    for figure in (*goals.ratios, *goals.maxima, *goals.minima):
+        assert f"  {figure}  " in printed
+
+
 def test_the_benchmark_of_datacenters(capsys: pytest.CaptureFixture[str]) -> None:
     """`cells` runs with it."""
     datacenters.main(
@@ -271,6 +282,7 @@ def test_the_help_describes_every_benchmark() -> None:
     assert set(TINY) <= set(names())
     assert all(f"\n  {name}\n" in shown.output for name in names())
     assert CliRunner().invoke(main, ["nonsense"]).exit_code == 2
+    assert "not a case of busy" in CliRunner().invoke(main, ["busy", "--case", "calm"]).output
 
 
 def test_the_median_of_several_runs() -> None:

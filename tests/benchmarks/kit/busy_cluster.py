@@ -1,7 +1,8 @@
 """A keyed cluster around one measured agent, with a generator of steady load."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,6 +42,7 @@ class BusyCluster(NamedTuple):
     agent: AgentProcess
     generator: Program
     reader: AgentProcess
+    start_again: Callable[[], AgentProcess]  # the measured agent, after it was stopped
     datacenter: str | None = None
     mirror: Program | None = None
 
@@ -91,7 +93,7 @@ def busy_cluster(code: Code, setup: Setup) -> Iterator[BusyCluster]:
             mode = "batched" if batches else "unbatched"
             generator = stack.enter_context(program("busy_swarm", CLUSTER, *sizes, mode))
             agent = start("measured", *near, join=[generator.greeting])
-        cluster = BusyCluster(agent, generator, agent)
+        cluster = BusyCluster(agent, generator, agent, partial(start, "measured", *near))
         cluster.wait_agreed()
         if far:
             reader = start("reader", *far, join=[], cluster="far")

@@ -52,6 +52,11 @@ def ran(pid: int) -> float:
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
 
 
+def main_thread_ran(pid: int) -> float:
+    """Return for how many seconds the main thread ran. In an agent, that is the event loop."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e9
+
+
 def runnable(pid: int) -> float:
     """Return for how many seconds the main thread ran or waited for a core."""
     return sum(map(int, Path(f"/proc/{pid}/schedstat").read_text().split()[:2])) / 1e9
