@@ -5,9 +5,12 @@
 frames    reads requests, and writes replies and pushes
 faults    bounded warnings about what fails on the server's side
 shared    a stream of the agent that the channels of a topic share
-topics    one watch for each topic, with its state and diffs, shared by all sockets
+state     the metas of a topic as JSON
+diffs     the unsent changes of a topic, merged for each channel
+topics    one watch for each topic, shared by all sockets; decides when a diff is sent
 relays    one listener for each topic, whose messages go to all sockets in slices
 metas     tracks the metas of a channel
+removals  removes metas in batches
 turns     the order in which the requests of a crowd are worked on
 hub       what all sockets of a server share
 outbox    the frames that one socket has not sent yet

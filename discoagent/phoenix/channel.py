@@ -25,7 +25,7 @@ class Channel:
         broadcasts: bool,
     ) -> None:
         self.join_ref: Ref = join.join_ref
-        self.late = False  # whether the reply to the join may have come after the client's timeout
+        self._join_ref_json = frames.dump(join.join_ref)
         self.topic = hub.topics.acquire(join.topic)
         self.metas = Metas(hub, join.topic)
         self._relay = hub.relays.acquire(join.topic) if broadcasts else None
@@ -57,11 +57,8 @@ class Channel:
 
     def subscribe(self) -> None:
         """Send the state, and from now on the diffs and messages."""
-        topic = self.topic
-        self._outbox.put_state(
-            frames.push(self.join_ref, topic.name, "presence_state", topic.state())
-        )
-        topic.subscribers.add(self)
+        state = self.topic.subscribe(self)
+        self._outbox.put_state(frames.push(self.join_ref, self.topic.name, "presence_state", state))
         if self._relay is not None:
             self._relay.subscribers.add(self)
         if self._permission is not None and not self._permission.asking.done():
@@ -75,10 +72,10 @@ class Channel:
     def send(self, frame: str) -> None:
         """Send a diff.
 
-        Phoenix's client keeps the diffs of a join that it has given up, and applies them to the
-        state of its next join, unless they have a `join_ref`. Metas that have left would stay.
+        Without the `join_ref`, Phoenix's client would apply a diff that is in flight during a
+        rejoin to the state of the new channel, and keep metas that have left.
         """
-        self._outbox.put(frames.of_join(frame, self.join_ref) if self.late else frame)
+        self._outbox.put(frame, self._join_ref_json)
 
     def deliver(self, message: Unsent) -> None:
         """Send a message or `missed`. A client that is too slow gets `missed` for messages."""
@@ -104,7 +101,7 @@ class Channel:
         self._outbox.put(frames.push(self.join_ref, self.topic.name, "phx_error", "{}"))
         self._on_failure(self)
 
-    def close(self) -> asyncio.Task[None] | None:
+    def close(self) -> asyncio.Future[None] | None:
         """Stop the diffs and messages, and begin to remove the metas."""
         self.topic.subscribers.discard(self)
         self._hub.topics.release(self.topic)

@@ -101,18 +101,9 @@ def push(join_ref: Ref, topic: str, event: str, payload: str) -> str:
     return f"{dump([join_ref, None, topic, event])[:-1]},{payload}]"
 
 
-def of_join(frame: str, join_ref: Ref) -> str:
-    """Return a push that has no `join_ref` with this one."""
-    return f"[{dump(join_ref)}{frame.removeprefix('[null')}"
-
-
-def presences(metas: Iterable[tuple[str, str]]) -> str:
-    """Return `{KEY: {"metas": [...]}}` from pairs of a key and the JSON of a meta."""
-    by_key: dict[str, list[str]] = {}
-    for key, meta in metas:
-        by_key.setdefault(key, []).append(meta)
-    members = (f'{dump(key)}:{{"metas":[{",".join(texts)}]}}' for key, texts in by_key.items())
-    return f"{{{','.join(members)}}}"
+def with_join_ref(frame: str, join_ref_json: str) -> str:
+    """Put a `join_ref` into a push that has none."""
+    return frame.replace("null", join_ref_json, 1)
 
 
 def bearer_token(subprotocols: Iterable[str]) -> str | None:

@@ -2,15 +2,16 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, TypeVar
 
-from discoagent.aio import AsyncDisco, AsyncTrack
-from discoagent.errors import AgentUnavailable, DiscoError
+from discoagent.aio import AsyncDisco
+from discoagent.errors import AgentUnavailable
 from discoagent.phoenix.faults import Faults
 from discoagent.phoenix.relays import Pace, Relay
-from discoagent.phoenix.shared import CLOSED, SharedStream
+from discoagent.phoenix.removals import Removals
+from discoagent.phoenix.shared import SharedStream
 from discoagent.phoenix.topics import Topic
 from discoagent.phoenix.turns import Turns
 
@@ -59,6 +60,10 @@ class Streams(Generic[S]):
         self._running: dict[S, asyncio.Task[None]] = {}
         self._users = Counter[S]()
 
+    def find(self, name: str) -> S | None:
+        """Return the stream of a topic, or None if it has no users."""
+        return self._by_name.get(name)
+
     def acquire(self, name: str) -> S:
         """Return the stream of a topic, which runs until each user has released it."""
         stream = self._by_name.get(name)
@@ -91,26 +96,16 @@ class Hub:
         self.turns = Turns()
         pace = Pace()
         self.topics = Streams[Topic](lambda name: Topic(disco, name), self._follow)
-        self.relays = Streams[Relay](lambda name: Relay(disco, name, pace), self._follow)
+        self.relays = Streams[Relay](
+            lambda name: Relay(disco, name, pace, self._before_message), self._follow
+        )
+        self.removals = Removals(disco, self.faults, self.topics.find, self._start)
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def untrack(self, tracks: Collection[AsyncTrack]) -> asyncio.Task[None] | None:
-        """Remove metas in a task of their own, which the end of a socket does not cancel."""
-        return self._start(self._untrack(tracks)) if tracks else None
-
-    async def _untrack(self, tracks: Collection[AsyncTrack]) -> None:
-        waiting = iter(tracks)
-
-        async def work() -> None:
-            for track in waiting:
-                async with self.calls:
-                    try:
-                        await track.close()  # if the agent is away, the client does it later
-                    except DiscoError as error:
-                        if error.kind != CLOSED:  # a closed client removes all its metas
-                            self.faults.meta_left(error)
-
-        await asyncio.gather(*(work() for _ in range(min(len(tracks), CALLS_AT_ONCE))))
+    def _before_message(self, name: str) -> None:
+        """Keep a message from overtaking its sender's join while the topic is paused."""
+        if (topic := self.topics.find(name)) is not None:
+            topic.send_arrivals()
 
     def _follow(self, stream: SharedStream[Any]) -> asyncio.Task[None]:
         return self._start(stream.run(self.faults))

@@ -57,20 +57,23 @@ class Metas:
             if self._hub.has_drafts:  # a handle keeps what `ref` has unpacked
                 await _confirmed(track)
         except BaseException:
-            self._hub.untrack([track])
+            self._untrack([track])
             raise
         self._tracks[name] = key, track
         if former is not None:
-            self._hub.untrack([former])
+            self._untrack([former])
 
-    def remove(self, name: str) -> asyncio.Task[None] | None:
+    def remove(self, name: str) -> asyncio.Future[None] | None:
         """Begin to remove a meta, if there is one."""
-        return self._hub.untrack([self._tracks.pop(name)[1]]) if name in self else None
+        return self._untrack([self._tracks.pop(name)[1]]) if name in self else None
 
-    def clear(self) -> asyncio.Task[None] | None:
+    def clear(self) -> asyncio.Future[None] | None:
         """Begin to remove all metas."""
         tracks, self._tracks = self._tracks, {}
-        return self._hub.untrack([track for _, track in tracks.values()])
+        return self._untrack([track for _, track in tracks.values()])
+
+    def _untrack(self, tracks: list[AsyncTrack]) -> asyncio.Future[None] | None:
+        return self._hub.removals.add(self._topic, tracks)
 
     async def _call(self, call: Callable[[], Awaitable[T]]) -> T:
         while True:

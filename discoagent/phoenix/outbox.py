@@ -8,7 +8,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from discoagent.phoenix.deadline import Deadline, deadline
-from discoagent.phoenix.frames import POLICY_VIOLATION, SocketError
+from discoagent.phoenix.frames import POLICY_VIOLATION, SocketError, with_join_ref
 
 # Beyond this many bytes of replies and diffs, the socket is closed. The `presence_state` frames may
 # take as much again; beyond that, further joins wait.
@@ -33,6 +33,7 @@ class Unsent(NamedTuple):
 
     frame: str
     kind: Kind
+    join_ref_json: str | None = None  # inserted when sending, so that queues share a diff's text
 
 
 class NotReadingError(SocketError):
@@ -64,11 +65,11 @@ class Outbox:
         self._sending: Deadline | None = None
         self._overflown = False
 
-    def put(self, frame: str) -> None:
-        """Queue a reply or a diff."""
+    def put(self, frame: str, join_ref_json: str | None = None) -> None:
+        """Queue a reply, or a diff with the `join_ref` of its channel."""
         if self._bytes <= UNSENT_BYTES_MAX:
             self._bytes += len(frame)
-            self._append(Unsent(frame, Kind.REPLY_OR_DIFF))
+            self._append(Unsent(frame, Kind.REPLY_OR_DIFF, join_ref_json))
         elif not self._overflown:
             self._overflown = True
             if self._sending is not None:
@@ -138,7 +139,7 @@ class Outbox:
             limit.stop()
 
     def _take(self) -> str:
-        frame, kind = self._frames.popleft()
+        frame, kind, join_ref_json = self._frames.popleft()
         if kind is Kind.REPLY_OR_DIFF:
             self._bytes -= len(frame)
         elif kind is Kind.MESSAGE:
@@ -149,4 +150,4 @@ class Outbox:
             self._state_sent.set()
         else:
             del self._missed[next(iter(self._missed))]
-        return frame
+        return frame if join_ref_json is None else with_join_ref(frame, join_ref_json)

@@ -8,6 +8,7 @@ needs a `Permission` of its own.
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import Protocol
 
 from discoagent.aio import AsyncDisco
@@ -91,10 +92,14 @@ class Relay(SharedStream[Receiver]):
 
     noun = "listener"
 
-    def __init__(self, disco: AsyncDisco, name: str, pace: Pace) -> None:
+    def __init__(
+        self, disco: AsyncDisco, name: str, pace: Pace, before_message: Callable[[str], None]
+    ) -> None:
+        """`before_message` is called with the topic's name before each message is delivered."""
         super().__init__(name)
         self._disco = disco
         self._pace = pace
+        self._before_message = before_message
         self._is_away = False
         self._permission: Permission | None = None
 
@@ -142,6 +147,7 @@ class Relay(SharedStream[Receiver]):
         pace, cost = self._pace, 1 + len(message.frame) // MESSAGE_COST_BYTES
         if pace.spend(cost):  # for reading and encoding it
             await pace.pause()
+        self._before_message(self.name)
         for receiver in list(self.subscribers):
             if receiver in self.subscribers:  # it may have left during a pause
                 receiver.deliver(message)

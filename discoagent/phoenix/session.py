@@ -6,7 +6,6 @@ no reply in time, and joins again; the work for such a join is skipped.
 """
 
 import asyncio
-import time
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, Protocol
@@ -25,7 +24,6 @@ from discoagent.phoenix.turns import Turn
 OPEN_REQUESTS_MAX = 1_000
 OPEN_BYTES_MAX = 1024 * 1024  # of these requests
 STUCK_SECONDS = 1.0  # without a reply; then requests beyond these limits are refused
-LATE_SECONDS = 1.0  # for a join; then its client may have given it up
 CLOSE_SECONDS = 1.0  # for a server to send the close frame
 INTERNAL = "internal error"
 LEFT = "left before the join was answered"
@@ -36,11 +34,10 @@ class _LeftError(Exception):
 
 
 class _Join(NamedTuple):
-    """A join that waits for its turn, or has it. A reply from `late_at` on may be too late."""
+    """A join that waits for its turn, or has it."""
 
     request: Request
     turn: Turn
-    late_at: float
 
 
 class Transport(Protocol):
@@ -183,9 +180,7 @@ class Session:
 
     def _ask_turn(self, request: Request) -> _Join:
         """Queue a join among the requests of all sockets."""
-        turns = self._hub.turns
-        late_at = time.monotonic() + (0 if turns.crowded else LATE_SECONDS)
-        join = self._joins[request.topic] = _Join(request, turns.ask(self, request.topic), late_at)
+        join = self._joins[request.topic] = _Join(request, self._hub.turns.ask(self, request.topic))
         return join
 
     def _end_turn(self, topic: str) -> None:
@@ -251,7 +246,6 @@ class Session:
             self._close(self._channels[topic])
         self._channels[topic] = channel
         self._metas += len(channel.metas)
-        channel.late = time.monotonic() >= join.late_at
         self._reply(request)
         channel.subscribe()
 
@@ -299,13 +293,13 @@ class Session:
             self._metas -= further
             metas.clear()
 
-    def _close(self, channel: Channel) -> asyncio.Task[None] | None:
+    def _close(self, channel: Channel) -> asyncio.Future[None] | None:
         del self._channels[channel.topic.name]
         self._metas -= len(channel.metas)
         return channel.close()
 
 
-async def _finished(removal: asyncio.Task[None] | None) -> None:
+async def _finished(removal: asyncio.Future[None] | None) -> None:
     """Wait for a removal, so that the reply follows it; it goes on if this is cancelled."""
     if removal is not None:
         await asyncio.wait([removal], timeout=AGENT_WAIT_SECONDS)

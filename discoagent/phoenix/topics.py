@@ -2,21 +2,29 @@
 
 State and diffs come from the same events, so a socket misses no change and gets none twice. Each
 meta and each diff is encoded once, however many sockets get it.
+
+Sending costs diffs times channels, so a large topic pauses after each diff and then sends the net
+effect of the pause. A small topic never pauses, and shows every version of a meta.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from typing import Protocol
 
 from discoagent.aio import AsyncDisco, AsyncPresenceWatch
-from discoagent.model.instance import Json
+from discoagent.client._async.batches import has_backlog
 from discoagent.model.presence import TopicEvent
 from discoagent.phoenix import frames
+from discoagent.phoenix.diffs import PendingDiff
 from discoagent.phoenix.shared import Failing, SharedStream, opened
+from discoagent.phoenix.state import EncodedMeta, TopicState
 
-DIFF_EVENTS_MAX = 200  # in one diff; then other tasks get their turn
-
-Shown = dict[str, tuple[str, str]]  # by its ref, the key and the JSON of each meta
+BURST_EVENTS_MAX = 200  # applied together; then other tasks get their turn
+SMALL_TOPIC_CHANNELS_MAX = 50
+DIFF_PAUSE_SECONDS_PER_CHANNEL = 0.0005
+DIFF_PAUSE_SECONDS_MAX = 1.0
+DIFF_HOLD_SECONDS_MAX = 0.1
 
 
 class Subscriber(Failing, Protocol):
@@ -34,24 +42,26 @@ class Topic(SharedStream[Subscriber]):
     def __init__(self, disco: AsyncDisco, name: str) -> None:
         super().__init__(name)
         self._disco = disco
-        self._metas: Shown = {}
-        self._joins: Shown = {}  # of the next diff
-        self._leaves: Shown = {}
-        self._state: str | None = None
+        self._state = TopicState()
+        self._pending: PendingDiff[Subscriber] | None = None
+        self._pause: asyncio.TimerHandle | None = None
+        self._held = False
         self._synced = False
 
-    def state(self) -> str:
-        """Return the payload of `presence_state`, as of the last diff."""
-        if self._state is None:
-            self._state = frames.presences(self._metas.values())
-        return self._state
+    def subscribe(self, subscriber: Subscriber) -> str:
+        """Return the current payload of `presence_state`, and send later changes as diffs."""
+        self.subscribers.add(subscriber)
+        if self._pending is not None:
+            self._pending.add_newcomer(subscriber)
+        return self._state.payload()
 
     async def _follow(self) -> None:
         watch = await opened(lambda: self._disco.watch_presence(self.name, on_link=self._take_link))
         async with watch:
             async for event in watch:
                 self.apply(await _burst(event, watch))
-                await asyncio.sleep(0)
+                if has_backlog(watch):
+                    await asyncio.sleep(0)
 
     def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
         if not up:
@@ -60,52 +70,103 @@ class Topic(SharedStream[Subscriber]):
             self._current.set()
 
     def apply(self, events: Iterable[TopicEvent]) -> None:
-        """Change the state, and send the changes in as few diffs as is safe."""
+        """Change the state, and send the changes unless the topic is paused or held."""
         for event in events:
             self._take(event)
-        self._send_diff()
+        self._send_if_due()
+
+    def hold(self) -> None:
+        """Collect changes until `release`."""
+        self._held = True
+
+    def release(self) -> None:
+        """End a hold."""
+        self._held = False
+        self._send_if_due()
+
+    def send_arrivals(self) -> None:
+        """Send the pending diff now if it has a new meta."""
+        if self._pending is not None and self._pending.has_arrivals:
+            self._send_diff()
+
+    @property
+    def _is_small(self) -> bool:
+        return len(self.subscribers) <= SMALL_TOPIC_CHANNELS_MAX
 
     def _take(self, event: TopicEvent) -> None:
         if event.kind == "synced":
             self._synced = True
             self._current.set()
-        if event.key is None:
+        # The two metas are equal if only the owner or the lifetime has changed.
+        if event.key is None or event.before == event.meta:
             return
-        old, new = (it["ref"] if it else None for it in (event.before, event.meta))
-        if old == new and event.before == event.meta:  # only its owner or lifetime has changed
-            return
-        # A client applies joins before leaves, and a meta returns from a split with the same ref.
-        # So a ref may be in a diff only once.
-        if old in self._joins or new in self._leaves:
+        old = self._state.pop(event.key, event.before["ref"]) if event.before else None
+        new = None
+        if event.meta is not None:
+            new = EncodedMeta.encode(event.key, event.meta, old.ref if old else None)
+            self._state.add(new)
+        if self.subscribers:
+            self._queue_change(old, new)
+
+    def _queue_change(self, old: EncodedMeta | None, new: EncodedMeta | None) -> None:
+        if self._pending is not None and self._is_small and self._pending.would_merge(old, new):
             self._send_diff()
-        self._state = None
-        previous = None if old == new else old
-        if previous in self._metas:
-            self._leaves[previous] = self._metas.pop(previous)
-        if new is not None and event.meta is not None:
-            self._joins[new] = self._metas[new] = event.key, _encoded(event.meta, previous)
+        if self._pending is None:
+            self._pending = PendingDiff()
+        self._pending.add(old, new)
+        if self._pending.is_full:
+            self._send_diff()
+
+    def _send_if_due(self) -> None:
+        if not self._held and (self._pause is None or self._is_small):
+            self._send_diff()
 
     def _send_diff(self) -> None:
-        joins, leaves, self._joins, self._leaves = self._joins, self._leaves, {}, {}
-        if self.subscribers and (joins or leaves):
-            joined, left = frames.presences(joins.values()), frames.presences(leaves.values())
-            payload = f'{{"joins":{joined},"leaves":{left}}}'
+        pending, self._pending = self._pending, None
+        if pending is None:
+            return
+        for payload, subscribers in pending.payloads(self.subscribers):
             frame = frames.push(None, self.name, "presence_diff", payload)
-            for subscriber in self.subscribers:
+            for subscriber in subscribers:
                 subscriber.send(frame)
+        if not self._is_small:
+            self._start_pause()
+
+    def _start_pause(self) -> None:
+        if self._pause is not None:
+            self._pause.cancel()
+        seconds = len(self.subscribers) * DIFF_PAUSE_SECONDS_PER_CHANNEL
+        loop = asyncio.get_running_loop()
+        self._pause = loop.call_later(min(seconds, DIFF_PAUSE_SECONDS_MAX), self._end_pause)
+
+    def _end_pause(self) -> None:
+        self._pause = None
+        self._send_diff()  # also during a hold, so that the two delays do not add up
+
+
+@contextmanager
+def holding_diffs(topics: Collection[Topic]) -> Iterator[None]:
+    """Hold the diffs of these topics during the block, for at most `DIFF_HOLD_SECONDS_MAX`."""
+
+    def release() -> None:
+        for topic in topics:
+            topic.release()
+
+    for topic in topics:
+        topic.hold()
+    timer = asyncio.get_running_loop().call_later(DIFF_HOLD_SECONDS_MAX, release)
+    try:
+        yield
+    finally:
+        timer.cancel()
+        release()
 
 
 async def _burst(first: TopicEvent, watch: AsyncPresenceWatch) -> list[TopicEvent]:
     """Return an event and those that have arrived with it."""
     events = [first]
-    while len(events) < DIFF_EVENTS_MAX and (event := await watch.poll(0)) is not None:
+    while len(events) < BURST_EVENTS_MAX and has_backlog(watch):
+        if (event := await watch.poll(0)) is None:
+            break
         events.append(event)
     return events
-
-
-def _encoded(meta: Json, previous: str | None) -> str:
-    shown = dict(meta)
-    shown["phx_ref"] = shown.pop("ref")
-    if previous is not None:
-        shown["phx_ref_prev"] = previous
-    return frames.dump(shown)

@@ -41,11 +41,6 @@ class Turns:
         self._soon: asyncio.Handle | None = None
         self._later: asyncio.TimerHandle | None = None
 
-    @property
-    def crowded(self) -> bool:
-        """True while requests of many sockets wait."""
-        return len(self._by_socket) > STARTS_PER_PASS
-
     def ask(self, socket: Hashable, topic: str) -> Turn:
         """Queue a request. The caller awaits `begun`, and must call `end` in any case."""
         turn = Turn(socket, topic, asyncio.get_running_loop().create_future())

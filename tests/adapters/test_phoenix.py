@@ -23,8 +23,7 @@ from tests.waiting import DEADLINE, until
 # ruff: noqa: F811 - fixtures
 
 
-async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco, monkeypatch):
-    monkeypatch.setattr(session, "LATE_SECONDS", DEADLINE)
+async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco):
     bob = disco.track("order", "bob", {"phx_ref": "forged", "n": 1})
     metas = {"bob": {"metas": [{"n": 1, "phx_ref": bob.ref}]}}
     async with connected(app) as client:
@@ -36,7 +35,7 @@ async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco, monke
     assert client.frames == [
         ["1", "1", "order", "phx_reply", OK],
         ["1", None, "order", "presence_state", metas],
-        [None, None, "order", "presence_diff", {"joins": {}, "leaves": metas}],
+        ["1", None, "order", "presence_diff", {"joins": {}, "leaves": metas}],
         [None, "2", "phoenix", "phx_reply", OK],
     ]
 
@@ -491,14 +490,15 @@ async def test_a_join_that_was_left_still_ends_the_earlier_channel(gate, disco):
         await until(lambda: not disco.presence("earlier"))
 
 
-async def test_the_diffs_of_a_late_join_have_its_ref(app, disco, monkeypatch):
-    """By that ref, a client that has given the join up drops them."""
-    monkeypatch.setattr(session, "LATE_SECONDS", 0)
-    async with connected(app) as client:
-        await client.join("late")
-        disco.track("late", "a")
+async def test_each_diff_has_the_join_ref_of_its_channel(app, disco):
+    """By that ref, a client that has joined again drops the diffs of its earlier channel."""
+    async with connected(app) as first, connected(app) as second:
+        for client in (first, second, second):
+            await client.join("rejoin")
+        disco.track("rejoin", "a")
 
-        assert (await client.read())[:4] == ["1", None, "late", "presence_diff"]
+        assert (await first.read())[:4] == ["1", None, "rejoin", "presence_diff"]
+        assert (await second.read())[:4] == ["2", None, "rejoin", "presence_diff"]
 
 
 async def test_a_socket_that_ends_gives_up_its_turns(gate):

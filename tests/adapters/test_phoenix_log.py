@@ -9,7 +9,8 @@ import pytest
 
 from discoagent.adapters import phoenix
 from discoagent.adapters.phoenix import PresenceApp
-from discoagent.aio import AsyncDisco, AsyncTrack
+from discoagent.aio import AsyncDisco
+from discoagent.client import calls
 from discoagent.errors import Refused
 from discoagent.phoenix import hub, outbox, session, topics
 from discoagent.system.troubles import LINES_AT_ONCE
@@ -170,17 +171,16 @@ async def test_a_watch_that_ends(app, disco, lines, monkeypatch, *, fault, words
 
 
 async def test_a_meta_that_cannot_be_removed(app, lines, monkeypatch):
-    async def refuse(_):
-        raise Refused("not yours")
+    untrack = calls.untrack
 
     async with connected(app) as client:
         await client.join("stays", key="a")
         with monkeypatch.context() as patch:
-            patch.setattr(AsyncTrack, "close", refuse)
+            patch.setattr(calls, "untrack", lambda _, name, **__: untrack("", name))
             assert await client.ask("stays", "phx_leave") == OK
 
     (line,) = lines()
-    assert "cannot remove a meta whose channel has ended: not yours" in line
+    assert "cannot remove a meta whose channel has ended: topic" in line
 
 
 async def test_ordinary_events_are_quiet(agent, lines):

@@ -13,12 +13,13 @@ import pytest
 from tests.doors.door import HttpDoor
 from tests.house.project import PACKAGE
 from tests.processes import Running, free_port
-from tests.soak import in_turn
-from tests.waiting import wait_until
+from tests.soak import in_soak, in_turn
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.doors
 
 CLIENT = str(Path(__file__).with_name("presence_client.js"))
+CROWD = str(Path(__file__).with_name("presence_crowd.js"))
 NGINX_PROGRAM = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
 NGINX = """
 daemon off;
@@ -71,6 +72,34 @@ def test_the_door(host, node_environment, tmp_path, token):
     )
     with HttpDoor(host.agent.socket, "--config", str(tmp_path / "agent.toml")) as door:
         meet(host, node_environment, f"ws://127.0.0.1:{door.port}/v1/socket", "door", token)
+
+
+@pytest.fixture(params=["application", "door"])
+def run_scenario(request, host, node_environment):
+    """Yield a function that runs a scenario of `presence_crowd.js` against one of the servers."""
+
+    def run(*arguments):
+        with Running(["node", CROWD, url, request.param, *arguments], node_environment) as node:
+            node.deadline = 3 * DEADLINE
+            node.line("^done$")
+        wait_until(lambda: not host.disco.presence("crowd"))
+
+    if request.param == "application":
+        with uvicorn(host, "alone") as url:
+            yield run
+    else:
+        with HttpDoor(host.agent.socket) as door:
+            url = f"ws://127.0.0.1:{door.port}/v1/socket"
+            yield run
+
+
+@pytest.mark.parametrize("seed", ["1", *map(in_soak, "234")])
+def test_a_room_of_400_has_the_right_lists_after_random_changes(run_scenario, seed):
+    run_scenario("largeRoom", seed)
+
+
+def test_a_room_of_50_shows_each_version_and_a_rejoin_leaves_no_ghost(run_scenario):
+    run_scenario("smallRoom")
 
 
 @pytest.mark.skipif(not NGINX_PROGRAM, reason="missing: nginx")

@@ -48,7 +48,7 @@ async def test_messages_are_delivered_in_slices(topics, channels, messages, size
     pace, sent, message = Pace(), [], Unsent("x" * size, Kind.MESSAGE)
 
     async def flood():
-        relay = Relay(None, "topic", pace)
+        relay = Relay(None, "topic", pace, lambda _: None)
         relay.subscribers.update(Tab(sent) for _ in range(channels))
         for _ in range(messages):
             await relay._deliver(message)

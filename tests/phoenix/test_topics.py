@@ -1,53 +1,175 @@
-"""However the events of a topic arrive in bursts, its diffs lead a client to its state."""
+"""When a topic sends diffs, and that they lead every channel to the topic's state."""
 
 import asyncio
 import json
 
+import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
 from discoagent.model.presence import TopicEvent
-from discoagent.phoenix import frames
-from discoagent.phoenix.topics import Topic
-from tests.phoenix.sockets import Client
+from discoagent.phoenix import diffs
+from discoagent.phoenix.topics import Topic, holding_diffs
 
-# "toggle": a meta leaves, or returns with its last ref. "own": it changes and keeps its ref.
-STEPS = st.tuples(st.sampled_from("ab"), st.sampled_from(["toggle", "update", "own"]))
+SMALL, LARGE = 50, 51
+# "toggle": a meta leaves, or returns with its last ref. "edit": it changes and keeps its ref.
+CHANGES = st.tuples(
+    st.sampled_from(["a", "a2", "b"]), st.sampled_from(["toggle", "update", "edit"])
+)
+ACTIONS = st.sampled_from(["subscribe", "wait", "hold", "release", "send_arrivals"])
+TOGGLE, UPDATE, EDIT = (("a", it) for it in ("toggle", "update", "edit"))
 
 
-class Inbox(asyncio.Queue):
-    send = asyncio.Queue.put_nowait
+def by_ref(presences):
+    return {it["phx_ref"]: it for each in presences.values() for it in each["metas"]}
 
 
-@given(st.lists(st.lists(STEPS, max_size=6), max_size=4))
-@example([[("a", "toggle")], [("a", "toggle"), ("a", "toggle")]])
-@example([[("a", "toggle")], [("a", "own")]])
-def test_diffs_lead_to_the_state(bursts):
-    topic, inbox = Topic(None, "t"), Inbox()
-    inbox.send(frames.push("1", "t", "presence_state", topic.state()))
-    topic.subscribers.add(inbox)
-    last, present = {key: {"ref": key, "n": 0} for key in "ab"}, {}
+class Viewer:
+    """A subscriber that applies diffs, and rejects any that does not fit its list."""
 
-    def event(key, step):
-        before = present.pop(key, None)
+    def __init__(self, topic):
+        self.diffs = []
+        self.shown = {ref: it["n"] for ref, it in by_ref(json.loads(topic.subscribe(self))).items()}
+
+    def send(self, frame):
+        joins, leaves = (by_ref(json.loads(frame)[4][it]) for it in ("joins", "leaves"))
+        assert joins or leaves
+        assert not joins.keys() & leaves.keys()
+        for ref, meta in joins.items():
+            assert self.shown.get(ref) != meta["n"]
+            assert "phx_ref_prev" not in meta or meta["phx_ref_prev"] in leaves
+            self.shown[ref] = meta["n"]
+        for ref in leaves:
+            del self.shown[ref]
+        self.diffs.append((joins, leaves))
+
+
+class Room:
+    """A topic with viewers. It stops the loop's clock, which only `wait` advances."""
+
+    def __init__(self, size):
+        self.topic = Topic(None, "t")
+        self.viewers = [Viewer(self.topic) for _ in range(size)]
+        self.first = self.viewers[0]
+        self.present, self._last = {}, {}
+        loop = asyncio.get_running_loop()
+        self._now = loop.time()
+        loop.time = lambda: self._now
+
+    async def wait(self, seconds=1):
+        self._now += seconds
+        for _ in range(2):  # due timers run after this task's first turn
+            await asyncio.sleep(0)
+
+    def change(self, *changes, **fields):
+        self.topic.apply([self._event(*it, fields) for it in changes])
+
+    def _event(self, name, step, fields):
+        before = self.present.pop(name, None)
         if before is None:
-            present[key] = last[key]
+            self.present[name] = self._last.setdefault(name, {"ref": name, "n": 0, **fields})
         elif step != "toggle":
-            ref, n = before["ref"], before["n"] + 1
-            present[key] = last[key] = {"ref": f"{key}{n}" if step == "update" else ref, "n": n}
-        kind = "added" if before is None else "updated" if key in present else "removed"
-        return TopicEvent(kind, "", "t", key, present.get(key), before)
+            n = before["n"] + 1
+            ref = f"{name}.{n}" if step == "update" else before["ref"]
+            self.present[name] = self._last[name] = {"ref": ref, "n": n}
+        kind = "added" if before is None else "updated" if name in self.present else "removed"
+        return TopicEvent(kind, "", "t", name[0], self.present.get(name), before)
 
-    async def shown():
-        client = Client(None, inbox.get)
-        while not inbox.empty():
-            await client.read()
-        return client.shown("t")
+    def expected(self):
+        return {it["ref"]: it["n"] for it in self.present.values()}
 
-    for burst in bursts:
-        topic.apply([event(*it) for it in burst])
 
-    assert asyncio.run(shown()) == {key: [{"n": it["n"]}] for key, it in present.items()}
-    assert {key: it["metas"][0]["phx_ref"] for key, it in json.loads(topic.state()).items()} == {
-        key: it["ref"] for key, it in present.items()
-    }
+@pytest.mark.parametrize("size", [1, LARGE])
+@given(steps=st.lists(st.lists(CHANGES, max_size=5) | ACTIONS, max_size=12))
+@example(steps=[[TOGGLE], [TOGGLE, TOGGLE]])
+@example(steps=[[TOGGLE], [EDIT]])
+@example(steps=[[TOGGLE], [UPDATE], "subscribe", [TOGGLE]])
+@example(steps=["hold", [TOGGLE], "subscribe", [TOGGLE], "subscribe", [TOGGLE]])
+def test_diffs_lead_to_the_state(size, steps):
+    async def run():
+        room = Room(size)
+        for step in [*steps, "release", "wait", "subscribe"]:
+            if step == "subscribe":
+                room.viewers.append(Viewer(room.topic))
+                assert room.viewers[-1].shown == room.expected()
+            elif step == "wait":
+                await room.wait()
+            elif isinstance(step, str):
+                getattr(room.topic, step)()
+            else:
+                room.change(*step)
+        assert all(it.shown == room.expected() for it in room.viewers)
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(("size", "pause"), [(LARGE, 0.0255), (400, 0.2), (2_500, 1)])
+async def test_a_large_topic_sends_the_net_effect_of_a_pause(size, pause):
+    room = Room(size)
+    room.change(TOGGLE)
+    room.change(UPDATE, ("b", "toggle"))
+    newcomer = Viewer(room.topic)
+    room.change(UPDATE, UPDATE, ("b", "toggle"))
+    await room.wait(pause * 0.99)
+    assert (room.first.shown, newcomer.shown) == ({"a": 0}, {"a.1": 1, "b": 0})
+
+    await room.wait(pause * 0.02)
+    assert (len(room.first.diffs), len(newcomer.diffs)) == (2, 1)
+    for viewer, known in ((room.first, "a"), (newcomer, "a.1")):
+        assert viewer.diffs[-1][0] == {"a.3": {"n": 3, "phx_ref": "a.3", "phx_ref_prev": known}}
+        assert viewer.shown == {"a.3": 3}
+
+    await room.wait(2)
+    room.change(TOGGLE)
+    assert room.first.shown == {}
+
+
+async def test_a_small_topic_shows_each_version_even_during_a_hold():
+    room = Room(SMALL)
+    room.change(TOGGLE, UPDATE)
+    with holding_diffs([room.topic]):
+        room.change(UPDATE, UPDATE, TOGGLE)
+
+    assert [list(it) for it, _ in room.first.diffs] == [["a"], ["a.1"], ["a.2"], ["a.3"], []]
+
+
+async def test_a_hold_is_bounded():
+    room = Room(1)
+    with holding_diffs([room.topic]):
+        room.change(TOGGLE)
+        await room.wait(0.09)
+        assert room.first.shown == {}
+        await room.wait(0.02)
+        assert room.first.shown == {"a": 0}
+
+
+async def test_only_a_new_meta_is_sent_before_a_message():
+    room = Room(LARGE)
+    room.change(TOGGLE, ("b", "toggle"))
+    room.change(UPDATE, ("b", "toggle"), ("c", "toggle"), ("c", "toggle"))
+    room.topic.send_arrivals()
+    assert len(room.first.diffs) == 1
+
+    room.change(("d", "toggle"), ("d", "update"))
+    room.topic.send_arrivals()
+    assert room.first.shown == room.expected()
+
+
+async def test_large_joins_and_leaves_are_sent_early(monkeypatch):
+    monkeypatch.setattr(diffs, "PENDING_BYTES_MAX", 2_500)
+    room = Room(LARGE)
+    room.change(TOGGLE)
+    for _ in range(2):
+        room.change(*((it, "toggle") for it in "bcdefg"), text="x" * 1_000)
+
+    assert [tuple(map(len, it)) for it in room.first.diffs[1:]] == [(3, 0)] * 2 + [(0, 3)] * 2
+
+
+async def test_the_merging_for_newcomers_is_bounded(monkeypatch):
+    monkeypatch.setattr(diffs, "MERGE_STEPS_MAX", 5)
+    room = Room(LARGE)
+    for name in "abcde":
+        Viewer(room.topic)
+        room.change((name, "toggle"))
+
+    assert [list(it) for it, _ in room.first.diffs] == [["a"], list("bcde")]

@@ -175,12 +175,10 @@ class AsyncConnection:
         try:
             while True:
                 batch = list(islice(source, WINDOW - len(waiting)))
-                for count, call in enumerate(batch, 1):
-                    then = late and partial(late, len(outcomes) + len(waiting))
-                    self._connection.corked = count < len(batch)  # one write for the batch
-                    waiting.append(self._done(expired) if expired else self._send_call(call, then))
-                if len(batch) > 1 and self.lost is None:
-                    self._write_when_possible()  # an invalid last call has not flushed the others
+                if expired is not None:
+                    waiting.extend(self._done(expired) for _ in batch)
+                else:
+                    self._send_batch(batch, waiting, len(outcomes), late)
                 if not waiting:
                     return outcomes, expired.error if expired is not None else self.lost
                 first = waiting.popleft()
@@ -198,7 +196,6 @@ class AsyncConnection:
                     outcomes.append(self._after_timeout(first, timeout))
                     expired = outcomes[-1] if first.cancelled() else None
         finally:
-            self._connection.corked = False
             for future in waiting:
                 future.cancel()
 
@@ -241,6 +238,24 @@ class AsyncConnection:
             self._lose(why)
 
     # -- calls -------------------------------------------------------------------------------------
+
+    def _send_batch(
+        self,
+        batch: list[Call[Any] | DiscoError],
+        waiting: "deque[asyncio.Future[CallOutcome]]",
+        answered: int,
+        late: Late | None,
+    ) -> None:
+        """Send the next calls of a pipeline in one write, and append their futures to `waiting`."""
+        try:
+            for count, call in enumerate(batch, 1):
+                then = late and partial(late, answered + len(waiting))
+                self._connection.corked = count < len(batch)
+                waiting.append(self._send_call(call, then))
+        finally:
+            self._connection.corked = False
+            if len(batch) > 1 and self.lost is None:
+                self._write_when_possible()  # an invalid last call has not flushed the others
 
     def _send_call(
         self, call: Call[Any] | DiscoError, late: Callable[[CallOutcome], None] | None = None

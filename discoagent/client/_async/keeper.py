@@ -80,8 +80,9 @@ class AsyncKeeper:
         Raises TimeoutExpired.
         """
         try:
-            async with asyncio.timeout(self._pool.timeout):
-                await self._until(lambda: not held.busy)
+            if held.busy:  # the usual case needs no timer
+                async with asyncio.timeout(self._pool.timeout):
+                    await self._until(lambda: not held.busy)
         except TimeoutError:
             raise TimeoutExpired(
                 f"{held.name}: another request for it is still under way"

@@ -1,0 +1,54 @@
+"""Batch operations for presence servers, which run only on asyncio. Not part of the public API.
+
+These are functions, not methods, because a running program may import this module after an
+upgrade, while its client classes are still those of the previous release.
+"""
+
+# ruff: noqa: SLF001
+
+from collections.abc import Collection
+from contextlib import AsyncExitStack, suppress
+from typing import Any
+
+from discoagent.client._async.handles import AsyncTrack
+from discoagent.client._async.registering import AsyncRegistrationMethods
+from discoagent.client._async.watch import AsyncWatchBase
+from discoagent.client.registrations import ENDS
+from discoagent.errors import DiscoError, NoInstance
+
+
+def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
+    """Return whether a watch has unread events or replies. An empty `poll(0)` costs a timer."""
+    stream = watch._stream
+    return bool(watch._progress.ready or (stream is not None and stream._replies))
+
+
+async def close_tracks(
+    disco: AsyncRegistrationMethods, tracks: Collection[AsyncTrack]
+) -> set[AsyncTrack]:
+    """Remove a client's metas in one pipeline, and return the tracks that are still open.
+
+    The caller must `close` those: that handles drafts, concurrent calls and an absent agent, and
+    raises the agent's error.
+    """
+    with suppress(DiscoError):
+        await disco._requests.keeper.finish(lambda: _remove(disco, tracks))
+    return {it for it in tracks if not it._held.closing}
+
+
+async def _remove(disco: AsyncRegistrationMethods, tracks: Collection[AsyncTrack]) -> None:
+    pool, keeper = disco._pool, disco._requests.keeper
+    connection = await pool.connect()
+    await connection.greeting(pool.timeout)  # tells whether the agent supports `owner`
+    async with AsyncExitStack() as reservations:
+        batch = []
+        for held in (it._held for it in tracks):
+            if held.made and not (held.busy or held.closing):
+                await reservations.enter_async_context(keeper.calling_for(held))
+                if held.begin_end():
+                    reservations.callback(ENDS.finish, held)
+                    batch.append(held)
+        outcomes, _ = await connection.exchange((it.end_call() for it in batch), pool.timeout)
+        for held, outcome in zip(batch, outcomes, strict=True):
+            if outcome.error is None or isinstance(outcome.error, NoInstance):
+                keeper.drop(held)
