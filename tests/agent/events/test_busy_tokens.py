@@ -107,6 +107,21 @@ def test_a_change_after_the_reset_has_an_exact_token(world, at):
     assert (watcher.told, watcher.resets) == ([("added", "2")], [])
 
 
+def test_a_token_claims_no_position_that_has_left_memory(world):
+    watcher = quiet(world, "room", steps=True)
+    restart_among(world, PEERS)
+    world.put("b", meta("room", 1))
+    crowd(world, 2 * KEPT, "d")
+    world.put("c", meta("room", 2))
+    watcher.enough = 2
+    world.go_on(watcher, "a")
+    watcher.enough, watcher.steps = None, False
+
+    world.go_on(watcher, "b")
+
+    assert watcher.resets == [None]
+
+
 @pytest.mark.parametrize(
     ("scope", "steps", "changing"),
     [
