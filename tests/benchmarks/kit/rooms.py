@@ -23,15 +23,24 @@ async def _blocking(scope: Any, topic: str, payload: Any) -> Any:
     return await _quick(scope, topic, payload)
 
 
-def _application(authorize: Any) -> Any:
+async def _relay(scope: Any, topic: str, key: str, event: str, payload: Any) -> Any:
+    return event, payload
+
+
+def _application(authorize: Any, **options: Any) -> Any:
     from discoagent.adapters.phoenix import PresenceApp
 
-    return PresenceApp(authorize)
+    return PresenceApp(authorize, **options)
 
 
 def quick() -> Any:
     """Return the application that tracks everybody, in any topic."""
     return _application(_quick)
+
+
+def chat() -> Any:
+    """Return the same with each push broadcast to its topic."""
+    return _application(_quick, broadcasts=True, on_push=_relay)
 
 
 def tuned() -> Any:

@@ -1,6 +1,7 @@
 // The browsers of the benchmark `browsers`, with Phoenix's own client and its default timers.
 // Usage: node tabs.js URL SOCKETS TOPICS EACH PATIENCE_SECONDS
-// Each line of the input names a step. Its result is a line with that name and a JSON object.
+// Each line of the input names a step, followed by its numeric arguments.
+// Its result is a line with that name and a JSON object.
 const { Socket, Presence } = require("phoenix");
 const { createInterface } = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -10,6 +11,16 @@ const url = process.argv[2];
 const [sockets, topics, each, patience] = process.argv.slice(3).map(Number);
 const tabs = [];
 let timeouts = 0;
+let visitors = 0;
+let diffs = 0;
+let messages = 0;
+
+function openRoom(socket, topic, name) {
+  const channel = socket.channel(topic, { name });
+  channel.on("presence_diff", () => diffs++);
+  channel.on("said", () => messages++);
+  return { name, channel, presence: new Presence(channel) };
+}
 
 async function connect() {
   for (let number = 0; number < sockets; number++) {
@@ -19,10 +30,9 @@ async function connect() {
       socket.connect();
     });
     const name = `user-${number}`;
-    const rooms = Array.from({ length: each }, (_, it) => {
-      const channel = socket.channel(`room:${(number * each + it) % topics}`, { name });
-      return { name, channel, presence: new Presence(channel) };
-    });
+    const rooms = Array.from({ length: each }, (_, it) =>
+      openRoom(socket, `room:${(number * each + it) % topics}`, name),
+    );
     tabs.push({ socket, rooms });
   }
   return {};
@@ -34,7 +44,7 @@ async function untilNone(count) {
   const began = performance.now();
   const seconds = () => (performance.now() - began) / 1000;
   while (count() && seconds() < patience) await sleep(250);
-  return { seconds: seconds(), left: count(), timeouts };
+  return { seconds: seconds(), left: count(), timeouts, diffs };
 }
 
 // Without `timeout`, a join has the client's default.
@@ -47,7 +57,7 @@ function join(timeout) {
 function joinPatiently() {
   for (const { socket } of tabs) {
     socket.heartbeatTimeout = () => {};
-    socket.onClose(() => timeouts++);
+    socket.onClose(() => tabs.some((tab) => tab.socket === socket) && timeouts++);
   }
   return join(patience * 1000);
 }
@@ -69,10 +79,40 @@ function halve() {
   return agree();
 }
 
+// In turn, a user leaves a room and a new user joins it on the same socket.
+async function churn(pairs, perSecond) {
+  const began = performance.now();
+  let topic;
+  for (let number = 0; number < 2 * pairs; number++) {
+    await sleep(Math.max(0, began + (number * 1000) / perSecond - performance.now()));
+    const tab = tabs[Math.floor(number / 2) % tabs.length];
+    if (number % 2) {
+      tab.rooms.push(openRoom(tab.socket, topic, `visitor-${visitors++}`));
+      tab.rooms.at(-1).channel.join(patience * 1000);
+    } else {
+      const { channel } = tab.rooms.pop();
+      topic = channel.topic;
+      channel.leave();
+    }
+  }
+  return agree();
+}
+
+// Send messages one at a time to a room that all tabs share.
+async function broadcast(count) {
+  for (let number = 0; number < count; number++) {
+    const expected = messages + rooms().length;
+    rooms()[0].channel.push("said", { number });
+    while (messages < expected) await sleep(5);
+  }
+  return { messages };
+}
+
 async function main() {
-  const steps = { connect, join, agree, halve, joinPatiently };
-  for await (const step of createInterface({ input: process.stdin })) {
-    console.log(step, JSON.stringify(await steps[step]()));
+  const steps = { connect, join, agree, halve, joinPatiently, churn, broadcast };
+  for await (const line of createInterface({ input: process.stdin })) {
+    const [step, ...numbers] = line.split(" ");
+    console.log(step, JSON.stringify(await steps[step](...numbers.map(Number))));
   }
   process.exit();
 }
