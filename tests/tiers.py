@@ -33,6 +33,7 @@ DEAR = {
         "test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is",
     ),
     "agent/broadcast/test_resume.py": ("test_a_clean_restart_loses_nothing",),
+    "agent/events/test_busy_tokens.py": ("test_only_a_clean_stop_stores_the_events_in_memory",),
     "agent/events/test_log_reader.py": (),
     "agent/events/test_many_watches.py": (),
     "agent/events/test_tokens.py": ("test_from_a_token_elsewhere",),

@@ -19,7 +19,6 @@ from discoagent.agent.stored.rows import (
     node_row,
     tombstone_of,
     tombstone_row,
-    topics_watched_ms,
 )
 from discoagent.agent.stored.tombstones import Tombstones, deregistered, replaced, untracked
 from discoagent.core.chain import MEMBER_KEY, Chain
@@ -97,7 +96,7 @@ def _rows(
     tombstones = Tombstones()
     for name in (*then.tombstones, *now.tombstones):
         tombstones.add(name)
-    rows = _marks(stored, present)
+    rows = [row for row in present if row.key == MEMBER_KEY]
     rows += [node_row(node)] if then.has_node or now.has_node else []
     for key in dict.fromkeys((*then.rows, *now.rows)):
         old, new = then.get(key), now.get(key)
@@ -112,13 +111,6 @@ def _rows(
         elif old is not None:
             rows.append(_row(interim, then.rows[key], then.checked(old, new), node, old))
     return [*rows, *map(tombstone_row, tombstones)]
-
-
-def _marks(stored: Sequence[StoredEntry], present: Sequence[StoredEntry]) -> list[StoredEntry]:
-    """Return the present mark, with the last topic watch of either state."""
-    if (watched := topics_watched_ms(stored)) is not None:
-        watched = max(watched, topics_watched_ms(present) or 0)
-    return [row._replace(topics_watched_ms=watched) for row in present if row.key == MEMBER_KEY]
 
 
 def _wins(interim: Interim, entry: Entry, old: FormerEntry | None, then: _State) -> bool:

@@ -210,14 +210,6 @@ def incomplete_until(rows: Iterable[StoredEntry]) -> int:
     return next((int.from_bytes(row.owner, "big") for row in rows if row.key == MEMBER_KEY), 0)
 
 
-def topics_watched_ms(rows: Iterable[StoredEntry]) -> int | None:
-    """Return when a topic watch was last open; 0 for never.
-
-    Releases up to 0.8.0 write `mark` without it, also after a rollback. Then it is None.
-    """
-    return next((row.topics_watched_ms for row in rows if row.key == MEMBER_KEY), None)
-
-
 def advertised_host(rows: Sequence[StoredEntry]) -> str | None:
     """Return the address that the node advertised when it stored these rows, if they tell it.
 
