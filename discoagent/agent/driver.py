@@ -25,7 +25,7 @@ from typing import Any
 
 from discoagent.agent.log.effects import EffectLog
 from discoagent.agent.stored.persistence import Persistence
-from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent
+from discoagent.core.effects import DialOutcome, Effect, Emit, EntryEvent, StateChanged
 from discoagent.core.entry import Cause, Entry, Key, MemberRecord, ReplicaId
 from discoagent.core.evidence import Explanation
 from discoagent.core.isolation import Isolation
@@ -110,6 +110,8 @@ class Driver:
         self._more = False  # a turn has ended while a push waited for the disk
         self._pace = PushPace(PUSH_SHARE, PUSH_BURST)
         self._overloaded_at = -inf
+        self._next_slice: asyncio.Handle | None = None
+        self.on(StateChanged, lambda _: self._schedule_slice())
 
     # ---- wiring
 
@@ -132,7 +134,7 @@ class Driver:
 
     def close(self) -> None:
         """End the last turn without a push."""
-        for handle in (self._turn, self._next_push, self._batch_due):
+        for handle in (self._turn, self._next_push, self._batch_due, self._next_slice):
             if handle is not None:
                 handle.cancel()
         self._answer()
@@ -320,6 +322,17 @@ class Driver:
             self.log.log(effect)
             for handler in self._handlers[type(effect)]:
                 handler(effect)
+
+    def _schedule_slice(self) -> None:
+        """Remove a hidden node's metas one slice per turn, so that other work runs in between."""
+        running = self._persistence is not None
+        if running and self._next_slice is None and self.replica.has_leftovers:
+            self._next_slice = self._loop.call_soon(self._remove_slice)
+
+    def _remove_slice(self) -> None:
+        self._next_slice = None
+        self.run(self.replica.remove_slice())
+        self._schedule_slice()
 
     def when_durable(self, answer: Callable[[], object]) -> None:
         """Call `answer` once the changes made so far survive a kill of the agent."""

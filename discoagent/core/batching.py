@@ -78,10 +78,14 @@ class PresenceBatching:
 
 
 def _is_urgent(topic: str, cause: Cause) -> bool:
-    """Return whether a process has ended, or a worker of Django Channels has come or gone.
+    """Return whether a process has ended, or a worker of Django Channels has come or gone."""
+    return routes_jobs(topic) or cause.word.startswith(CauseWord.EXIT)
+
+
+def routes_jobs(topic: str) -> bool:
+    """Return whether the topic lists the workers of Django Channels.
 
     The channel layer routes jobs by that topic, so a late change would lose jobs. The topic is
     recognised by its name, because released clients cannot flag a change as urgent.
     """
-    routes_jobs = topic.endswith(":readers") and topic.startswith("channels:")
-    return routes_jobs or cause.word.startswith(CauseWord.EXIT)
+    return topic.endswith(":readers") and topic.startswith("channels:")

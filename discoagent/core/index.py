@@ -6,10 +6,11 @@ The events of a segment are its steps, in the order in which the owner made them
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterator
-from itertools import chain
+from itertools import chain, islice
 from operator import itemgetter
 from typing import NamedTuple
 
+from discoagent.core.batching import routes_jobs
 from discoagent.core.chain import Group
 from discoagent.core.effects import EntryEvent, EventKind, NodeState
 from discoagent.core.entry import UNKNOWN, Cause, CauseWord, Entry, Key, Kind, ReplicaId
@@ -21,6 +22,7 @@ PART_ENTRIES = 500  # that one part of a long answer is about
 SORTED_AT_ONCE = 4_000  # entries of named groups; that is cheaper than a scan of all entries
 PART_WORK = 25  # a part counts as at least so many entries: it may have had other kinds
 SAMPLED = 50  # every so many entries of a sorted run may be the border of a part
+REMOVAL_SLICE = 250  # metas of a hidden node that are removed in one call
 NOT_TAKEN = Removal(UNKNOWN, 0)
 CHANGES = frozenset(
     {CauseWord.UPDATED, CauseWord.CHECK, CauseWord.MAINT, CauseWord.DRAINED, CauseWord.RELOAD}
@@ -123,6 +125,10 @@ def _never_away(event: EntryEvent) -> EntryEvent:
     return event._replace(cause=event.cause._replace(word=CauseWord.RESTORED))
 
 
+def _removal(node: Node, entry: Entry, cause: Cause) -> EntryEvent:
+    return EntryEvent(EventKind.REMOVED, node.name, None, entry, cause)
+
+
 Place = tuple[str, str, str, Entry]
 """(name, id, node, entry): the first three are unique, and entries are never compared."""
 
@@ -179,6 +185,7 @@ class VisibleIndex:
         self.rings = RingBudget()
         self.nodes: dict[str, Node] = {}
         self.observed = True  # else joins that only add entries make no events
+        self.removing: dict[str, Cause] = {}  # the nodes with leftovers, and why they are hidden
         self._names: dict[Group, dict[str, None]] = {}
 
     # ---- reading
@@ -277,6 +284,7 @@ class VisibleIndex:
     def drop(self, node: Node) -> None:
         """Remove a hidden node."""
         assert node.hidden
+        assert not node.leftovers
         node.chain.ring.clear()
         del self.nodes[node.name]
 
@@ -347,31 +355,64 @@ class VisibleIndex:
             self._recount(node, (kind, name))
         return events
 
-    def hide(self, node: Node, cause: Cause) -> list[EntryEvent]:
-        """Remove all entries of a node from the index (down, left, forgotten)."""
-        events = [
-            EntryEvent(EventKind.REMOVED, node.name, None, entry, cause)
-            for group in sorted(node.groups())
-            for _, entry in sorted(node.group(group))
-        ]
-        groups = node.groups()
+    def hide(self, node: Node, cause: Cause, *, sliced: bool = False) -> list[EntryEvent]:
+        """Remove the entries of a node from the index (down, left, forgotten).
+
+        If `sliced`, and its metas exceed one slice, they stay visible until `remove_slice`.
+        """
+        if node.hidden:
+            return [] if sliced else self._remove_leftovers(node, node.count(Kind.PRESENCE))
+        defers = sliced and node.count(Kind.PRESENCE) > REMOVAL_SLICE
+        groups = sorted(node.groups())
+        events: list[EntryEvent] = []
+        for group in groups:
+            entries = sorted(node.group(group))
+            if defers and group[0] is Kind.PRESENCE and not routes_jobs(group[1]):
+                node.leftovers[group] = dict(entries)
+                self.removing[node.name] = cause
+            else:
+                events += [_removal(node, entry, cause) for _, entry in entries]
         node.hidden, node.held, node.held_until, node.handed_over = True, None, 0.0, None
         node.continued = False
         for group in groups:
             self._recount(node, group)
         return events
 
+    def remove_slice(self, node: Node) -> list[EntryEvent]:
+        """Remove the next slice of a hidden node's leftovers."""
+        return self._remove_leftovers(node, REMOVAL_SLICE)
+
+    def _remove_leftovers(self, node: Node, number: int) -> list[EntryEvent]:
+        events: list[EntryEvent] = []
+        for group, metas in list(islice(node.leftovers.items(), number)):
+            ids = list(islice(metas, number - len(events)))
+            events += [_removal(node, metas.pop(it), self.removing[node.name]) for it in ids]
+            if metas:
+                break
+            del node.leftovers[group]
+            self._recount(node, group)
+        if not node.leftovers:
+            self.removing.pop(node.name, None)
+        return events
+
     def show(self, node: Node, cause: Cause) -> list[EntryEvent]:
-        """Add all entries of a hidden node to the index again."""
-        node.hidden = False
-        events = []
+        """Add all entries of a hidden node to the index again. Unchanged leftovers just stay."""
+        leftovers, node.leftovers, node.hidden = node.leftovers, {}, False
+        hidden_by = self.removing.pop(node.name, UNKNOWN)
+        added = []
         for group in sorted(node.groups()):
             self._names.setdefault(group, {})[node.name] = None
-            events += [
-                EntryEvent(EventKind.ADDED, node.name, entry, None, cause)
-                for _, entry in sorted(node.group(group))
-            ]
-        return events
+            metas = leftovers.get(group, {})
+            for entry_id, entry in sorted(node.group(group)):
+                if entry_id in metas and metas[entry_id] == entry:
+                    del metas[entry_id]
+                else:
+                    added.append(EntryEvent(EventKind.ADDED, node.name, entry, None, cause))
+        removed = []
+        for group, metas in leftovers.items():
+            removed += [_removal(node, entry, hidden_by) for entry in metas.values()]
+            self._recount(node, group)
+        return removed + added
 
     def _recount(self, node: Node, group: Group) -> None:
         if node.shows(group):
@@ -390,4 +431,5 @@ class VisibleIndex:
             for group in node.groups():
                 expected.setdefault(group, set()).add(node.name)
         assert {group: set(holders) for group, holders in self._names.items()} == expected
+        assert self.removing.keys() == {it.name for it in self.nodes.values() if it.leftovers}
         self.rings.check(node.chain.ring for node in self.nodes.values())

@@ -15,6 +15,7 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.entry import (
+    GATEWAY,
     UNKNOWN,
     Cause,
     CauseWord,
@@ -304,10 +305,20 @@ class Membership:
         A node that may just be slow keeps its connections: to make them again would cost it four
         handshakes for each peer.
         """
-        effects = emit(self.index.hide(peer.node, cause))
+        # Other datacenters drop a node's metas at once, and would miss the causes of later slices.
+        is_gateway = self.own.record is not None and GATEWAY in self.own.record.features
+        effects = emit(self.index.hide(peer.node, cause, sliced=not is_gateway))
         effects += self.set_state(peer, state, evidence, now)
         peer.kept = state is NodeState.DOWN and peer.accepts and peer.accepted > peer.sign
         return effects if peer.kept else effects + self.disconnect(peer.endpoint)
+
+    def remove_slice(self) -> list[Effect]:
+        """Remove the next slice of the metas that hidden nodes still show, if there are any."""
+        if not self.index.removing:
+            return []
+        name = next(iter(self.index.removing))
+        self.moved.add(name)
+        return emit(self.index.remove_slice(self.index.nodes[name]))
 
     def show(self, peer: Peer, evidence: str, now: float) -> list[Effect]:
         """Set a node that was down to ALIVE, and show its entries again."""
@@ -325,7 +336,7 @@ class Membership:
     def forget(self, peer: Peer, evidence: str, cause: Cause, now: float) -> list[Effect]:
         """Remove a node, and remember its incarnation. `cause` is that of its visible entries."""
         chain = peer.node.chain
-        effects = [] if peer.node.hidden else emit(self.index.hide(peer.node, cause))
+        effects = emit(self.index.hide(peer.node, cause))
         peer.evidence = evidence
         effects.append(self._changed(peer, peer.state, NodeState.FORGOTTEN, now))
         closed = peer.state is NodeState.LEFT

@@ -23,6 +23,8 @@ class Node:
     `handed_over`, the first handover since the node was last settled: an agent that crashes again
     and again must not leave ended services visible. The pages of a long transfer extend the
     handover, unless their incarnation began after that grace.
+
+    A hidden node shows only its `leftovers`: presence metas that are being removed in slices.
     """
 
     __slots__ = (
@@ -35,6 +37,7 @@ class Node:
         "held",
         "held_until",
         "hidden",
+        "leftovers",
         "name",
     )
 
@@ -48,6 +51,7 @@ class Node:
         self.handed_over: float | None = None
         self.boot_before = ""
         self.hidden = False
+        self.leftovers: Held = {}
         self.continued = False  # visible since an earlier incarnation, and not settled yet
 
     @property
@@ -66,7 +70,7 @@ class Node:
 
         `replica` is a new incarnation, or the current one if its chain is fetched again.
         """
-        held = {group: dict(self.group(group)) for group in self.groups()}
+        held = {} if self.hidden else {group: dict(self.group(group)) for group in self.groups()}
         if self.chain.record is not None:
             self.boot_before = self.chain.record.boot
             self.continued = not self.hidden
@@ -85,12 +89,12 @@ class Node:
         if self.held is not None and self.extensible:
             self.held_until = max(self.held_until, until)
 
-    # ---- visible entries; none while the node is hidden
+    # ---- visible entries
 
     def groups(self) -> list[Group]:
         """Return every service and topic with visible entries."""
         if self.hidden:
-            return []
+            return list(self.leftovers)
         names = [group for group in self.chain.index if group[0] in SHOWN_KINDS]
         if self.held:
             names += [group for group in self.held if group not in self.chain.index]
@@ -98,14 +102,14 @@ class Node:
 
     def shows(self, group: Group) -> bool:
         """Return whether that service or topic has visible entries."""
-        return not self.hidden and (
-            group in self.chain.index or bool(self.held and group in self.held)
-        )
+        if self.hidden:
+            return group in self.leftovers
+        return group in self.chain.index or bool(self.held and group in self.held)
 
     def group(self, group: Group) -> list[tuple[str, Entry]]:
         """Return (id, entry) of the visible entries of one service or topic, unsorted."""
         if self.hidden:
-            return []
+            return list(self.leftovers.get(group, {}).items())
         found = self.chain.group(group)
         if self.held:
             found += self.held.get(group, {}).items()
@@ -115,6 +119,8 @@ class Node:
         """Return up to this many of the entries that `group` returns."""
         if self.size(group) <= number:
             return self.group(group)
+        if self.hidden:
+            return list(islice(self.leftovers[group].items(), number))
         ids = (*islice(self.chain.index.get(group, ()), number), *(self.held or {}).get(group, ()))
         found = ((it, self.get((*group, it))) for it in ids[:number])
         return [(instance, entry) for instance, entry in found if entry is not None]
@@ -124,17 +130,15 @@ class Node:
 
         Only references are copied: to look at each entry of a large node would take too long.
         """
-        if self.hidden:
-            return []
-        found = self.chain.copied()
-        for ids in (self.held or {}).values():
+        found = [] if self.hidden else self.chain.copied()
+        for ids in (self.held or self.leftovers).values():
             found += ids.values()
         return found
 
     def get(self, key: Key) -> Entry | None:
         """Return the visible entry with this key."""
         if self.hidden:
-            return None
+            return self.leftovers.get((key[0], key[1]), {}).get(key[2])
         entry = self.chain.get(key)
         if entry is None and self.held:
             entry = self.held.get((key[0], key[1]), {}).get(key[2])
@@ -142,10 +146,9 @@ class Node:
 
     def with_id(self, kind: Kind, instance: str) -> list[Entry]:
         """Return the visible entries with this id, of up to `SAME_ID_MAX` services or topics."""
-        if self.hidden:
-            return []
+        index = self.leftovers if self.hidden else self.chain.index
         # In one comprehension: there may be a hundred thousand services.
-        groups = [group for group, ids in self.chain.index.items() if instance in ids]
+        groups = [group for group, ids in index.items() if instance in ids]
         groups += [group for group, ids in (self.held or {}).items() if instance in ids]
         keys = ((*group, instance) for group in groups if group[0] is kind)
         found = map(self.get, islice(keys, SAME_ID_MAX))
@@ -154,13 +157,13 @@ class Node:
     def size(self, group: Group) -> int:
         """Return the number of visible entries of one service or topic."""
         if self.hidden:
-            return 0
+            return len(self.leftovers.get(group, ()))
         return len(self.chain.index.get(group, ())) + len((self.held or {}).get(group, ()))
 
     def count(self, kind: Kind) -> int:
         """Return the number of visible entries of this kind."""
         if self.hidden:
-            return 0
+            return sum(map(len, self.leftovers.values())) if kind is Kind.PRESENCE else 0
         number = self.chain.counts[kind]
         if self.held:
             number += sum(len(ids) for group, ids in self.held.items() if group[0] is kind)
@@ -180,6 +183,8 @@ class Node:
 
     def check(self) -> None:
         """Assert the invariants."""
+        assert self.hidden or not self.leftovers
+        assert all(self.leftovers.values()), "empty groups are removed"
         if self.held:
             for group, ids in self.held.items():
                 assert ids, "empty groups are removed"

@@ -323,6 +323,7 @@ class Replica:
         effects = self._detector.tick(at)
         effects += self._removal.tick(at)
         effects += self._members.end_handovers(at)
+        effects += self.remove_slice()
         effects += self._handshake.tick(at)
         effects += self._dispatcher.tick(at) + self._sync.tick(at)
         effects += self._acks.tick(at)
@@ -333,6 +334,15 @@ class Replica:
         if now >= self._next_beat:
             effects.append(Broadcast(self._heartbeat_of_ours(now)))
         return effects
+
+    @property
+    def has_leftovers(self) -> bool:
+        """True while metas of a node that is down or has left wait for `remove_slice`."""
+        return bool(self._members.index.removing)
+
+    def remove_slice(self) -> list[Effect]:
+        """Remove some of those metas. Each tick does that too, but would take long alone."""
+        return self._members.remove_slice()
 
     @property
     def calm(self) -> bool:
@@ -404,13 +414,13 @@ class Replica:
     def position(self, node: str) -> tuple[int, int] | None:
         """Return the incarnation and clock at which a node is visible; None if it is not.
 
-        During a handover the clock is 0, because the visible entries are not the state of one
-        chain.
+        During a handover or a sliced removal the clock is 0, because the visible entries are not
+        the state of one chain.
         """
         held = self._members.index.nodes.get(node)
-        if held is None or held.hidden:
+        if held is None or (held.hidden and not held.leftovers):
             return None
-        clock = 0 if held.held is not None else held.chain.clock
+        clock = 0 if held.hidden or held.held is not None else held.chain.clock
         return held.chain.replica.incarnation, clock
 
     def moved(self) -> set[str]:
@@ -432,7 +442,7 @@ class Replica:
         return {
             node.chain.replica: node.chain.clock
             for node in self._members.index.nodes.values()
-            if not node.hidden
+            if not node.hidden or node.leftovers
         }
 
     @property

@@ -227,6 +227,7 @@ class Observer:
     heard: dict[ReplicaId, float] = field(default_factory=dict)
     learned: dict[ReplicaId, float] = field(default_factory=dict)  # when it became known
     ghosts: dict[str, float] = field(default_factory=dict)  # by node: visible after its end since
+    removing: set[str] = field(default_factory=set)  # nodes with leftovers after the last step
     tokens: dict[str, WatcherPosition] = field(default_factory=dict)
     events: list[EntryEvent] = field(default_factory=list)
 

@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from types import ModuleType
 
-from discoagent.core import batching, chain, failure_detector, limits, ring, sync
+from discoagent.core import batching, chain, failure_detector, index, limits, ring, sync
 from discoagent.core.timing import Timing
 
 PATIENT = Timing()
@@ -43,6 +43,7 @@ class Knobs:
     peer_rings_steps: int | None = None
     short_ring_steps: int | None = None
     pushes_per_second: int | None = None
+    removal_slice: int | None = None
 
     def applied(self) -> AbstractContextManager[None]:
         """Return a context in which the core has these limits."""
@@ -85,6 +86,7 @@ def _settings(knobs: Knobs) -> Settings:
         (chain, "TAIL_MAX", knobs.tail),
         (failure_detector, "PROBED_MAX", knobs.probed),
         (batching, "PUSHES_PER_SECOND", knobs.pushes_per_second),
+        (index, "REMOVAL_SLICE", knobs.removal_slice),
     )
     return tuple((module, name, value) for module, name, value in settings if value is not None)
 

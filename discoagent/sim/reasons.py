@@ -12,7 +12,7 @@ from discoagent.core.effects import (
     NodeState,
     StateChanged,
 )
-from discoagent.core.entry import Cause, CauseWord, ReplicaId
+from discoagent.core.entry import Cause, CauseWord, Kind, ReplicaId
 from discoagent.core.isolation import PEERS_MIN, REPRIEVE
 from discoagent.core.membership import Membership
 from discoagent.core.node import Node
@@ -75,6 +75,7 @@ def removals_have_reasons(step: Step) -> None:
         if reason == "ended":
             assert effect.event.before is not None
             step.observer.buried.add(serial_of(effect.event.before))
+    step.observer.removing = set(step.members.index.removing)
 
 
 def _reason(step: Step, event: EntryEvent) -> str | None:
@@ -96,7 +97,10 @@ def _reason(step: Step, event: EntryEvent) -> str | None:
 
 
 def _is_down(step: Step, event: EntryEvent) -> bool:
-    """Return whether the node's state became DOWN in this step."""
+    """Return whether the node's state became DOWN in this step, or this is a later slice."""
+    assert event.before is not None
+    if event.before.kind is Kind.PRESENCE and event.node in step.observer.removing:
+        return True
     return any(it.after is NodeState.DOWN for it in _states(step, event.node))
 
 

@@ -1,9 +1,16 @@
-"""The driver: how often it pushes."""
+"""The driver: how often it pushes, and how it paces a large removal."""
+
+import asyncio
 
 import pytest
 
-from discoagent.agent.driver import PUSH_BURST, PUSH_PAUSE_MAX, PUSH_SHARE, PushPace
+from discoagent.agent.driver import PUSH_BURST, PUSH_PAUSE_MAX, PUSH_SHARE, Clock, Driver, PushPace
+from discoagent.core.entry import Entry, Kind
+from discoagent.core.index import REMOVAL_SLICE
 from discoagent.core.limits import DEFAULT_BUDGETS
+from discoagent.core.messages import Envelope, Parting
+from tests.core.cluster import Cluster
+from tests.core.vocabulary import LEFT, OWNER
 
 
 def test_single_pushes_do_not_wait() -> None:
@@ -44,3 +51,20 @@ def test_a_fast_host_stays_within_the_rate_of_its_peers() -> None:
     for _ in range(DEFAULT_BUDGETS.node_messages):
         pace.took(0.000_001, pace.next)
     assert pace.next > 1.0
+
+
+async def test_each_turn_removes_one_slice_without_waiting_for_a_tick() -> None:
+    cluster = Cluster()
+    a, b = cluster.start("a"), cluster.start("b", "a")
+    ids = map(str, range(3 * REMOVAL_SLICE))
+    cluster.put("b", *(Entry(Kind.PRESENCE, "lobby", it, OWNER, b"v1") for it in ids))
+    driver, events = Driver(a, Clock()), []
+    driver.publish_to(events.extend)
+    driver.start(object())  # a peer's changes need no persistence
+
+    farewell = b.depart(Parting.LEAVE, LEFT, cluster.now)[-1].message
+    driver.receive(Envelope(farewell, b.id))
+
+    for turn in range(4):
+        assert len(events) == turn * REMOVAL_SLICE
+        await asyncio.sleep(0)
