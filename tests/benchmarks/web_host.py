@@ -89,7 +89,7 @@ def compare(name: str, size: Size, each: Sequence[Code]) -> None:
     today, *earlier = (case.measure(code, size) for code in each)
     for figure, (value, unit) in today.items():
         floor = earlier[0][figure][0] if earlier else None
-        ratio = value / floor if floor else None
+        ratio = float(f"{value / floor:.3g}") if floor else None  # further digits are timer noise
         beside = "-" if floor is None else f"{floor:,.1f} {unit}"
         row(
             figure, f"{value:,.1f} {unit}", beside, *_goals(case, figure, today, ratio), ratio=ratio
