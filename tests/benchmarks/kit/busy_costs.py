@@ -42,7 +42,7 @@ def measure(cluster: BusyCluster, hosts: int, rate: float, seconds: float, probe
     after, took = _totals(cluster), time.monotonic() - began
     rates = [(last - first) / took for first, last in zip(before, after, strict=True)]
     memory = resident(cluster.agent.pid) / 2**20
-    # Joins come last: after its first topic watch, an agent is no longer a bystander.
+    # Joins come last: after its first topic watch, an agent of 0.9.0 stores presence events.
     busy = {kind: _delays(cluster, kind, probes, hosts) for kind in (REGISTRATION, JOIN)}
     command(cluster.generator, "rate", 0)
     quiet_at = time.monotonic() + PAUSE_MAX + BUSY_SECONDS
