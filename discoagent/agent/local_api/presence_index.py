@@ -18,15 +18,16 @@ from discoagent.model.rows import Row
 INDEXED_METAS_MIN = 200  # a smaller topic is read for each query
 IDLE_SECONDS = 60.0  # an index is dropped after so long without a query
 
-MetaName = tuple[str, str]  # id and node, which is the order of a list
+MetaName = str  # "ID NODE", which sorts as a list does
 
 
 class TopicIndex:
     """The metas of one topic by key. It is complete once `build` is exhausted."""
 
     def __init__(self, snapshot: Iterator[list[Place]]) -> None:
-        self.keys: dict[bytes, dict[MetaName, Entry]] = {}
-        self.size = 0  # the number of metas
+        # No container for each meta: so many would trigger a long garbage collection.
+        self.keys: dict[bytes, MetaName | set[MetaName]] = {}
+        self.entries: dict[MetaName, Entry] = {}
         self.used_at = 0.0
         self._snapshot = snapshot
         self._changed: set[MetaName] | None = set()  # since the snapshot; None once built
@@ -36,7 +37,7 @@ class TopicIndex:
         for places in self._snapshot:
             changed = self._changed or ()
             for _, meta_id, node, entry in places:
-                if (name := (meta_id, node)) not in changed:
+                if (name := f"{meta_id} {node}") not in changed:
                     self._add(name, entry)
             yield
         self._changed = None
@@ -45,17 +46,27 @@ class TopicIndex:
         """Apply a change that came after the snapshot."""
         if self._changed is not None:
             self._changed.add(name)
-        if before is not None and (metas := self.keys.get(key := packed_key(body_of(before)))):
-            self.size -= metas.pop(name, None) is not None
-            if not metas:
+        if before is not None and self.entries.pop(name, None) is not None:
+            names = self.keys[key := packed_key(body_of(before))]
+            if isinstance(names, set) and len(names) > 1:
+                names.remove(name)
+            else:
                 del self.keys[key]
         if after is not None:
             self._add(name, after)
 
+    def metas(self, key: bytes) -> dict[MetaName, Entry]:
+        """Return the metas of one key."""
+        names = self.keys.get(key, ())
+        return {it: self.entries[it] for it in ((names,) if isinstance(names, str) else names)}
+
     def _add(self, name: MetaName, entry: Entry) -> None:
-        metas = self.keys.setdefault(packed_key(body_of(entry)), {})
-        self.size += name not in metas
-        metas[name] = entry
+        self.entries[name] = entry
+        names = self.keys.setdefault(key := packed_key(body_of(entry)), name)
+        if isinstance(names, set):
+            names.add(name)
+        elif names != name:
+            self.keys[key] = {names, name}
 
 
 class PresenceIndex:
@@ -73,10 +84,11 @@ class PresenceIndex:
         index = self._index(topic)
         for _ in index.build():
             yield []
-        metas = index.keys.get(key.encode(), {}).copy()
+        metas = index.metas(key.encode())
         names = sorted(metas)
         for start in range(0, len(names), PART_ENTRIES):
-            yield [self._rows.of(it[1], metas[it]) for it in names[start : start + PART_ENTRIES]]
+            part = names[start : start + PART_ENTRIES]
+            yield [self._rows.of(it.rpartition(" ")[2], metas[it]) for it in part]
 
     def topics(self, only: Iterable[str]) -> Iterator[list[tuple[str, int, int]]]:
         """Yield (topic, keys, metas) of the named topics that have metas, in the last part."""
@@ -86,7 +98,7 @@ class PresenceIndex:
             for _ in index.build():
                 yield []
             if index.keys:
-                counts.append((topic, len(index.keys), index.size))
+                counts.append((topic, len(index.keys), len(index.entries)))
         yield counts
 
     def drop_idle(self) -> None:
@@ -97,12 +109,22 @@ class PresenceIndex:
     def _index(self, topic: str) -> TopicIndex:
         index = self._topics.get(topic)
         if index is None:
-            index = TopicIndex(self._replica.spread(Kind.PRESENCE, (topic,)))
             sample = self._replica.some(Kind.PRESENCE, topic, None, INDEXED_METAS_MIN)
             if len(sample) == INDEXED_METAS_MIN:
-                self._topics[topic] = index
+                self._topics[topic] = index = TopicIndex(self._unsorted(topic))
+            else:
+                index = TopicIndex(self._replica.spread(Kind.PRESENCE, (topic,)))
         index.used_at = self._driver.now()
         return index
+
+    def _unsorted(self, topic: str) -> Iterator[list[Place]]:
+        """Return a snapshot in parts. Sorting a large one would hold a tuple for each meta."""
+        if len(self._replica.some(Kind.PRESENCE, topic, None, PART_ENTRIES + 1)) <= PART_ENTRIES:
+            return self._replica.spread(Kind.PRESENCE, (topic,))
+        return (
+            [(topic, it.id, node, it) for it in entries if it.name == topic]
+            for node, entries in self._replica.parts(Kind.PRESENCE)
+        )
 
     def _apply(self, events: list[EntryEvent]) -> None:
         if not self._topics:
@@ -110,4 +132,4 @@ class PresenceIndex:
         for event in events:
             entry = event.entry or event.before
             if entry and entry.kind is Kind.PRESENCE and (index := self._topics.get(entry.name)):
-                index.apply((entry.id, event.node), event.before, event.entry)
+                index.apply(f"{entry.id} {event.node}", event.before, event.entry)

@@ -35,6 +35,7 @@ def change(rng, ask, ids):
 def small_topics(monkeypatch):
     monkeypatch.setattr(presence_index, "INDEXED_METAS_MIN", 10)
     monkeypatch.setattr(index, "PART_ENTRIES", 3)
+    monkeypatch.setattr(presence_index, "PART_ENTRIES", 3)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -50,7 +51,7 @@ def test_changes_while_the_index_is_built(small_topics, seed):
                 change(rng, world.ask, ids)
         world.ask("register", service="room")
 
-        assert slices == 10
+        assert slices == 11  # the scan also passes the member record
         whole = list(chain(*world.queries.metas("room")))
         for key in KEYS:
             expected = [it for it in whole if Tracked.from_row(it).key == key]
