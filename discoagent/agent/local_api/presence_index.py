@@ -11,7 +11,7 @@ from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.local_api.rows import RowFormat
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Entry, Kind
-from discoagent.core.index import PART_ENTRIES, Place
+from discoagent.core.index import PART_ENTRIES
 from discoagent.model.presence import packed_key
 from discoagent.model.rows import Row
 
@@ -19,12 +19,13 @@ INDEXED_METAS_MIN = 200  # a smaller topic is read for each query
 IDLE_SECONDS = 60.0  # an index is dropped after so long without a query
 
 MetaName = str  # "ID NODE", which sorts as a list does
+Snapshot = Iterator[list[tuple[str, Entry]]]  # slices of (node, meta)
 
 
 class TopicIndex:
     """The metas of one topic by key. It is complete once `build` is exhausted."""
 
-    def __init__(self, snapshot: Iterator[list[Place]]) -> None:
+    def __init__(self, snapshot: Snapshot) -> None:
         # No container for each meta: so many would trigger a long garbage collection.
         self.keys: dict[bytes, MetaName | set[MetaName]] = {}
         self.entries: dict[MetaName, Entry] = {}
@@ -34,10 +35,10 @@ class TopicIndex:
 
     def build(self) -> Iterator[None]:
         """Read the rest of the snapshot, yielding after each slice. Callers share the work."""
-        for places in self._snapshot:
+        for metas in self._snapshot:
             changed = self._changed or ()
-            for _, meta_id, node, entry in places:
-                if (name := f"{meta_id} {node}") not in changed:
+            for node, entry in metas:
+                if (name := f"{entry.id} {node}") not in changed:
                     self._add(name, entry)
             yield
         self._changed = None
@@ -109,20 +110,17 @@ class PresenceIndex:
     def _index(self, topic: str) -> TopicIndex:
         index = self._topics.get(topic)
         if index is None:
-            sample = self._replica.some(Kind.PRESENCE, topic, None, INDEXED_METAS_MIN)
-            if len(sample) == INDEXED_METAS_MIN:
-                self._topics[topic] = index = TopicIndex(self._unsorted(topic))
-            else:
-                index = TopicIndex(self._replica.spread(Kind.PRESENCE, (topic,)))
+            sample = self._replica.some(Kind.PRESENCE, topic, None, PART_ENTRIES)
+            metas = [(it.node, it.entry) for it in sample]
+            index = TopicIndex(iter([metas]) if len(sample) < PART_ENTRIES else self._scan(topic))
+            if len(sample) >= INDEXED_METAS_MIN:
+                self._topics[topic] = index
         index.used_at = self._driver.now()
         return index
 
-    def _unsorted(self, topic: str) -> Iterator[list[Place]]:
-        """Return a snapshot in parts. Sorting a large one would hold a tuple for each meta."""
-        if len(self._replica.some(Kind.PRESENCE, topic, None, PART_ENTRIES + 1)) <= PART_ENTRIES:
-            return self._replica.spread(Kind.PRESENCE, (topic,))
+    def _scan(self, topic: str) -> Snapshot:
         return (
-            [(topic, it.id, node, it) for it in entries if it.name == topic]
+            [(node, it) for it in entries if it.name == topic]
             for node, entries in self._replica.parts(Kind.PRESENCE)
         )
 

@@ -35,7 +35,7 @@ def change(rng, ask, ids):
 def small_topics(monkeypatch):
     monkeypatch.setattr(presence_index, "INDEXED_METAS_MIN", 10)
     monkeypatch.setattr(index, "PART_ENTRIES", 3)
-    monkeypatch.setattr(presence_index, "PART_ENTRIES", 3)
+    monkeypatch.setattr(presence_index, "PART_ENTRIES", 12)
 
 
 @pytest.mark.parametrize("seed", range(5))
