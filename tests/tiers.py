@@ -208,6 +208,7 @@ DEAR = {
     "package/test_wheels.py": (),
     "phoenix/test_batching.py": ("test_a_mass_leave_is_one_diff_for_each_room",),
     "phoenix/test_shared_listeners.py": ("test_only_the_policy_refuses_a_further_join",),
+    "portability/test_other_systems.py": (),
     "releases/test_surface.py": (),
     "scenarios/test_scenarios.py": (),
     "sim/test_addresses.py": (),

@@ -2,7 +2,6 @@
 
 import enum
 import errno
-import os
 import ssl
 import time
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from discoagent.client import choice
 from discoagent.client.answers import Choices, Listing
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance
 from discoagent.model.instance import Instance
+from discoagent.portability import after_fork_in_child
 from discoagent.system.troubles import Troubles
 
 SUFFIX = ".service.disco.internal"
@@ -28,7 +28,7 @@ REMEDY = "if this lasts, check the instance, and the network between this host a
 _retries = Troubles(None)
 _ejections = Troubles(None)
 _balancer = Balancer()  # one for the process, because many programs make a client for each request
-os.register_at_fork(after_in_child=_balancer.forget_calls)
+after_fork_in_child(_balancer.forget_calls)
 
 
 class Failure(enum.Enum):

@@ -33,6 +33,7 @@ from discoagent.config import config
 from discoagent.config.config import Config, ConfigError, DoorPlace
 from discoagent.config.settings import DOORS
 from discoagent.errors import DiscoError
+from discoagent.portability import exit_unless_linux
 from discoagent.system import logs, mounts, streams
 from discoagent.system.hints import most_similar
 from discoagent.system.systemd import Manager
@@ -163,6 +164,7 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
     """
 
     streams.have_all()
+    exit_unless_linux("discoagent")
     doors = {table: listen for table in DOORS if (listen := flags.pop(table, None)) is not None}
     # Until the agent handles it: the configuration has not even been read yet.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)

@@ -34,6 +34,7 @@ from discoagent.errors import (
     Refused,
     TimeoutExpired,
 )
+from discoagent.portability import IS_LINUX
 
 PR_SET_PDEATHSIG = 1
 SI_KERNEL = 0x80  # sent by the kernel: a terminal signals all processes in the foreground
@@ -49,7 +50,7 @@ PASSED_ON = frozenset(
         signal.SIGABRT,
         signal.SIGALRM,
         signal.SIGWINCH,
-        *range(signal.SIGRTMIN, signal.SIGRTMAX + 1),
+        *(range(signal.SIGRTMIN, signal.SIGRTMAX + 1) if IS_LINUX else ()),  # `--help` imports this
     }
 )
 OF_TERMINALS = frozenset({signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGWINCH})
@@ -116,7 +117,7 @@ class Signals:
             signal.signal(signal.SIGCHLD, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_SETMASK, self.before)
 
-    def next(self, seconds: float | None) -> signal.struct_siginfo | None:
+    def next(self, seconds: float | None) -> "signal.struct_siginfo | None":
         """Wait for the next signal; return None after `seconds`."""
         if seconds is None:
             return signal.sigwaitinfo(self.wanted)
@@ -180,7 +181,7 @@ class Child:
         if self.ending is None:
             os.kill(self.pid, number)  # not reaped yet, so the pid is still its own
 
-    def pass_on(self, info: signal.struct_siginfo) -> None:
+    def pass_on(self, info: "signal.struct_siginfo") -> None:
         """Pass a signal on, unless the terminal has sent it to the child as well.
 
         A terminal that is closed sends SIGHUP only to the leader of its session.

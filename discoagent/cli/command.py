@@ -18,6 +18,7 @@ from discoagent.cli.output import Printer
 from discoagent.cli.views import When, span
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import duration
+from discoagent.portability import require_linux
 
 if TYPE_CHECKING:
     from discoagent.client import Disco
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     D = TypeVar("D", bound=Disco)
 
 TIMEOUT = 2.0
+PORTABLE_COMMANDS = frozenset({"completion", "keygen", "manual", "schema", "sim", "version"})
 COMPLETE_VARIABLE = "_DISCOCTL_COMPLETE"  # set by a shell that asks for completions
 PARTIAL = 5
 EXITS = {
@@ -317,6 +319,8 @@ class Subcommand(BaseCommand):
     def invoke(self, ctx: click.Context) -> Any:
         """Execute the command, with its own formats of the output."""
         ctx.ensure_object(GlobalOptions).formats = self.formats
+        if self.name not in PORTABLE_COMMANDS:
+            require_linux()
         return super().invoke(ctx)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -72,7 +72,8 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
     kind, pid, ttl_ms = rules.lifetime(said["lifetime"], "lifetime")
     lifetime = Lifetime.unpacked([kind, ttl_ms or pid or os.getpid()])
     rules.or_none(rules.pid)(spec.wrapper, "wrapper")
-    owner = pack_owner(Owner(os.geteuid(), os.getpid()), None, ())
+    uid = os.geteuid() if hasattr(os, "geteuid") else 0  # Windows has none
+    owner = pack_owner(Owner(uid, os.getpid()), None, ())
     now = int(time() * 1000)
     if isinstance(spec, MetaSpec):
         topic, key = rules.topic(spec.topic, "topic"), rules.topic(spec.key, "key")

@@ -4,10 +4,11 @@ The agent processes the requests of different connections in any order. There is
 that signal handlers may use it: each access to a collection is one atomic operation.
 """
 
-import os
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from typing import Generic, TypeVar
+
+from discoagent.portability import after_fork_in_child
 
 T = TypeVar("T", bound=Hashable)
 
@@ -18,8 +19,8 @@ class Overlaps(Generic[T]):
     def __init__(self) -> None:
         self._under_way: set[T] = set()
         self._observers: dict[int, set[T]] = {}
-        os.register_at_fork(after_in_child=self._under_way.clear)
-        os.register_at_fork(after_in_child=self._observers.clear)
+        after_fork_in_child(self._under_way.clear)
+        after_fork_in_child(self._observers.clear)
 
     def begin(self, subject: T) -> None:
         """Note a request before it is sent."""

@@ -8,7 +8,6 @@ drafts of `drafts.py` when an agent answers.
 """
 
 import heapq
-import os
 import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
@@ -25,6 +24,7 @@ from discoagent.client.specs import LifetimeSpec, Spec
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance
 from discoagent.model.rows import ID, NAME, NODE, OWNER, Row, is_meta
+from discoagent.portability import after_fork_in_child
 
 T = TypeVar("T")
 
@@ -195,7 +195,7 @@ def _forget_parent() -> None:
     _newest.clear()
 
 
-os.register_at_fork(after_in_child=_forget_parent)
+after_fork_in_child(_forget_parent)
 
 
 def supersede(path: str, made: Iterable[HeldRegistration]) -> None:

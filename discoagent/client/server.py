@@ -10,6 +10,7 @@ import sys
 from typing import Any, NamedTuple
 
 from discoagent.client.sockets import inodes_of, keeps_port, own_sockets
+from discoagent.portability import IS_LINUX
 from discoagent.system.proc import stat_of
 
 # Parts of the programs that `multiprocessing` gives to `python -c`.
@@ -52,6 +53,8 @@ class Server(NamedTuple):
 
 def find_server(port: int | None) -> Server:
     """Return the master if this process is the worker of one, else this process."""
+    if not IS_LINUX:  # on Windows, the probe `os.kill(pid, 0)` would send Ctrl-C
+        return Server(os.getpid())
     named = os.environ.get("GUNICORN_PID", "")
     predecessor = int(named) if named.isdecimal() else None
     master = _starter()

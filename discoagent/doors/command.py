@@ -5,6 +5,7 @@ Only the programs may import it, because that hides modules from the whole proce
 
 # ruff: noqa: E402
 from discoagent.doors.lean import hide, leave_out_libraries
+from discoagent.portability import exit_unless_linux
 
 leave_out_libraries()  # before the imports below load them
 
@@ -60,6 +61,7 @@ def command(
         if printers:
             click.echo(printers[0](loaded))
             return
+        exit_unless_linux(name)
         logs.set_up(loaded.log_level, loaded.log_format)
         if not (isinstance(loaded.door, HttpSettings) and loaded.door.tls_listen):
             hide("ssl")  # asyncio and aiohttp work without it, and take megabytes less

@@ -8,13 +8,16 @@ import sys
 import threading
 import time
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from discoagent.api.socket_path import CLIENT_VARIABLE, SOCKET_NAME
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.portability import require_linux
 from discoagent.system.troubles import Troubles
-from discoagent.testing.scratch import Scratch
+
+if TYPE_CHECKING:
+    from discoagent.testing.scratch import Scratch
 
 START_SECONDS = 30.0  # far more than a start takes
 STOP_SECONDS = 10.0
@@ -32,7 +35,8 @@ class Agent:
     """A real, empty agent on loopback, which does not read the configuration of this host.
 
     `with` returns when the agent is ready. Within the block DISCO_SOCKET names it, so that
-    `Disco()` and child processes use it. Afterwards its process and its files are gone.
+    `Disco()` and child processes use it. Afterwards its process and its files are gone. On a
+    system other than Linux, `with` raises AgentUnavailable.
 
     Example:
         with Agent(), Disco() as disco:
@@ -56,6 +60,9 @@ class Agent:
         return self._socket
 
     def __enter__(self) -> Self:
+        require_linux()
+        from discoagent.testing.scratch import Scratch  # it needs fcntl, which Windows lacks
+
         if self._scratch is not None:
             raise DiscoError("this Agent is in use: make another one", kind="state")
         self._pid = os.getpid()

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from math import ceil
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 from weakref import WeakSet
 
 from discoagent.api import socket_path
@@ -33,6 +33,7 @@ from discoagent.client.session import (
     protocol_error,
 )
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.portability import IS_LINUX, after_fork_in_child, require_linux
 
 T = TypeVar("T")
 Late = Callable[[int, CallOutcome], None]
@@ -57,7 +58,7 @@ class _Forks:
     def __init__(self) -> None:
         self.connections: WeakSet[Connection] = WeakSet()
         self.depth = 0  # forks between the first process and this one
-        os.register_at_fork(after_in_child=self._in_child)
+        after_fork_in_child(self._in_child)
 
     def _in_child(self) -> None:
         self.depth += 1
@@ -97,6 +98,7 @@ class Connection:
 
     def __init__(self, path: str | None, timeout: float = 0.0) -> None:
         """Connect to this path, or to the first default one. Raises as `socket_path.connect`."""
+        require_linux()
         self.path, self._socket = socket_path.connect(socket_path.client_paths(path), timeout)
         _forks.connections.add(self)
         self._socket.settimeout(0)
@@ -535,7 +537,7 @@ def pause_before(again: int) -> float:
     return RETRY_SECONDS[min(again, len(RETRY_SECONDS) - 1)]
 
 
-class Waker:
+class EventfdWaker:
     """An eventfd that wakes a thread. `wake` is safe in any thread and signal handler."""
 
     def __init__(self) -> None:
@@ -565,6 +567,25 @@ class Waker:
             if self.descriptor >= 0:
                 descriptor, self.descriptor = self.descriptor, -1  # before a signal handler can run
                 os.close(descriptor)
+
+
+class EventWaker:
+    """The same without a descriptor. Other systems have no eventfd, and never a connection."""
+
+    descriptor = -1
+
+    def __init__(self) -> None:
+        event = threading.Event()
+        self.wake, self.clear, self.wait = event.set, event.clear, event.wait
+
+    def close(self) -> None:
+        """Do nothing: an event holds no resource."""
+
+
+if TYPE_CHECKING:
+    Waker = EventfdWaker
+else:
+    Waker = EventfdWaker if IS_LINUX else EventWaker
 
 
 class Closing:
