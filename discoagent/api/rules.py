@@ -389,6 +389,8 @@ _is_meta_name = re.compile(r"(?:([A-Za-z0-9._-]{1,128})\.)?([0-9]{1,19})\.([0-9]
 
 def topic(value: object, field: str) -> str:
     """Validate a topic, or a key of one."""
+    if not isinstance(value, str):
+        refuse(field, "a string", value)
     return text(value, field, NAME_BYTES_MAX)
 
 

@@ -54,19 +54,19 @@ def presence(options: GlobalOptions, topic: str | None, key: str | None, dc: str
             printer.many(disco.presence(dc=dc), TOPICS)
             return finish(printer, disco)
         metas = disco.tracked(topic, key=key, dc=dc)
-        _print_metas(printer, metas)
+        _print_metas(printer, metas, METAS.none if key is None else f"no key {plain(key)}")
         return finish(printer, disco, 0 if metas else 1)
 
 
-def _print_metas(printer: Printer, metas: list[Tracked]) -> None:
+def _print_metas(printer: Printer, metas: list[Tracked], none: str) -> None:
     keys = by_key(metas)
     match printer.format:
         case "json":
             printer.value(keys, ())
         case "jsonl" | "name":
-            printer.many([{key: held} for key, held in keys.items()], KEYS)
+            printer.many([{key: held} for key, held in keys.items()], KEYS._replace(none=none))
         case _:
-            printer.many(metas, METAS)
+            printer.many(metas, METAS._replace(none=none))
 
 
 @subcommand(

@@ -90,8 +90,11 @@ async def test_the_first_request_of_a_client_gets_only_its_key(monkeypatch):
         assert len(rows) == 2
         with pytest.raises(InvalidRequest, match="key: needs a topic"):
             disco.presence(key="alice")
-        with pytest.raises(InvalidRequest, match="key: must be"):
-            disco.presence("room", key="")
+        for call in (disco.presence, disco.track):
+            with pytest.raises(InvalidRequest, match="key: must be a string, not 42"):
+                call("room", key=42)
+            with pytest.raises(InvalidRequest, match="topic: must be a string, not 7"):
+                call(7, key="alice")
 
 
 def test_random_changes_a_lost_host_and_restarts():

@@ -47,7 +47,8 @@ def test_metas_of_several_nodes(ask: Ask, at: tuple[str, str]) -> None:
     }
     one = ask("presence", "room:1", "--key", "bob", "-o", "json", "--socket", a)
     assert one.json == {"bob": [{"ref": bob}]}
-    assert ask("presence", "room:1", "--key", "carol", "--socket", a).code == 1
+    absent = ask("presence", "room:1", "--key", "carol", "--socket", a)
+    assert (absent.code, "no key carol" in absent.err) == (1, True)
     assert "--key needs a TOPIC" in ask("presence", "--key", "bob", "--socket", a).err
     after = ask("retrack", "room:1", ref, "--meta", "device=web", "--socket", a).out.strip()
     assert after != ref
