@@ -8,6 +8,8 @@ app.mount("/socket", PresenceApp(authorize))
 """
 
 import asyncio
+import inspect
+import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping
 from contextlib import asynccontextmanager, suppress
@@ -64,6 +66,9 @@ class PresenceApp:
         on_push: `async def on_push(scope, topic, key, event, payload)`, called for each push but
             `update`; `key` is that of `authorize`, or None. It returns `(event, payload)` to
             broadcast that, True only to acknowledge the push, or None to refuse it.
+        grace: the seconds for which a key stays in the browsers' lists after its last meta ends.
+        count_only: `def count_only(topic)`, called for each admitted join. If it returns true, the
+            channel gets `presence_count` instead of the list and its diffs.
     """
 
     def __init__(
@@ -75,7 +80,20 @@ class PresenceApp:
         idle: float = 60,
         broadcasts: bool = False,
         on_push: OnPush | None = None,
+        grace: float = 0,
+        count_only: Callable[[str], object] | None = None,
     ) -> None:
+        if (
+            isinstance(grace, bool)
+            or not isinstance(grace, int | float)
+            or not 0 <= grace < math.inf
+        ):
+            rules.refuse("grace", "a finite number of seconds, 0 or more", grace)
+        if count_only is not None and (
+            not callable(count_only) or inspect.iscoroutinefunction(count_only)
+        ):
+            rules.refuse("count_only", "a function of the topic that is not async", count_only)
+        self._grace, self._count_only = grace, count_only
         if not isinstance(broadcasts, bool):  # a string such as "false" must not show messages
             rules.refuse("broadcasts", "True or False", broadcasts)
         if on_push is not None and not callable(on_push):
@@ -119,7 +137,12 @@ class PresenceApp:
         socket = _Socket(receive, send)
         async with self._hub() as hub:
             browser = _Browser(
-                scope, self._authorize, self._on_push, self._refusals, broadcasts=self._broadcasts
+                scope,
+                self._authorize,
+                self._on_push,
+                self._refusals,
+                broadcasts=self._broadcasts,
+                count_only=self._count_only,
             )
             session = Session(hub, socket, browser, self._idle)
             try:
@@ -132,7 +155,9 @@ class PresenceApp:
 
     def _permits(self, scope: Scope) -> bool:
         """Return whether a handshake is from no page or a permitted one; report it if not."""
-        headers = {name: value.decode("latin-1") for name, value in scope.get("headers", ())}
+        headers = {
+            name.lower(): value.decode("latin-1") for name, value in scope.get("headers", ())
+        }
         if b"origin" not in headers:
             return True
         origin, host = _origin(headers[b"origin"]), headers.get(b"host", "")
@@ -147,7 +172,7 @@ class PresenceApp:
         """Lend this loop's hub. It ends with its last socket: a mounted app has no lifespan."""
         loop = asyncio.get_running_loop()
         if loop not in self._hubs:
-            self._hubs[loop] = Hub(self._disco or patient_client(), self._faults)
+            self._hubs[loop] = Hub(self._disco or patient_client(), self._faults, grace=self._grace)
         hub = self._hubs[loop]
         self._sockets[hub] += 1
         try:
@@ -207,14 +232,23 @@ class _Browser:
         refusals: Refusals,
         *,
         broadcasts: bool,
+        count_only: Callable[[str], object] | None,
     ) -> None:
         self.channels_max = self.metas_max = BROWSER_CHANNELS_MAX
         self._scope = scope
         self._authorize, self._on_push, self._broadcasts = authorize, on_push, broadcasts
         self._refusals = refusals
+        self._count_only = count_only
 
     async def join(self, topic: str, payload: dict[str, Any]) -> Admission:
-        return Admission(await self._presence(topic, payload), self._broadcasts)
+        presence = await self._presence(topic, payload)
+        return Admission(presence, self._broadcasts, self._is_count_only(topic))
+
+    def _is_count_only(self, topic: str) -> bool:
+        try:
+            return self._count_only is not None and bool(self._count_only(topic))
+        except (DiscoError, asyncio.CancelledError) as error:  # its text is only for the log
+            raise RuntimeError("count_only failed") from error
 
     async def push(
         self, topic: str, key: str | None, event: str, payload: dict[str, Any]
@@ -237,6 +271,8 @@ class _Browser:
             case True:
                 return None
             case (key, meta):
+                if key is None:
+                    self._refusals.key_is_none()
                 return Presence.checked(str(key), meta)
             case wrong:
                 shown = shorten(wrong)

@@ -42,6 +42,14 @@ class Refusals:
             "and do not give the client's Socket `longPollFallbackMs`",
         )
 
+    def key_is_none(self) -> None:
+        """Report a join that was admitted without a key, which is usually an anonymous visitor."""
+        self._sockets.report(
+            "key is None",
+            'authorize returned None as the key, so the visitor was admitted as "None"',
+            "return None itself to refuse a visitor; in Django, check `user.is_authenticated`",
+        )
+
     def closed(self, error: frames.SocketError) -> None:
         """Report a socket that was closed because of its client."""
         text = f"PresenceApp closed a WebSocket: {error.reason}"

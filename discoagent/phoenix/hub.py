@@ -86,7 +86,9 @@ class Streams(Generic[S]):
 class Hub:
     """The topics that have channels, and the work that must outlast a socket."""
 
-    def __init__(self, disco: AsyncDisco, faults: Faults | None = None) -> None:
+    def __init__(
+        self, disco: AsyncDisco, faults: Faults | None = None, *, grace: float = 0
+    ) -> None:
         """`faults`: for a server that has several hubs, at once or in turn."""
         self.disco = disco
         # With `require=False`, the client returns a handle before the agent has the meta.
@@ -95,7 +97,7 @@ class Hub:
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
         self.turns = Turns()
         pace = Pace()
-        self.topics = Streams[Topic](lambda name: Topic(disco, name), self._follow)
+        self.topics = Streams[Topic](lambda name: Topic(disco, name, grace=grace), self._follow)
         self.relays = Streams[Relay](
             lambda name: Relay(disco, name, pace, self._before_message), self._follow
         )

@@ -14,6 +14,7 @@ class Admission(NamedTuple):
 
     presence: Presence | None
     broadcasts: bool
+    count_only: bool = False
 
 
 class Change(NamedTuple):

@@ -256,9 +256,18 @@ class Session:
         try:
             await turn.begun
             self._check_wanted(request)
-            presence, broadcasts = await self._policy.join(request.topic, request.payload)
+            presence, broadcasts, count_only = await self._policy.join(
+                request.topic, request.payload
+            )
             self._check_wanted(request)
-            channel = Channel(self._hub, self._outbox, request, self._close, broadcasts=broadcasts)
+            channel = Channel(
+                self._hub,
+                self._outbox,
+                request,
+                self._close,
+                broadcasts=broadcasts,
+                count_only=count_only,
+            )
             async with waiting_for_agent():
                 await channel.admitted()
                 self._check_wanted(request)
