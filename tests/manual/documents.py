@@ -39,6 +39,8 @@ WRITTEN = tuple(MANUAL / f"{name}.md" for name in PAGES if name not in (CONFIGUR
 DOCUMENTS = (README, *WRITTEN)
 
 BLOCK = re.compile(r"^```(\w+)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+# A file of a web application, which test_presence_guide.py runs in its server.
+FILE = re.compile(r'```python title="(.+)"')
 DOORS = ("--http", "--dns", "--xds")
 COLUMNS = 100  # of the terminal
 END = "\x01"  # the shell prints it after each command
@@ -73,7 +75,7 @@ def steps(text: str) -> Iterator[Step]:
     for block, following in pairwise([*blocks, None]):
         if block[1] == "console":
             yield from _commands(block[2], block.start(2))
-        elif block[1] == "python":
+        elif block[1] == "python" and not FILE.match(block[0]):
             shown = following and following[1] == "text" and following
             if shown and not text[block.end() : shown.start()].strip():
                 yield Step("python", block[2], shown[2], shown.start(2), shown.end(2))

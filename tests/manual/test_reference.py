@@ -138,7 +138,7 @@ LIMITS = {
     "unanswered requests of a socket": "phoenix/OPEN_REQUESTS_MAX",
     "the size of these requests": "phoenix/OPEN_BYTES_MAX",
     "time without a reply, until further requests are refused": "phoenix/STUCK_SECONDS",
-    "a call of `authorize` or `on_push`": "AUTHORIZE_SECONDS_MAX",
+    "a call of `on_connect`, `authorize` or `on_push`": "AUTHORIZE_SECONDS_MAX",
     "time for which a request waits for the agent": "phoenix/AGENT_WAIT_SECONDS",
     "unsent replies and diffs of a socket; then it is closed": "phoenix/UNSENT_BYTES_MAX",
     "unsent messages of a socket; then it gets `missed`": "phoenix/UNSENT_MESSAGE_BYTES_MAX",
@@ -461,9 +461,10 @@ def test_python_arguments(offered, name):
 
 
 def test_limits():
+    tables = section("limits", "Limits") + section("presence-reference", "WebSocket limits")
     stated = {
         what: [amount(it) for it in limit.split(" to ")]
-        for what, limit in rows(section("limits", "Limits"))
+        for what, limit in rows(tables)
     }
 
     assert stated == {what: list(map(constant, it.split())) for what, it in LIMITS.items()}

@@ -16,7 +16,7 @@ KINDS = {
     ),
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),
-        *("render-reference", "containers-reference", "datacenters-reference"),
+        *("presence-reference", "render-reference", "containers-reference", "datacenters-reference"),
         *("http", "dns", "xds", "local-api", "reference", "limits", "compatibility", "protocol"),
     ),
 }
@@ -36,6 +36,16 @@ _RENAMED = {
     "containers#what-was-not-run": "containers-reference#test-coverage",
     "datacenters#ask-another-datacenter": "datacenters#query-another-datacenter",
     "kubernetes#what-was-not-run": "kubernetes#test-coverage",
+    "http#requests": "presence-reference#requests",
+    "http#what-the-server-sends": "presence-reference#what-the-server-sends",
+    "http#messages-on-the-doors-channels": "presence-reference#messages-on-the-doors-channels",
+    "http#when-presence-metas-and-sockets-end": (
+        "presence-reference#when-presence-metas-and-sockets-end"
+    ),
+    "limits#presence-over-websockets": "presence-reference#websocket-limits",
+    "presence#browsers": "presence#sign-in",
+    "presence#if-you-know-phoenix": "presence-reference#if-you-know-phoenix",
+    "presence#when-a-user-leaves": "presence-reference#when-a-user-leaves",
     "python#avoid-a-sick-instance": "python#avoid-unhealthy-instances",
 }
 
