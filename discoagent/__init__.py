@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from discoagent.model.check import Check
     from discoagent.model.datacenter import Datacenter
     from discoagent.model.instance import Event, Instance, Lifetime, Member, Owner
+    from discoagent.model.keys import KeyEvent
     from discoagent.model.message import Message
     from discoagent.model.presence import PresenceEvent, Tracked
 
@@ -44,6 +45,7 @@ __all__ = [
     "FilterError",
     "Instance",
     "InvalidRequest",
+    "KeyEvent",
     "Lifetime",
     "Member",
     "Message",
@@ -59,6 +61,7 @@ _HOMES = {
     "Check": "discoagent.model.check",
     "Datacenter": "discoagent.model.datacenter",
     "Disco": "discoagent.client",
+    "KeyEvent": "discoagent.model.keys",
     "Message": "discoagent.model.message",
     **dict.fromkeys(
         ("Event", "Instance", "Lifetime", "Member", "Owner"), "discoagent.model.instance"

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from discoagent.client._async.client import AsyncDisco
     from discoagent.client._async.handles import AsyncRegistration, AsyncTrack
     from discoagent.client._async.watch import (
+        AsyncKeyWatch,
         AsyncListener,
         AsyncMixedWatch,
         AsyncPresenceWatch,
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AsyncDisco",
+    "AsyncKeyWatch",
     "AsyncListener",
     "AsyncMixedWatch",
     "AsyncPresenceWatch",

@@ -18,13 +18,21 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from discoagent.client._sync.client import Disco
     from discoagent.client._sync.handles import Registration, Track
-    from discoagent.client._sync.watch import Listener, MixedWatch, PresenceWatch, Watch, WatchBase
+    from discoagent.client._sync.watch import (
+        KeyWatch,
+        Listener,
+        MixedWatch,
+        PresenceWatch,
+        Watch,
+        WatchBase,
+    )
     from discoagent.client.calls import Diagnosis, LogLine
     from discoagent.client.specs import Spec
 
 __all__ = [
     "Diagnosis",
     "Disco",
+    "KeyWatch",
     "Listener",
     "LogLine",
     "MixedWatch",

@@ -78,6 +78,16 @@ class WatchView(Generic[E]):
         """True once the watcher has got `synced`."""
         return self._synced
 
+    @property
+    def settled(self) -> bool:
+        """True if the last snapshot, or the missed changes, have arrived completely."""
+        return self._settled
+
+    @property
+    def in_snapshot(self) -> bool:
+        """True while changes are withheld until the end of a snapshot."""
+        return self._snapshot is not None
+
     def begin(self) -> Since | None:
         """Return the point from which the agent should resume; None: it sends a snapshot."""
         settled, self._settled = self._settled, False

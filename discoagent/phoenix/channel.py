@@ -13,7 +13,10 @@ from discoagent.phoenix.relays import missed
 
 
 class Channel:
-    """One join of a topic, with its metas. With `broadcasts` it gets the topic's messages."""
+    """One join of a topic, with its metas. With `broadcasts` it gets the topic's messages.
+
+    With `count_only` it gets the size of the list instead of the list.
+    """
 
     def __init__(
         self,
@@ -23,6 +26,7 @@ class Channel:
         on_failure: Callable[["Channel"], object],
         *,
         broadcasts: bool,
+        count_only: bool = False,
     ) -> None:
         self.join_ref: Ref = join.join_ref
         self._join_ref_json = frames.dump(join.join_ref)
@@ -30,6 +34,7 @@ class Channel:
         self.metas = Metas(hub, join.topic)
         self._relay = hub.relays.acquire(join.topic) if broadcasts else None
         self._permission = None if self._relay is None else self._relay.permission()
+        self._count_only = count_only
         self._hub = hub
         self._outbox = outbox
         self._on_failure = on_failure
@@ -56,9 +61,12 @@ class Channel:
             raise self._permission.refusal
 
     def subscribe(self) -> None:
-        """Send the state, and from now on the diffs and messages."""
-        state = self.topic.subscribe(self)
-        self._outbox.put_state(frames.push(self.join_ref, self.topic.name, "presence_state", state))
+        """Send the state or the count, and from now on its changes and the messages."""
+        if self._count_only:
+            event, payload = "presence_count", self.topic.subscribe_to_count(self)
+        else:
+            event, payload = "presence_state", self.topic.subscribe(self)
+        self._outbox.put_state(frames.push(self.join_ref, self.topic.name, event, payload))
         if self._relay is not None:
             self._relay.subscribers.add(self)
         if self._permission is not None and not self._permission.asking.done():
@@ -70,7 +78,7 @@ class Channel:
             self.fail()
 
     def send(self, frame: str) -> None:
-        """Send a diff.
+        """Send a diff or a count.
 
         Without the `join_ref`, Phoenix's client would apply a diff that is in flight during a
         rejoin to the state of the new channel, and keep metas that have left.
@@ -103,7 +111,7 @@ class Channel:
 
     def close(self) -> asyncio.Future[None] | None:
         """Stop the diffs and messages, and begin to remove the metas."""
-        self.topic.subscribers.discard(self)
+        self.topic.unsubscribe(self)
         self._hub.topics.release(self.topic)
         if self._permission is not None:
             self._permission.asking.remove_done_callback(self._take_late_answer)

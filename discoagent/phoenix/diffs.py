@@ -55,7 +55,7 @@ class PendingDiff(Generic[S]):
 
     def _count(self, meta: EncodedMeta) -> None:
         self._refs.add(meta.ref)
-        self._bytes += len(meta.key_json) + len(meta.body)
+        self._bytes += len(meta.key_json.encode()) + len(meta.body.encode())
 
     def add_newcomer(self, subscriber: S) -> None:
         """Record that a subscriber's state includes all changes so far."""

@@ -37,10 +37,13 @@ class TopicState:
         self._metas: dict[str, dict[str, EncodedMeta]] = {}  # by `key_json`, then by ref
         self._texts: dict[str, str] = {}
         self._changed_keys: dict[str, None] = {}  # an ordered set
+        self._meta_count = 0
 
     def add(self, meta: EncodedMeta) -> None:
         """Add a meta."""
-        self._metas.setdefault(meta.key_json, {})[meta.ref] = meta
+        metas = self._metas.setdefault(meta.key_json, {})
+        self._meta_count += meta.ref not in metas
+        metas[meta.ref] = meta
         self._changed_keys[meta.key_json] = None
 
     def pop(self, key: str, ref: str) -> EncodedMeta | None:
@@ -48,12 +51,22 @@ class TopicState:
         key_json = dump(key)
         metas = self._metas.get(key_json, {})
         removed = metas.pop(ref, None)
+        self._meta_count -= removed is not None
         if metas:
             self._changed_keys[key_json] = None
         else:
             for table in (self._metas, self._texts, self._changed_keys):
                 table.pop(key_json, None)
         return removed
+
+    def only_meta(self, key: str, ref: str) -> EncodedMeta | None:
+        """Return this meta if its key has no other, else None."""
+        metas = self._metas.get(dump(key), {})
+        return metas.get(ref) if len(metas) == 1 else None
+
+    def count_payload(self) -> str:
+        """Return the payload of `presence_count`."""
+        return f'{{"keys":{len(self._metas)},"metas":{self._meta_count}}}'
 
     def payload(self) -> str:
         """Return the payload of `presence_state`."""

@@ -17,6 +17,7 @@ from discoagent.client._async.batches import has_backlog
 from discoagent.model.presence import TopicEvent
 from discoagent.phoenix import frames
 from discoagent.phoenix.diffs import PendingDiff
+from discoagent.phoenix.lingering import LingeringMetas
 from discoagent.phoenix.shared import Failing, SharedStream, opened
 from discoagent.phoenix.state import EncodedMeta, TopicState
 
@@ -28,18 +29,21 @@ DIFF_HOLD_SECONDS_MAX = 0.1
 
 
 class Subscriber(Failing, Protocol):
-    """A channel that has the state of a topic."""
+    """A channel that has the state or the count of a topic."""
 
     def send(self, frame: str) -> None:
-        """Send a diff."""
+        """Send a diff or a count."""
 
 
 class Topic(SharedStream[Subscriber]):
-    """The metas of a topic. `run` updates them, and sends the diffs to `subscribers`."""
+    """The metas of a topic. `run` updates them, and sends the diffs to `subscribers`.
+
+    The last meta of a key stays for `grace` seconds after its removal.
+    """
 
     noun = "watch"
 
-    def __init__(self, disco: AsyncDisco, name: str) -> None:
+    def __init__(self, disco: AsyncDisco, name: str, *, grace: float = 0) -> None:
         super().__init__(name)
         self._disco = disco
         self._state = TopicState()
@@ -47,6 +51,10 @@ class Topic(SharedStream[Subscriber]):
         self._pause: asyncio.TimerHandle | None = None
         self._held = False
         self._synced = False
+        self._sent_counts: dict[Subscriber, str] = {}  # of the subscribers that get no list
+        self._count_is_stale = False
+        self._watch: AsyncPresenceWatch | None = None
+        self._lingering = LingeringMetas(grace, self._expire, self._has_backlog) if grace else None
 
     def subscribe(self, subscriber: Subscriber) -> str:
         """Return the current payload of `presence_state`, and send later changes as diffs."""
@@ -55,15 +63,42 @@ class Topic(SharedStream[Subscriber]):
             self._pending.add_newcomer(subscriber)
         return self._state.payload()
 
+    def subscribe_to_count(self, subscriber: Subscriber) -> str:
+        """Return the current payload of `presence_count`, and send it again when it changes."""
+        self.subscribers.add(subscriber)
+        payload = self._sent_counts[subscriber] = self._state.count_payload()
+        return payload
+
+    def unsubscribe(self, subscriber: Subscriber) -> None:
+        """Send nothing more to a subscriber."""
+        self.subscribers.discard(subscriber)
+        self._sent_counts.pop(subscriber, None)
+
     async def _follow(self) -> None:
         watch = await opened(lambda: self._disco.watch_presence(self.name, on_link=self._take_link))
-        async with watch:
-            async for event in watch:
-                self.apply(await _burst(event, watch))
-                if has_backlog(watch):
-                    await asyncio.sleep(0)
+        self._watch = watch
+        try:
+            async with watch:
+                async for event in watch:
+                    self.apply(await _burst(event, watch))
+                    if has_backlog(watch):
+                        await asyncio.sleep(0)
+                    elif self._lingering is not None:
+                        self._lingering.mark_caught_up()
+        finally:
+            if self._lingering is not None:
+                self._lingering.suspend()
+            self._watch = self._lingering = None  # both refer back to this topic
+
+    def _has_backlog(self) -> bool:
+        return self._watch is not None and has_backlog(self._watch)
 
     def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
+        if self._lingering is not None:
+            if up:
+                self._lingering.resume()
+            else:
+                self._lingering.suspend()
         if not up:
             self._current.clear()
         elif self._synced:
@@ -100,20 +135,54 @@ class Topic(SharedStream[Subscriber]):
         # The two metas are equal if only the owner or the lifetime has changed.
         if event.key is None or event.before == event.meta:
             return
+        if self._lingering is not None and self._take_with_grace(self._lingering, event.key, event):
+            return
         old = self._state.pop(event.key, event.before["ref"]) if event.before else None
         new = None
         if event.meta is not None:
             new = EncodedMeta.encode(event.key, event.meta, old.ref if old else None)
             self._state.add(new)
-        if self.subscribers:
-            self._queue_change(old, new)
+        self._queue_change(old, new)
 
-    def _queue_change(self, old: EncodedMeta | None, new: EncodedMeta | None) -> None:
+    def _take_with_grace(self, lingering: LingeringMetas, key: str, event: TopicEvent) -> bool:
+        """Apply an event that starts or cancels a grace period; return False for any other."""
+        if event.meta is None:
+            last = self._state.only_meta(key, event.before["ref"]) if event.before else None
+            if last is not None:
+                lingering.add(key, last)
+            return last is not None
+        if (old := lingering.pop(key)) is None:
+            return False
+        new = EncodedMeta.encode(key, event.meta, None)
+        if new.body != old.body:  # otherwise the same meta is back from a partition
+            self._state.add(new)
+            if new.ref != old.ref:
+                self._state.pop(key, old.ref)
+            self._queue_change(old, new, unrelated=True)
+        return True
+
+    def _expire(self, metas: dict[str, EncodedMeta]) -> None:
+        for key, meta in metas.items():
+            self._queue_change(self._state.pop(key, meta.ref), None)
+        self._send_if_due()
+
+    def _queue_change(
+        self, old: EncodedMeta | None, new: EncodedMeta | None, *, unrelated: bool = False
+    ) -> None:
+        """Add a change to one diff. With `unrelated` it is a leave and a join, not an update."""
+        if self._sent_counts and (old is None or new is None):
+            self._count_is_stale = True
+        if len(self.subscribers) == len(self._sent_counts):
+            return
         if self._pending is not None and self._is_small and self._pending.would_merge(old, new):
             self._send_diff()
         if self._pending is None:
             self._pending = PendingDiff()
-        self._pending.add(old, new)
+        if unrelated:
+            self._pending.add(old, None)
+            self._pending.add(None, new)
+        else:
+            self._pending.add(old, new)
         if self._pending.is_full:
             self._send_diff()
 
@@ -123,14 +192,32 @@ class Topic(SharedStream[Subscriber]):
 
     def _send_diff(self) -> None:
         pending, self._pending = self._pending, None
-        if pending is None:
+        if pending is None and not self._count_is_stale:
             return
-        for payload, subscribers in pending.payloads(self.subscribers):
+        if pending is not None:
+            self._send_list_changes(pending)
+        if self._count_is_stale:
+            self._send_count()
+        if not self._is_small:
+            self._start_pause()
+
+    def _send_list_changes(self, pending: PendingDiff[Subscriber]) -> None:
+        listed = self.subscribers
+        if self._sent_counts:
+            listed = listed.difference(self._sent_counts)
+        for payload, subscribers in pending.payloads(listed):
             frame = frames.push(None, self.name, "presence_diff", payload)
             for subscriber in subscribers:
                 subscriber.send(frame)
-        if not self._is_small:
-            self._start_pause()
+
+    def _send_count(self) -> None:
+        self._count_is_stale = False
+        payload = self._state.count_payload()
+        frame = frames.push(None, self.name, "presence_count", payload)
+        for subscriber, sent in self._sent_counts.items():
+            if sent != payload:
+                self._sent_counts[subscriber] = payload
+                subscriber.send(frame)
 
     def _start_pause(self) -> None:
         if self._pause is not None:

@@ -14,6 +14,7 @@ from discoagent.client.rows import Rows
 from discoagent.client.view import Progress, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
+from discoagent.model.keys import KeyEvent
 from discoagent.model.message import Message
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
 from discoagent.model.rows import EventRow
@@ -243,6 +244,17 @@ class AsyncPresenceWatch(AsyncWatchBase[PresenceEvent]):
     """Events of topics. Replaying them gives the result of `presence`."""
 
     read = staticmethod(TopicEvent.from_row)
+
+
+class AsyncKeyWatch(AsyncWatchBase[KeyEvent]):
+    """Events of keys: `online` for each present one, `synced`, then `online` and `offline`."""
+
+    async def _step(self, deadline: float | None) -> bool:
+        due_in = self._progress.pause(time.monotonic())
+        if self._stream is not None and due_in is not None and due_in <= 0:
+            # If the reader has blocked the loop, a key's return may still be in the socket.
+            await self._stream.wait(0)
+        return not self.closed and await super()._step(deadline)
 
 
 class AsyncMixedWatch(AsyncWatchBase[AnyEvent]):

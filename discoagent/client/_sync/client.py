@@ -20,6 +20,7 @@ from discoagent.model.instance import NO_META, Instance, Json, Member
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
     from discoagent.client._sync.resolver import Resolver
     from discoagent.client._sync.watch import (
+        KeyWatch,
         MixedWatch,
         PresenceWatch,
         Watch,
@@ -570,6 +571,51 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         call = partial(calls.watch, None, topics=topics)
         return self._watch(PresenceWatch, call, from_token, timeout, on_link, dc=dc)
 
+    def watch_keys(
+        self,
+        *topics: str,
+        grace: str | float = 0,
+        timeout: str | float | None = None,
+        on_link: Callable[[bool], None] | None = None,
+        dc: str | None = None,
+    ) -> "KeyWatch":
+        """Watch who is present: the current keys as `online`, then `synced`, then each change.
+
+        A key is `online` with its first meta, and `offline` once it has had none for `grace`.
+        A return within that time, an update and a second meta yield nothing.
+
+        Args:
+            topics: the topics; if none is given, all of them.
+            grace: a duration such as "10s", or seconds. It does not run while the agent is away,
+                and restarts when the agent is back.
+            timeout: the time after which TimeoutExpired is raised, such as "30s", or seconds; None:
+                no limit.
+            on_link: called with False when the agent goes away, and with True when it is back.
+            dc: the datacenter to watch; None: the own.
+
+        Returns: an iterator of events with `kind`, `topic`, `key`, `meta` and `cause`.
+
+        Raises:
+            InvalidRequest: `grace` is negative or no duration. The first event raises it for an
+                invalid topic.
+            DatacenterUnreachable: `dc` does not answer at the beginning; the first event raises it.
+            AgentUnavailable, TimeoutExpired: the agent cannot be asked now.
+
+        Example:
+            for event in disco.watch_keys("room:1", grace=10):
+                print(event.kind, event.key)
+        """
+        from discoagent.client._sync.watch import KeyWatch
+        from discoagent.client.keys import KeyProgress
+
+        self._pool.check()
+        seconds = calls.milliseconds(grace, "grace") / 1000
+        if seconds < 0:
+            raise InvalidRequest(f"grace: must not be negative, got {grace!r}", field="grace")
+        limit = calls.longest(timeout, "timeout")
+        progress = KeyProgress(partial(calls.watch, None, topics=topics, dc=dc), seconds, on_link)
+        return self._add_watch(KeyWatch(self._pool, progress, limit))
+
     def watch_mixed(
         self,
         services: Iterable[str],
@@ -632,7 +678,10 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             )
         call = partial(call, dc=dc)
         limit = calls.longest(timeout, "timeout")
-        watch = kind(self._pool, WatchProgress(kind.read, call, from_token, on_link), limit)
+        progress = WatchProgress(kind.read, call, from_token, on_link)
+        return self._add_watch(kind(self._pool, progress, limit))
+
+    def _add_watch(self, watch: W) -> W:
         self._state.watches.add(watch)
         self._pool.check()  # a `close` during its start has missed it
         return watch

@@ -20,6 +20,7 @@ from discoagent.client.session import Reply
 from discoagent.client.view import Progress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
+from discoagent.model.keys import KeyEvent
 from discoagent.model.message import Message
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
 from discoagent.model.rows import EventRow
@@ -255,6 +256,10 @@ class PresenceWatch(WatchBase[PresenceEvent]):
     """Events of topics. Replaying them gives the result of `presence`."""
 
     read = staticmethod(TopicEvent.from_row)
+
+
+class KeyWatch(WatchBase[KeyEvent]):
+    """Events of keys: `online` for each present one, `synced`, then `online` and `offline`."""
 
 
 class MixedWatch(WatchBase[AnyEvent]):
