@@ -13,6 +13,7 @@ import math
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, MutableMapping
 from contextlib import asynccontextmanager, suppress
+from time import monotonic
 from typing import Any
 
 from discoagent.adapters.refusals import Refusals
@@ -20,16 +21,18 @@ from discoagent.aio import AsyncDisco
 from discoagent.api import rules
 from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
 from discoagent.phoenix import frames
+from discoagent.phoenix.disconnect import disconnect
 from discoagent.phoenix.faults import Faults
-from discoagent.phoenix.hub import Hub, close_client, patient_client
+from discoagent.phoenix.hub import Hub, close_client, patient_client, waiting_for_agent
+from discoagent.phoenix.logouts import LOGOUT_TOPIC, LogoutHistory, Logouts
 from discoagent.phoenix.metas import Presence
 from discoagent.phoenix.policy import OWN_ID, Admission, Broadcast, Change, unknown_event
-from discoagent.phoenix.session import CLOSE_SECONDS, Session
+from discoagent.phoenix.session import CLOSE_SECONDS, LoggedOutError, Session
 
-__all__ = ["PresenceApp", "auth_token"]
+__all__ = ["PresenceApp", "auth_token", "disconnect"]
 
 BROWSER_CHANNELS_MAX = 1_000
-AUTHORIZE_SECONDS_MAX = 30.0  # also for `on_push`
+AUTHORIZE_SECONDS_MAX = 30.0  # also for `on_push` and `on_connect`
 UNAUTHORIZED = "unauthorized"
 SERVER_FIELDS = ("topics", "operation")  # of requests to the agent; no browser has chosen them
 DEFAULT_PORTS = {"http": ":80", "https": ":443"}
@@ -66,6 +69,8 @@ class PresenceApp:
         on_push: `async def on_push(scope, topic, key, event, payload)`, called for each push but
             `update`; `key` is that of `authorize`, or None. It returns `(event, payload)` to
             broadcast that, True only to acknowledge the push, or None to refuse it.
+        on_connect: `async def on_connect(scope)`, called before a handshake is accepted. It returns
+            the socket's id for `disconnect`, True for a socket without an id, or None to refuse.
         grace: the seconds for which a key stays in the browsers' lists after its last meta ends.
         count_only: `def count_only(topic)`, called for each admitted join. If it returns true, the
             channel gets `presence_count` instead of the list and its diffs.
@@ -80,25 +85,22 @@ class PresenceApp:
         idle: float = 60,
         broadcasts: bool = False,
         on_push: OnPush | None = None,
+        on_connect: Callable[[Any], Awaitable[object]] | None = None,
         grace: float = 0,
         count_only: Callable[[str], object] | None = None,
     ) -> None:
-        if (
-            isinstance(grace, bool)
-            or not isinstance(grace, int | float)
-            or not 0 <= grace < math.inf
-        ):
-            rules.refuse("grace", "a finite number of seconds, 0 or more", grace)
-        if count_only is not None and (
-            not callable(count_only) or inspect.iscoroutinefunction(count_only)
-        ):
-            rules.refuse("count_only", "a function of the topic that is not async", count_only)
+        _check_list_options(grace, count_only)
         self._grace, self._count_only = grace, count_only
         if not isinstance(broadcasts, bool):  # a string such as "false" must not show messages
             rules.refuse("broadcasts", "True or False", broadcasts)
         if on_push is not None and not callable(on_push):
             rules.refuse("on_push", "an async function", on_push)
         self._authorize, self._on_push, self._broadcasts = authorize, on_push, broadcasts
+        if on_connect is not None and not callable(on_connect):
+            rules.refuse("on_connect", "an async function", on_connect)
+        self._on_connect = on_connect
+        self._logouts: dict[Hub, Logouts] = {}
+        self._logout_history = LogoutHistory()
         self._disco = disco
         self._origins = {_origin(it) for it in ([origins] if isinstance(origins, str) else origins)}
         if wrong := [it for it in self._origins if "://" not in it]:
@@ -127,14 +129,11 @@ class PresenceApp:
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         if (await receive())["type"] != "websocket.connect":
             return
-        if not self._permits(scope):
-            await send({"type": "websocket.close", "code": frames.POLICY_VIOLATION})
-            return
-        offered = frames.SUBPROTOCOL in scope.get("subprotocols", ())
-        await send(
-            {"type": "websocket.accept", "subprotocol": frames.SUBPROTOCOL if offered else None}
-        )
         socket = _Socket(receive, send)
+        if not self._permits(scope):
+            await socket.refuse()
+            return
+        opened_at = monotonic()
         async with self._hub() as hub:
             browser = _Browser(
                 scope,
@@ -145,13 +144,43 @@ class PresenceApp:
                 count_only=self._count_only,
             )
             session = Session(hub, socket, browser, self._idle)
-            try:
-                await session.run()
-            except frames.SocketError as error:
-                # It is usual that a browser falls silent, as when its computer goes to sleep.
-                if error.code != frames.GOING_AWAY or not session.had_heartbeat:
-                    self._refusals.closed(error)
-                await socket.close(error)
+            logouts = self._logouts.get(hub)
+            if logouts is None or (socket_id := await self._identify(scope, logouts)) is True:
+                await self._run(scope, socket, session)
+            elif socket_id is False or logouts.is_stale(socket_id, opened_at):
+                await socket.refuse()
+            else:
+                with logouts.guard(socket_id, opened_at, session.log_out):
+                    await self._run(scope, socket, session)
+
+    async def _identify(self, scope: Scope, logouts: Logouts) -> str | bool:
+        """Return a socket's id, True if it has none, or False if it is refused."""
+        assert self._on_connect is not None
+        try:
+            async with waiting_for_agent():
+                await logouts.ready()
+            verdict = await _verdict("on_connect", self._on_connect, scope)
+            return True if verdict is True else rules.topic(str(verdict), "socket_id")
+        except DiscoError as error:
+            if error.kind != UNAUTHORIZED:
+                self._refusals.handshake(error)
+        except Exception as error:  # noqa: BLE001 - its text is not for the client
+            self._faults.bug("on_connect", None, error)
+        return False
+
+    async def _run(self, scope: Scope, socket: "_Socket", session: Session) -> None:
+        try:
+            await socket.accept(scope.get("subprotocols", ()))
+            await session.run()
+        except ConnectionError:
+            pass  # the client gave up during the handshake
+        except LoggedOutError as error:
+            await socket.close(error)
+        except frames.SocketError as error:
+            # It is usual that a browser falls silent, as when its computer goes to sleep.
+            if error.code != frames.GOING_AWAY or not session.had_heartbeat:
+                self._refusals.closed(error)
+            await socket.close(error)
 
     def _permits(self, scope: Scope) -> bool:
         """Return whether a handshake is from no page or a permitted one; report it if not."""
@@ -174,6 +203,8 @@ class PresenceApp:
         if loop not in self._hubs:
             self._hubs[loop] = Hub(self._disco or patient_client(), self._faults, grace=self._grace)
         hub = self._hubs[loop]
+        if self._on_connect is not None and hub not in self._logouts:
+            self._logouts[hub] = Logouts(hub.disco, self._faults, self._logout_history)
         self._sockets[hub] += 1
         try:
             yield hub
@@ -181,8 +212,19 @@ class PresenceApp:
             self._sockets[hub] -= 1
             if not self._sockets[hub]:
                 del self._sockets[hub], self._hubs[loop]
+                if hub in self._logouts:
+                    self._logouts.pop(hub).close()
                 if self._disco is None:
                     await close_client(hub.disco)
+
+
+def _check_list_options(grace: object, count_only: object) -> None:
+    if isinstance(grace, bool) or not isinstance(grace, int | float) or not 0 <= grace < math.inf:
+        rules.refuse("grace", "a finite number of seconds, 0 or more", grace)
+    if count_only is not None and (
+        not callable(count_only) or inspect.iscoroutinefunction(count_only)
+    ):
+        rules.refuse("count_only", "a function of the topic that is not async", count_only)
 
 
 def _origin(text: str) -> str:
@@ -192,11 +234,19 @@ def _origin(text: str) -> str:
 
 
 class _Socket:
-    """An accepted WebSocket of an ASGI server."""
+    """A WebSocket of an ASGI server."""
 
     def __init__(self, receive: Receive, send: Send) -> None:
         self._receive = receive
         self._send = send
+
+    async def accept(self, offered: Iterable[str]) -> None:
+        subprotocol = frames.SUBPROTOCOL if frames.SUBPROTOCOL in offered else None
+        await self._deliver({"type": "websocket.accept", "subprotocol": subprotocol})
+
+    async def refuse(self) -> None:
+        with suppress(ConnectionError):
+            await self._deliver({"type": "websocket.close", "code": frames.POLICY_VIOLATION})
 
     async def receive(self) -> str | bytes:
         message = await self._receive()
@@ -241,6 +291,8 @@ class _Browser:
         self._count_only = count_only
 
     async def join(self, topic: str, payload: dict[str, Any]) -> Admission:
+        if topic == LOGOUT_TOPIC:
+            raise Refused(UNAUTHORIZED, kind=UNAUTHORIZED)
         presence = await self._presence(topic, payload)
         return Admission(presence, self._broadcasts, self._is_count_only(topic))
 

@@ -5,7 +5,7 @@ from discoagent.phoenix import frames
 from discoagent.system.troubles import Troubles
 
 LIMITS = "`discoctl manual limits` has the limits"
-PROTOCOL = "use a client for version 2.0.0 of Phoenix's channel protocol, which sends JSON arrays"
+PROTOCOL = "use a client for version 1.0.0 or 2.0.0 of Phoenix's channel protocol, with JSON frames"
 CLOSE_REMEDIES = {
     frames.UNSUPPORTED_DATA: PROTOCOL,
     frames.INVALID_DATA: PROTOCOL,
@@ -41,6 +41,14 @@ class Refusals:
             "let the proxy pass the headers Upgrade and Connection on, over HTTP/1.1, "
             "and do not give the client's Socket `longPollFallbackMs`",
         )
+
+    def handshake(self, error: DiscoError) -> None:
+        """Report a socket that no logout could close: its id is invalid, or there is no watch."""
+        remedy = "`discoctl doctor` may say more"
+        if isinstance(error, InvalidRequest):
+            remedy = "correct what `on_connect` returns"
+        text = f"PresenceApp refused a WebSocket: {error.message}"
+        self._sockets.report(("handshake", error.kind), text, remedy)
 
     def key_is_none(self) -> None:
         """Report a join that was admitted without a key, which is usually an anonymous visitor."""

@@ -1,4 +1,4 @@
-"""Presence and broadcasts over Phoenix's channel protocol, version 2.0.0, for any WebSocket server.
+"""Presence and broadcasts over Phoenix's channel protocol, versions 1 and 2, for any web server.
 
 `manual/http.md` specifies the protocol. `adapters.phoenix` and the HTTP door serve it.
 
@@ -12,6 +12,7 @@ relays    one listener for each topic, whose messages go to all sockets in slice
 metas     tracks the metas of a channel
 removals  removes metas in batches
 turns     the order in which the requests of a crowd are worked on
+logouts   closes the sockets of an id; `disconnect` publishes the signal for that
 hub       what all sockets of a server share
 outbox    the frames that one socket has not sent yet
 deadline  a timeout for each step of a loop, without a timer for each

@@ -16,13 +16,15 @@ class Faults:
         self._bugs = Troubles("presence")  # apart, so that a crowd does not use up their lines
         self._others = Troubles("presence")
 
-    def bug(self, event: str, topic: str, error: BaseException) -> None:
+    def bug(self, event: str, topic: str | None, error: BaseException) -> None:
         """Report an unexpected exception. The place where it was raised tells bugs apart."""
         cause = error.__cause__ or error
         places = [
             (it.f_code.co_filename, line) for it, line in traceback.walk_tb(cause.__traceback__)
         ]
-        text = f"{shorten(event)} of {shorten(topic)} failed"
+        text = (
+            f"{event} failed" if topic is None else f"{shorten(event)} of {shorten(topic)} failed"
+        )
         self._bugs.report((type(cause), *places[-1:]), text, bug=error)
 
     def stuck(self, waiting: int) -> None:
@@ -49,6 +51,14 @@ class Faults:
             (noun, error.kind),
             f"the agent ended the {noun} of the topic {shorten(topic)}: {error.message}",
             "its clients were told to join again; `discoctl doctor` may say more",
+        )
+
+    def logouts_interrupted(self, error: DiscoError) -> None:
+        """Report that logouts close no sockets until their watch is open again."""
+        self._others.report(
+            ("logouts", error.kind),
+            f"the watch for logouts failed: {error.message}",
+            "the sockets stay open, and the watch is retried; `discoctl doctor` may say more",
         )
 
     def meta_left(self, error: DiscoError) -> None:

@@ -1,7 +1,11 @@
-"""The frames of the protocol: `[join_ref, ref, topic, event, payload]` as JSON. Pure."""
+"""The frames of the protocol: `[join_ref, ref, topic, event, payload]` as JSON. Pure.
+
+Version 1 has objects instead, which are translated when they are read and sent.
+"""
 
 import base64
 import json
+import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple, NoReturn
 
@@ -16,7 +20,20 @@ GOING_AWAY, UNSUPPORTED_DATA, INVALID_DATA, POLICY_VIOLATION, TOO_BIG = 1001, 10
 
 Ref = str | int | None
 
-dump = json.JSONEncoder(separators=(",", ":")).encode  # ASCII, so even a lone surrogate can be sent
+_encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
+_HEADER = re.compile(r"\[" + 4 * r'("(?:[^"\\]++|\\.)*+"|[^,]+),')  # the fields before the payload
+
+
+def dump(value: object) -> str:
+    """Return compact JSON. Beyond ASCII it escapes only surrogates, which UTF-8 cannot encode."""
+    text = _encode(value)
+    return text if text.isascii() else _SURROGATE.sub(lambda it: f"\\u{ord(it[0]):x}", text)
+
+
+def byte_length(text: str) -> int:
+    """Return the length of encoded JSON in UTF-8."""
+    return len(text) if text.isascii() else len(text.encode())
 
 
 class SocketError(Exception):
@@ -37,18 +54,30 @@ class Request(NamedTuple):
     event: str
     payload: Any
     size: int
+    version: int = 2
 
 
-def read_request(message: str | bytes) -> Request:
-    """Parse the message of a client. Raises SocketError."""
+def read_request(message: str | bytes, version: int | None = None) -> Request:
+    """Parse the message of a client; `version` is that of its first frame. Raises SocketError."""
     if not isinstance(message, str):
         raise SocketError(UNSUPPORTED_DATA, "a frame must be text")
     size = len(message.encode(errors="replace"))
     if size > FRAME_BYTES_MAX:
         raise SocketError(TOO_BIG, f"a frame must be at most {FRAME_BYTES_MAX} bytes")
     match _parse(message):
-        case [join_ref, ref, str(topic), str(event), payload] if _is_ref(join_ref) and _is_ref(ref):
+        case [join_ref, ref, str(topic), str(event), payload] if (
+            version != 1 and _is_ref(join_ref) and _is_ref(ref)
+        ):
             return Request(join_ref, ref, topic, event, payload, size)
+        case {
+            "topic": str(topic),
+            "event": str(event),
+            "payload": payload,
+            "ref": ref,
+        } as frame if version in (None, 1) and _is_ref(frame.get("join_ref")) and _is_ref(ref):
+            return Request(frame.get("join_ref"), ref, topic, event, payload, size, version=1)
+        case other if version == 1 or (version is None and isinstance(other, dict)):
+            raise SocketError(INVALID_DATA, "a frame must be {topic, event, payload, ref}")
         case _:
             raise SocketError(
                 INVALID_DATA, "a frame must be [join_ref, ref, topic, event, payload]"
@@ -104,6 +133,16 @@ def push(join_ref: Ref, topic: str, event: str, payload: str) -> str:
 def with_join_ref(frame: str, join_ref_json: str) -> str:
     """Put a `join_ref` into a push that has none."""
     return frame.replace("null", join_ref_json, 1)
+
+
+def to_version_1(frame: str) -> str:
+    """Translate a reply or a push, without parsing its payload."""
+    header = _HEADER.match(frame)
+    assert header is not None
+    join_ref, ref, topic, event = header.groups()
+    if event == '"phx_error"':
+        ref = join_ref
+    return f'{{"topic":{topic},"event":{event},"ref":{ref},"payload":{frame[header.end() : -1]}}}'
 
 
 def bearer_token(subprotocols: Iterable[str]) -> str | None:

@@ -5,10 +5,17 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
 from enum import Enum, auto
+from functools import lru_cache
 from typing import NamedTuple
 
 from discoagent.phoenix.deadline import Deadline, deadline
-from discoagent.phoenix.frames import POLICY_VIOLATION, SocketError, with_join_ref
+from discoagent.phoenix.frames import (
+    POLICY_VIOLATION,
+    SocketError,
+    byte_length,
+    to_version_1,
+    with_join_ref,
+)
 
 # Beyond this many bytes of replies and diffs, the socket is closed. The `presence_state` frames may
 # take as much again; beyond that, further joins wait.
@@ -17,6 +24,8 @@ UNSENT_MESSAGE_BYTES_MAX = 1024 * 1024
 UNSENT_OVERHEAD = 128  # bytes that the objects of an unsent message take beyond its text
 SEND_SECONDS_MAX = 10.0  # for the client to make room for the next frame
 MESSAGES_PER_PASS = 512  # that a socket sends; then other tasks get their turn
+
+_size = lru_cache(maxsize=16)(byte_length)  # many sockets queue the same frame
 
 
 class Kind(Enum):
@@ -65,10 +74,15 @@ class Outbox:
         self._sending: Deadline | None = None
         self._overflown = False
 
+    def use_version_1(self) -> None:
+        """Translate each frame when it is sent, so that the queues still share their text."""
+        send = self._send
+        self._send = lambda frame: send(to_version_1(frame))
+
     def put(self, frame: str, join_ref_json: str | None = None) -> None:
         """Queue a reply, or a diff with the `join_ref` of its channel."""
         if self._bytes <= UNSENT_BYTES_MAX:
-            self._bytes += len(frame)
+            self._bytes += _size(frame)
             self._append(Unsent(frame, Kind.REPLY_OR_DIFF, join_ref_json))
         elif not self._overflown:
             self._overflown = True
@@ -83,7 +97,7 @@ class Outbox:
 
     def put_state(self, frame: str) -> None:
         """Queue a state."""
-        self._state_bytes += len(frame)
+        self._state_bytes += byte_length(frame)
         self._append(Unsent(frame, Kind.STATE))
 
     def put_message(self, message: Unsent) -> bool:
@@ -91,7 +105,7 @@ class Outbox:
         if self._message_bytes >= UNSENT_MESSAGE_BYTES_MAX:
             return False
         self._had_message = True
-        self._message_bytes += len(message.frame) + UNSENT_OVERHEAD
+        self._message_bytes += _size(message.frame) + UNSENT_OVERHEAD
         self._append(message)
         return True
 
@@ -141,12 +155,12 @@ class Outbox:
     def _take(self) -> str:
         frame, kind, join_ref_json = self._frames.popleft()
         if kind is Kind.REPLY_OR_DIFF:
-            self._bytes -= len(frame)
+            self._bytes -= _size(frame)
         elif kind is Kind.MESSAGE:
-            self._message_bytes -= len(frame) + UNSENT_OVERHEAD
+            self._message_bytes -= _size(frame) + UNSENT_OVERHEAD
             self._messages_sent += 1
         elif kind is Kind.STATE:
-            self._state_bytes -= len(frame)
+            self._state_bytes -= byte_length(frame)
             self._state_sent.set()
         else:
             del self._missed[next(iter(self._missed))]

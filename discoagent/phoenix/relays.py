@@ -144,7 +144,7 @@ class Relay(SharedStream[Receiver]):
         return Unsent(frame, Kind.MESSAGE)
 
     async def _deliver(self, message: Unsent) -> None:
-        pace, cost = self._pace, 1 + len(message.frame) // MESSAGE_COST_BYTES
+        pace, cost = self._pace, 1 + frames.byte_length(message.frame) // MESSAGE_COST_BYTES
         if pace.spend(cost):  # for reading and encoding it
             await pace.pause()
         self._before_message(self.name)

@@ -29,6 +29,13 @@ INTERNAL = "internal error"
 LEFT = "left before the join was answered"
 
 
+class LoggedOutError(SocketError):
+    """The application has called `disconnect` with the socket's id."""
+
+    def __init__(self) -> None:
+        super().__init__(frames.GOING_AWAY, "disconnected")
+
+
 class _LeftError(Exception):
     """The client has left the channel whose join is being answered."""
 
@@ -68,23 +75,47 @@ class Session:
         self._joins: dict[str, _Join] = {}
         self._answered = asyncio.Event()
         self._stuck_at = 0.0
+        self._version: int | None = None
+        self._io_tasks: list[asyncio.Task[None]] = []
+        self._logged_out = False
 
     async def run(self) -> None:
         """Serve the socket until its client is gone. Raises SocketError if it must be closed.
 
         Its metas are removed in the background, also if this is cancelled.
         """
-        ends = [asyncio.create_task(it) for it in (self._read(), self._outbox.run())]
+        self._check_logged_in()
+        self._io_tasks = [asyncio.create_task(it) for it in (self._read(), self._outbox.run())]
         try:
             with suppress(ConnectionError):
-                await asyncio.gather(*ends)
+                await asyncio.gather(*self._io_tasks)
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is not None and not task.cancelling():
+                self._check_logged_in()
+            raise
         finally:
-            for task in (*ends, *self._tasks):
-                task.cancel()
-            for topic in list(self._joins):
-                self._end_turn(topic)
-            for channel in list(self._channels.values()):
-                self._close(channel)
+            if not self._logged_out:
+                self._stop()
+
+    def log_out(self) -> None:
+        """Stop sending and executing requests immediately; `run` raises LoggedOutError."""
+        if not self._logged_out:
+            self._logged_out = True
+            self._stop()
+
+    def _check_logged_in(self) -> None:
+        if self._logged_out:
+            raise LoggedOutError
+
+    def _stop(self) -> None:
+        for task in (*self._io_tasks, *self._tasks):
+            task.cancel()
+        self._io_tasks.clear()  # their tracebacks would form a cycle with this session
+        for topic in list(self._joins):
+            self._end_turn(topic)
+        for channel in list(self._channels.values()):
+            self._close(channel)
 
     # -- reading -----------------------------------------------------------------------------------
 
@@ -95,12 +126,16 @@ class Session:
                     silence.start(self._idle)
                     message = await self._transport.receive()
                     silence.stop()
-                    await self._take(frames.read_request(message))
+                    await self._take(frames.read_request(message, self._version))
                     await asyncio.sleep(0)  # `receive` does not pause while messages are buffered
         except TimeoutError:
             raise SocketError(frames.GOING_AWAY, f"no message for {self._idle:g} s") from None
 
     async def _take(self, request: Request) -> None:
+        if self._version is None:
+            self._version = request.version
+            if request.version == 1:
+                self._outbox.use_version_1()
         if (request.topic, request.event) == ("phoenix", "heartbeat"):
             self.had_heartbeat = True
             self._reply(request)

@@ -581,3 +581,19 @@ async def test_in_a_crowd_a_join_that_hangs_only_delays_the_next(app, monkeypatc
     async with connected(app) as client:
         await client.send("hanging", "phx_join", {"hang": True})
         assert await client.ask("next", "phx_join") == OK
+
+
+async def test_origin_is_checked_if_the_server_keeps_the_case_of_headers(app):
+    with pytest.raises(ClosedError):
+        async with connected(app, Origin="https://other.example", Host="app.example"):
+            pass
+
+
+async def test_the_key_none_admits_with_a_warning(app, caplog):
+    async with connected(app) as client:
+        await client.join("anonymous", key=None)
+    assert "None as the key" in caplog.text
+
+
+def test_only_surrogates_are_escaped_beyond_ascii():
+    assert frames.dump("é\ud800") == '"é\\ud800"'

@@ -65,7 +65,7 @@ async def test_a_request_without_a_websocket(app, lines):
 @pytest.mark.parametrize(
     ("frame", "words"),
     [
-        (json.dumps({"topic": "a"}), "payload]; use a client for version 2.0.0"),
+        (json.dumps({"topic": "a"}), "ref}; use a client for version 1.0.0 or"),
         (b"\0", "must be text; use a client"),
         ("x" * 70_000, "at most 65536 bytes; send smaller"),
     ],

@@ -1,8 +1,9 @@
-"""`PresenceApp` for uvicorn: `alone`, and `mounted` in FastAPI."""
+"""`PresenceApp` for uvicorn: `alone`, `chat`, and `mounted` in FastAPI."""
 
 import os
 
 from fastapi import FastAPI
+from starlette.datastructures import QueryParams
 
 from discoagent.adapters.phoenix import PresenceApp, auth_token
 
@@ -13,6 +14,15 @@ async def authorize(scope, topic, payload):
     return payload.pop("name"), payload
 
 
+async def on_connect(scope):
+    return QueryParams(scope["query_string"]).get("user", True)
+
+
+async def on_push(scope, topic, key, event, payload):
+    return event, payload
+
+
+chat = PresenceApp(authorize, on_connect=on_connect, broadcasts=True, on_push=on_push)
 alone = PresenceApp(authorize)
 mounted = FastAPI()
 mounted.mount("/socket", PresenceApp(authorize))

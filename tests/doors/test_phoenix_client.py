@@ -7,11 +7,13 @@ import signal
 import sys
 from contextlib import contextmanager
 from pathlib import Path
+from queue import Queue
 
 import pytest
 
 from tests.doors.door import HttpDoor
 from tests.house.project import PACKAGE
+from tests.npm import environment_with
 from tests.processes import Running, free_port
 from tests.soak import in_soak, in_turn
 from tests.waiting import DEADLINE, wait_until
@@ -19,6 +21,7 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.doors
 
 CLIENT = str(Path(__file__).with_name("presence_client.js"))
+CHAT = str(Path(__file__).with_name("chat_client.js"))
 CROWD = str(Path(__file__).with_name("presence_crowd.js"))
 NGINX_PROGRAM = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
 NGINX = """
@@ -168,3 +171,27 @@ def test_bad_sockets_under_uvicorn_cost_only_themselves(host):
                 while "deaf" in host.disco.presence("bad"):
                     noise.update({"after": noise.ref, "text": "x" * 4_000})
             assert set(host.disco.presence("bad")) == {"good", "noise"}
+
+
+@pytest.mark.parametrize("library", ["phoenix", "phoenix-channels"])
+def test_phxsocket_exchanges_messages_with_a_client_of_either_protocol(host, library):
+    phxsocket = pytest.importorskip("phxsocket")
+    variables, received = environment_with(library, "ws"), Queue()
+    with (
+        uvicorn(host, "chat") as url,
+        host.disco.track("chat", "zoë"),
+        Running(["node", CHAT, library, url, "bob"], variables) as node,
+    ):
+        node.line("^list.* zoë")
+        client = phxsocket.Client(f"{url}/websocket")
+        client.connect()
+        try:
+            channel = client.channel("chat", {"name": "alice"})
+            channel.on("presence_state", received.put)
+            channel.on("pong", received.put)
+            channel.join()
+            assert "zoë" in received.get(timeout=DEADLINE)
+            channel.push("ping", {})
+            assert received.get(timeout=DEADLINE) == {"name": "bob"}
+        finally:
+            client.close()

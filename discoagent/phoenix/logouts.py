@@ -1,0 +1,128 @@
+"""Closes the sockets of an id when a meta with that key appears on the reserved topic.
+
+A logout applies to the sockets that were opened before this server first saw its ref. So a ref
+that appears again, as when its host returns, does not affect a later login.
+"""
+
+import asyncio
+import math
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from time import monotonic
+
+from discoagent.aio import AsyncDisco
+from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
+from discoagent.phoenix.faults import Faults
+from discoagent.phoenix.shared import CLOSED, RETRY_SECONDS
+
+LOGOUT_TOPIC = "phoenix:disconnect"
+LOGOUT_LEASE_SECONDS = 300
+LOGOUT_MEMORY_SECONDS = 600
+REOPEN_SECONDS_MAX = 5.0
+STALLED_SECONDS = 1.0  # an agent that takes this long for the initial list counts as absent
+
+
+class LogoutHistory:
+    """When an application first saw each logout. It outlives its hubs, which may be in threads."""
+
+    def __init__(self) -> None:
+        self._by_ref = OrderedDict[tuple[str, str], float]()
+        self._by_id: dict[str, float] = {}
+        self._lock = threading.Lock()
+
+    def add(self, socket_id: str, ref: str) -> None:
+        """Record a logout unless it is known, and forget the expired ones."""
+        with self._lock:
+            now = monotonic()
+            while self._by_ref and next(iter(self._by_ref.values())) < now - LOGOUT_MEMORY_SECONDS:
+                (expired_id, _), seen_at = self._by_ref.popitem(last=False)
+                if self._by_id.get(expired_id) == seen_at:
+                    del self._by_id[expired_id]
+            if (socket_id, ref) not in self._by_ref:
+                self._by_ref[socket_id, ref] = self._by_id[socket_id] = now
+
+    def has_logout(self, socket_id: str, since: float) -> bool:
+        """Return whether a logout of this id was first seen after that monotonic time."""
+        return self._by_id.get(socket_id, -math.inf) > since
+
+
+class Logouts:
+    """One hub's watch of the reserved topic, and its sockets by id."""
+
+    def __init__(self, disco: AsyncDisco, faults: Faults, history: LogoutHistory) -> None:
+        self._disco, self._faults, self._history = disco, faults, history
+        self._sockets: dict[str, dict[Callable[[], None], float]] = {}
+        self._synced = asyncio.Event()
+        self._synced_at = math.inf  # the first time only
+        self._was_absent = False
+        self._task = asyncio.create_task(self._run())
+
+    def close(self) -> None:
+        """End the watch."""
+        self._task.cancel()
+
+    async def ready(self) -> None:
+        """Wait until the watch has been in place once."""
+        await self._synced.wait()
+
+    def is_stale(self, socket_id: str, opened_at: float) -> bool:
+        """Return whether a login may have ended while its handshake waited for the agent."""
+        waited = self._synced_at - opened_at
+        was_delayed = waited > (0 if self._was_absent else STALLED_SECONDS)
+        return was_delayed and self._history.has_logout(socket_id, opened_at)
+
+    @contextmanager
+    def guard(self, socket_id: str, opened_at: float, close: Callable[[], None]) -> Iterator[None]:
+        """Call `close` at a logout during the block, or now if one came during the handshake."""
+        since = max(opened_at, self._synced_at)  # the initial list closes nothing
+        sockets = self._sockets.setdefault(socket_id, {})
+        sockets[close] = since
+        try:
+            if self._history.has_logout(socket_id, since):
+                close()
+            yield
+        finally:
+            del sockets[close]
+            if not sockets:
+                del self._sockets[socket_id]
+
+    async def _run(self) -> None:
+        delay = RETRY_SECONDS
+        while True:
+            began = monotonic()
+            try:
+                await self._follow()
+            except (AgentUnavailable, TimeoutExpired):
+                delay = RETRY_SECONDS
+            except DiscoError as error:
+                if error.kind == CLOSED:
+                    return
+                self._faults.logouts_interrupted(error)
+            except Exception as error:  # noqa: BLE001 - or logouts would silently stop working
+                self._faults.bug("watch", LOGOUT_TOPIC, error)
+            self._take_link(up=False)
+            if monotonic() - began > REOPEN_SECONDS_MAX:
+                delay = RETRY_SECONDS
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, REOPEN_SECONDS_MAX)
+
+    async def _follow(self) -> None:
+        async with self._disco.watch_presence(LOGOUT_TOPIC, on_link=self._take_link) as watch:
+            async for event in watch:
+                if event.kind == "added":
+                    self._take_logout(event.key, event.meta["ref"])
+                elif event.kind == "synced" and not self._synced.is_set():
+                    self._synced_at = monotonic()
+                    self._synced.set()
+
+    def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
+        if not up and not self._synced.is_set():
+            self._was_absent = True
+
+    def _take_logout(self, socket_id: str, ref: str) -> None:
+        self._history.add(socket_id, ref)
+        for close, since in self._sockets.get(socket_id, {}).items():
+            if self._history.has_logout(socket_id, since):
+                close()
