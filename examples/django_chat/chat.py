@@ -8,10 +8,14 @@ the list of members calls discoagent, because a channel layer cannot list a grou
 """
 
 import asyncio
+import json
+import logging
 import os
+from contextlib import suppress
 from typing import Any
 from urllib.parse import parse_qs
 
+from channels.exceptions import ChannelFull
 from channels.generic.websocket import AsyncJsonWebsocketConsumer
 from channels.routing import ProtocolTypeRouter, URLRouter
 from channels.security.websocket import OriginValidator
@@ -20,16 +24,66 @@ from django.core.asgi import get_asgi_application
 from django.urls import path
 from django.views.generic import TemplateView
 
-from discoagent import AgentUnavailable, Disco, TimeoutExpired
+from discoagent import Disco, DiscoError
 from discoagent.aio import AsyncDisco
 
 GROUP = "lobby"
 TOPIC = f"django-chat:{GROUP}"
 NAME_CHARACTERS_MAX, TEXT_CHARACTERS_MAX = 30, 500
+PAUSE_SECONDS = 0.1  # changes within this time result in one list
 
+logger = logging.getLogger(__name__)
 with Disco() as blocking:
     HOST = blocking.status()["node"]
-disco = AsyncDisco()
+disco = AsyncDisco(require=False)  # tabs can connect while the agent restarts
+
+
+class Roster:
+    """The member list. All tabs of this process share one watch and one encoded message."""
+
+    def __init__(self) -> None:
+        self.message = ""
+        self._updated = asyncio.Condition()
+        self._stale = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def wait_for_change(self, previous: str) -> str:
+        """Return the current message as soon as it differs from `previous`."""
+        if not self._tasks:
+            self._tasks = [asyncio.create_task(self._watch()), asyncio.create_task(self._refresh())]
+        async with self._updated:
+            await self._updated.wait_for(lambda: self.message != previous)
+            return self.message
+
+    async def _watch(self) -> None:
+        while True:
+            try:
+                async with disco.watch_presence(TOPIC) as events:
+                    async for _ in events:
+                        self._stale.set()
+            except DiscoError as error:
+                logger.warning("Cannot watch the members, retrying: %s", error)
+            await asyncio.sleep(1)
+
+    async def _refresh(self) -> None:
+        while True:
+            await self._stale.wait()
+            await asyncio.sleep(PAUSE_SECONDS)
+            self._stale.clear()
+            try:
+                present = await disco.presence(TOPIC)
+            except DiscoError as error:  # tabs keep the last list meanwhile
+                logger.warning("Cannot read the members, retrying: %s", error)
+                self._stale.set()
+                await asyncio.sleep(1)
+                continue
+            members = [(name, [it.get("host") for it in metas]) for name, metas in present.items()]
+            async with self._updated:
+                self.message = json.dumps({"members": members})
+                self._updated.notify_all()
+
+
+roster = Roster()
 
 
 class Member(AsyncJsonWebsocketConsumer):
@@ -73,27 +127,15 @@ class Member(AsyncJsonWebsocketConsumer):
     async def show_members(self) -> None:
         """Show the list at each change. A killed server could not announce its users' leaving."""
         await self.accepted.wait()
-        is_synced = False
-        async with disco.watch_presence(TOPIC) as events:
-            async for event in events:
-                if is_synced := is_synced or event.kind == "synced":
-                    news = {"type": "chat.members", "members": await members()}
-                    await self.channel_layer.send(self.channel_name, news)
+        message = ""
+        while True:
+            message = await roster.wait_for_change(message)
+            with suppress(ChannelFull):  # this tab is too slow; it gets a later list
+                await self.channel_layer.send(self.channel_name, {"type": "chat.members"})
 
     async def chat_members(self, event: dict[str, Any]) -> None:
         """Show the list. As an event, it cannot come after the socket's end."""
-        await self.send_json({"members": event["members"]})
-
-
-async def members() -> list[tuple[str, list[str]]]:
-    """Return each user, with the host of each tab."""
-    while True:
-        try:
-            present = await disco.presence(TOPIC)
-        except (AgentUnavailable, TimeoutExpired):  # a restart of the agent must close no socket
-            await asyncio.sleep(0.2)
-        else:
-            return [(name, [it.get("host") for it in metas]) for name, metas in present.items()]
+        await self.send(roster.message)
 
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")

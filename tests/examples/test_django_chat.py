@@ -1,25 +1,36 @@
 """`examples/django_chat` in Chromium, started by the command that it names."""
 
+import json
 import os
 import shlex
 import signal
 import sys
+from contextlib import ExitStack
 from importlib.util import find_spec
 from urllib.parse import quote
 
 import pytest
 
-from tests.agent.harness import scratch_directory
+from tests.agent.harness import Cluster, scratch_directory
 from tests.doors import browsing
 from tests.doors.browsing import expect
 from tests.examples.test_room import lists, logs, say
 from tests.house.project import ROOT
 from tests.processes import Running
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.doors
 browser = browsing.browser  # the fixture
 
 NAME, TEXT = "<img src=x>", browsing.MARKUP
+TRACED_UVICORN = """
+import uvicorn
+from discoagent.aio import AsyncDisco
+
+watch = AsyncDisco.watch_presence
+AsyncDisco.watch_presence = lambda *args: print("watch_presence") or watch(*args)
+uvicorn.main()
+"""
 
 
 def its_command() -> list[str]:
@@ -71,3 +82,46 @@ def test_a_chat_across_two_hosts(browser) -> None:
             command.signal(signal.SIGTERM)  # SIGKILL would leave its servers behind
             code = command.code()
         assert code == 0
+
+
+def test_tabs_share_one_watch_and_connect_during_a_restart() -> None:
+    pytest.importorskip("uvicorn", reason="needs uvicorn: pip install --group doors")
+    client = pytest.importorskip("websockets.sync.client")
+    argv = [
+        sys.executable,
+        "-uc",
+        TRACED_UVICORN,
+        "--app-dir",
+        "examples/django_chat",
+        "--port",
+        "0",
+    ]
+    with Cluster("a") as cluster, ExitStack() as stack:
+        environ = {"DISCO_SOCKET": cluster["a"].socket}
+        server = stack.enter_context(
+            Running([*argv, "--lifespan", "off", "chat:application"], environ)
+        )
+        host = server.line(r"running on http://(\S+)")[1]
+        tabs = []
+
+        def connect() -> None:
+            url = f"ws://{host}/socket?name=user{len(tabs)}"
+            tabs.append(
+                stack.enter_context(client.connect(url, origin=f"http://{host}", proxy=None))
+            )
+
+        def wait_for_full_lists() -> None:
+            for tab in tabs:
+                while len(json.loads(tab.recv(DEADLINE)).get("members", [])) != len(tabs):
+                    pass
+
+        for _ in range(5):
+            connect()
+        wait_for_full_lists()
+
+        cluster["a"].stop(signal.SIGTERM)
+        connect()
+        cluster.start("a")
+        wait_for_full_lists()
+        server.line("name=user5")
+        assert server.lines.count("watch_presence") == 1
