@@ -1,30 +1,69 @@
-"""A chat room that shows who is online, on any number of hosts. Run it beside the agent of each:
+"""A chat room that shows who is online, with a sign-in and a sign-out. Run it beside an agent:
 
 pip install fastapi uvicorn websockets
 uvicorn --app-dir examples/room app:app
 """
 
+import asyncio
 import gc
+import logging
+import os
 from pathlib import Path
+from typing import Annotated
 
-from fastapi import FastAPI
+import sessions
+from fastapi import Body, FastAPI, HTTPException
 from fastapi.staticfiles import StaticFiles
 
-from discoagent import Disco
-from discoagent.adapters.phoenix import PresenceApp
+from discoagent import AgentUnavailable, Disco
+from discoagent.adapters.phoenix import PresenceApp, auth_token, disconnect
 
-TEXT_CHARACTERS_MAX = 500
+NAME_BYTES_MAX, TEXT_CHARACTERS_MAX = 128, 500
+GRACE_SECONDS = float(os.environ.get("ROOM_GRACE", "3"))  # long enough for a reload
+JsonField = Annotated[str, Body(embed=True)]
 
-with Disco() as disco:
-    HOST = disco.status()["node"]
+logger = logging.getLogger(__name__)
+app = FastAPI(openapi_url=None)
+disco = Disco()
+HOST = disco.status()["node"]
+
+
+@app.post("/login")
+def sign_in(name: JsonField) -> str:
+    """Return the token of a new session. A real application checks a password first."""
+    if not (name.isprintable() and 0 < len(name.encode()) <= NAME_BYTES_MAX):
+        raise HTTPException(400, f"a name must be 1 to {NAME_BYTES_MAX} bytes of printable text")
+    return sessions.create(name)
+
+
+@app.post("/user")
+def current_user(token: JsonField) -> str | None:
+    """Return the session's user. A page cannot tell a refused socket from an unreachable server."""
+    return sessions.find_user(token)
+
+
+@app.post("/logout")
+def sign_out(token: JsonField) -> None:
+    """End the user's sessions before closing the sockets, because the tabs will reconnect."""
+    if name := sessions.find_user(token):
+        sessions.end_all(name)
+        try:
+            disconnect(disco, name)
+        except AgentUnavailable:
+            logger.exception("The sockets of %s may still be open", name)
+
+
+async def on_connect(scope: dict) -> str | None:
+    """Return the user of a new socket, or None to refuse it."""
+    scope["user"] = await asyncio.to_thread(sessions.find_user, auth_token(scope))
+    return scope["user"]
 
 
 async def authorize(scope: dict, topic: str, payload: dict) -> tuple[str, dict] | None:
     """Return the key and the meta of a tab, or None to refuse it."""
-    name = payload.get("name")  # a real application takes it from the login: see scope["headers"]
-    if topic != "room:lobby" or not isinstance(name, str):
+    if topic != "room:lobby":
         return None
-    return name, {"host": HOST, "away": payload.get("away") is True}
+    return scope["user"], {"host": HOST, "away": payload.get("away") is True}
 
 
 async def on_push(
@@ -36,11 +75,13 @@ async def on_push(
         return None
     if not text.strip() or len(text) > TEXT_CHARACTERS_MAX:
         return None
-    return "new_msg", {"name": key, "text": text}  # the name is that of the join, not of the push
+    return "new_msg", {"name": key, "text": text}  # the name comes from the session, not the push
 
 
-app = FastAPI(openapi_url=None)
-app.mount("/socket", PresenceApp(authorize, broadcasts=True, on_push=on_push))
+sockets = PresenceApp(
+    authorize, on_connect=on_connect, grace=GRACE_SECONDS, broadcasts=True, on_push=on_push
+)
+app.mount("/socket", sockets)
 app.mount("/", StaticFiles(directory=Path(__file__).with_name("static"), html=True))
 
 # When a crowd joins, the garbage collector would scan the same living objects again and again.

@@ -18,12 +18,13 @@ STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 def serve(agent: Path, visitor: str) -> subprocess.Popen:
     """Start uvicorn on a free port, beside the agent with this socket."""
+    sessions = agent.with_name("room-sessions.db")  # both servers share it
     with socket.create_server(("127.0.0.1", 0)) as listener:
         argv = [sys.executable, "-B", "-m", "uvicorn", "app:app", "--log-level", "warning"]
         server = subprocess.Popen(
             [*argv, "--fd", str(listener.fileno())],
             cwd=Path(__file__).parent,
-            env={**os.environ, "DISCO_SOCKET": str(agent)},
+            env={**os.environ, "DISCO_SOCKET": str(agent), "ROOM_SESSIONS": str(sessions)},
             pass_fds=[listener.fileno()],
             start_new_session=True,  # Ctrl-C reaches it through `main` alone
         )
@@ -45,7 +46,7 @@ def main() -> None:
     for number in STOPPING:
         signal.signal(number, lambda number, _frame: signals.append(number))
     servers = [serve(*each) for each in agents.items()]
-    print("Open both, also in several tabs. Kill a server, or end all with Ctrl-C.", flush=True)
+    print("Sign in at both. Reload, sign out, or kill a server. Ctrl-C ends all.", flush=True)
     while not signals and None in [server.poll() for server in servers]:
         time.sleep(0.1)
     for server in servers:

@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
+import httpx
 import pytest
 
-from discoagent import Disco
 from tests.agent.harness import Cluster, scratch_directory
 from tests.doors import browsing
 from tests.doors.browsing import MARKUP, expect, opened
@@ -22,9 +22,8 @@ from tests.lab import cluster as lab
 from tests.lab import netlab
 from tests.lab.hosts import SOCKET
 from tests.lab.waiting import SLACK
-from tests.manual.documents import BLOCK, MANUAL
 from tests.processes import Running, command_line
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.doors
 browser = browsing.browser  # the fixture
@@ -32,9 +31,9 @@ browser = browsing.browser  # the fixture
 START = "examples/room/two_hosts.py"
 GAP = "Messages may be missing here."
 # The client as its documentation uses it. `log` has all that an application could notice.
-CLIENT = """name => {
-  const socket = new Phoenix.Socket("/socket");
-  const channel = socket.channel("room:lobby", {name});
+CLIENT = """authToken => {
+  const socket = new Phoenix.Socket("/socket", {authToken});
+  const channel = socket.channel("room:lobby");
   const presence = new Phoenix.Presence(channel);
   Object.assign(window, {channel, log: [], heard: []});
   presence.onJoin(key => log.push(`+${key}`));
@@ -50,10 +49,6 @@ CLIENT = """name => {
   socket.connect();
   channel.join();
 }"""
-LOGGED_IN = """
-async def app(scope, receive, send):
-    await presence({**scope, "session": {"user": "alice"}}, receive, send)
-"""
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -62,12 +57,25 @@ def _libraries() -> None:
         pytest.importorskip(module, reason=f"needs {module}: pip install --group doors")
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _sessions(tmp_path_factory) -> None:
+    Server.sessions = str(tmp_path_factory.mktemp("room") / "sessions.db")
+
+
 class Server(Running):
     """The example's application in uvicorn, beside one agent."""
 
-    def __init__(self, agent: str, port: str = "0", directory: str = "examples/room") -> None:
-        argv = [sys.executable, "-m", "uvicorn", "--app-dir", directory, "app:app"]
-        super().__init__([*argv, "--port", port], {"DISCO_SOCKET": agent})
+    sessions: str
+
+    def __init__(self, agent: str, port: str = "0", grace: float = 0) -> None:
+        argv = [sys.executable, "-m", "uvicorn", "--app-dir", "examples/room", "app:app"]
+        environ = {"DISCO_SOCKET": agent, "ROOM_SESSIONS": self.sessions, "ROOM_GRACE": str(grace)}
+        super().__init__([*argv, "--port", port], environ)
+
+    def token(self, name: str) -> str:
+        return httpx.post(
+            f"{self.url}/login", json={"name": name}, timeout=DEADLINE, trust_env=False
+        ).json()
 
     @property
     def url(self) -> str:
@@ -98,7 +106,7 @@ def tab(browser, phoenix_js) -> Iterator[Callable]:
             page = context.new_page()
             page.goto(f"{server.url}/room.css")  # of its origin, and without the page's own client
             page.add_script_tag(path=phoenix_js)
-            page.evaluate(CLIENT, name)
+            page.evaluate(CLIENT, server.token(name))
             return page
 
         yield join
@@ -133,10 +141,15 @@ def test_two_hosts_exchange_messages_in_chromium(servers, tab) -> None:
 
 
 def test_two_hosts_exchange_messages_in_node(cluster, servers, node_environment) -> None:
-    """A server at a door hears them too. The name is that of the join."""
+    """A server at a door hears them too. The name is that of the session."""
     urls = [f"{it.url.replace('http', 'ws')}/socket" for it in servers]
     with HttpDoor(cluster["b"].socket) as door:
-        argv = ["node", "tests/doors/broadcast_client.js", *urls]
+        argv = [
+            "node",
+            "tests/examples/room_client.js",
+            *urls,
+            *map(servers[0].token, ["alice", "bob"]),
+        ]
         with Running([*argv, f"ws://127.0.0.1:{door.port}/v1/socket"], node_environment) as node:
             heard = [json.loads(node.line(f"^{it} (.*)")[1]) for it in ("alice", "bob", "server")]
             assert "unauthorized" in node.lines
@@ -200,35 +213,6 @@ def test_a_restart_of_an_agent_shows_nothing(tab, number) -> None:
             assert sorted(page.evaluate("log")) == ["+carol", "+dave"]
 
 
-def test_the_code_in_the_manual(browser, cluster, phoenix_js, tmp_path) -> None:
-    """Both ends of the section on browsers work together; a hidden tab is away, and reconnects."""
-    section = (MANUAL / "presence.md").read_text().partition("## Browsers")[2]
-    python, javascript = (it[2] for it in list(BLOCK.finditer(section))[:2])
-    (tmp_path / "app.py").write_text(python + LOGGED_IN)
-    with (
-        Server(cluster["a"].socket, directory=str(tmp_path)) as server,
-        Disco(cluster["b"].socket) as disco,
-        browser.new_page() as page,
-    ):
-        page.goto(server.url)
-        page.add_script_tag(path=phoenix_js)
-        with page.expect_console_message(lambda it: "alice: 1 tabs" in it.text):
-            page.add_script_tag(
-                content=re.sub(r"import (.*) from .*", r"const \1 = Phoenix;", javascript)
-            )
-
-        page.evaluate("Object.defineProperty(document, 'hidden', {value: true})")
-        page.evaluate("Object.defineProperty(document, 'visibilityState', {value: 'hidden'})")
-        page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
-        wait_until(lambda: [it.meta for it in disco.tracked("room:1")] == [{"away": True}])
-
-        port = server.url.rpartition(":")[2]
-        server.kill()
-        wait_until(lambda: not disco.tracked("room:1"))
-        with Server(cluster["a"].socket, port, str(tmp_path)):
-            wait_until(lambda: [it.meta for it in disco.tracked("room:1")] == [{"away": True}])
-
-
 # -- the example's page ----------------------------------------------------------------------------
 
 
@@ -236,7 +220,16 @@ def test_the_code_in_the_manual(browser, cluster, phoenix_js, tmp_path) -> None:
 def visits(browser, *tabs: tuple[Server, str], **options) -> Iterator[list]:
     with ExitStack() as stack:
         urls = (f"{server.url}/?name={quote(name)}" for server, name in tabs)
-        yield [stack.enter_context(opened(browser, url, **options)) for url in urls]
+        yield [sign_in(stack.enter_context(opened(browser, url, **options))) for url in urls]
+
+
+def sign_in(page, url: str | None = None):
+    """Sign in under the name that the URL suggests."""
+    if url:
+        page.goto(url)
+    page.get_by_role("button", name="Sign in").click()
+    expect(page.get_by_role("status")).to_contain_text("here")
+    return page
 
 
 def lists(page, *rows: str) -> None:
@@ -251,15 +244,45 @@ def test_a_user_is_away_when_all_tabs_are(browser, servers) -> None:
         second.get_by_role("switch").check()
         lists(alice, "A alice you 1 tab on a Online", "B bob 2 tabs on a and b Away")
 
-        second.get_by_label("Your name").fill("carol")
-        second.get_by_role("button", name="Change").click()
-        lists(
-            first,
-            "A alice 1 tab on a Online",
-            "B bob you 1 tab on a Away",
-            "C carol 1 tab on b Online",
-        )
-        expect(first.get_by_role("status")).to_have_text("3 people are here")
+
+def test_a_reload_is_no_leave(browser, cluster, servers) -> None:
+    with (
+        Server(cluster["a"].socket, grace=2 * DEADLINE) as server,
+        visits(browser, (server, "alice"), (servers[1], "bob")) as (alice, bob),
+    ):
+        bob.get_by_role("switch").check()
+        lists(alice, "A alice you 1 tab on a Online", "B bob 1 tab on b Away")
+        alice.evaluate("""() => {
+          window.sizes = [];
+          new MutationObserver(() => sizes.push(people.children.length))
+            .observe(people, {childList: true});
+        }""")
+
+        bob.reload()
+
+        lists(alice, "A alice you 1 tab on a Online", "B bob 1 tab on b Online")
+        assert set(alice.evaluate("sizes")) == {2}
+
+
+def test_after_a_sign_out_a_second_tab_is_refused_and_clears_its_list(browser, servers) -> None:
+    a, b = servers
+    with (
+        visits(browser, (b, "alice")) as (alice,),
+        browser.new_page() as first,
+        browser.new_page() as second,
+    ):
+        sign_in(first, f"{a.url}/?name=bob")
+        sign_in(second, f"{b.url}/?name=bob")
+        lists(second, "A alice 1 tab on b Online", "B bob you 2 tabs on a and b Online")
+
+        with second.expect_console_message(lambda it: "response code: 403" in it.text):
+            first.get_by_role("button", name="Sign out").click()
+
+        expect(second.get_by_role("status")).to_have_text("Sign in to join the room")
+        lists(second)
+        lists(alice, "A alice you 1 tab on b Online")
+        sign_in(second)
+        lists(alice, "A alice you 1 tab on b Online", "B bob 1 tab on b Online")
 
 
 def say(page, text: str) -> None:
@@ -318,7 +341,9 @@ def test_names_stay_text(browser, servers, tab) -> None:
 
 
 def test_a_refused_name_is_explained(browser, servers) -> None:
-    with visits(browser, (servers[0], "x" * 200)) as (page,):
+    with browser.new_page() as page:
+        page.goto(f"{servers[0].url}/?name={'x' * 200}")
+        page.get_by_role("button", name="Sign in").click()
         expect(page.get_by_role("status")).to_have_text(re.compile(r"Refused: .*\b128\b"))
 
 
@@ -326,10 +351,10 @@ def test_the_page_returns_with_its_server(browser, cluster) -> None:
     """It shows no stale list meanwhile, keeps what it cannot send, and is still away after."""
     with browser.new_page() as page:
         with Server(cluster["a"].socket) as server:
-            page.goto(server.url)
+            sign_in(page, f"{server.url}/?name=guest")
             page.get_by_role("switch").check()
             lists(page, "G guest you 1 tab on a Away")
-        expect(page.get_by_role("status")).to_contain_text("The server is away")
+        expect(page.get_by_role("status")).to_contain_text("Disconnected")
         lists(page)
         page.get_by_label("Your message").focus()
         say(page, "anyone?")
@@ -379,7 +404,7 @@ def test_the_command_leaves_nothing_behind(browser, ctrl_c) -> None:
     ):
         pages = [context.new_page(), context.new_page()]
         for page, node in zip(pages, ("dev-1", "dev-2"), strict=True):
-            page.goto(command.line(rf"^{node}: (\S+)")[1])
+            sign_in(page, command.line(rf"^{node}: (\S+)")[1])
         lists(pages[0], "A alice you 1 tab on dev-1 Online", "B bob 1 tab on dev-2 Online")
         started = descendants(command.process.pid)
 

@@ -462,10 +462,7 @@ def test_python_arguments(offered, name):
 
 def test_limits():
     tables = section("limits", "Limits") + section("presence-reference", "WebSocket limits")
-    stated = {
-        what: [amount(it) for it in limit.split(" to ")]
-        for what, limit in rows(tables)
-    }
+    stated = {what: [amount(it) for it in limit.split(" to ")] for what, limit in rows(tables)}
 
     assert stated == {what: list(map(constant, it.split())) for what, it in LIMITS.items()}
 

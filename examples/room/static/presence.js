@@ -8,7 +8,8 @@ const RETRY_MS = 1_000;
 // `onSync` gets a Map of each key to its metas. `onTrouble` gets the reason of a refusal, or null
 // for a lost connection. `onMessage` gets the event and the payload of each broadcast, and `missed`
 // where some may be lacking. Returns `push(event, payload)`, whose promise fails as `onTrouble` does.
-export function join(topic, { payload, onSync, onTrouble, onMessage }) {
+// `token` is what `auth_token` returns. After a failed handshake, `shouldRetry()` is awaited.
+export function join(topic, { token, shouldRetry, payload, onSync, onTrouble, onMessage }) {
   const people = new Map();
   const waiting = new Map(); // the requests that have no reply yet, by their refs
   let socket;
@@ -57,14 +58,19 @@ export function join(topic, { payload, onSync, onTrouble, onMessage }) {
   }
 
   function connect() {
-    socket = new WebSocket(`${location.origin.replace("http", "ws")}/socket/websocket?vsn=2.0.0`);
-    socket.onopen = () => request(topic, "phx_join", payload()).catch(onTrouble);
+    const url = `${location.origin.replace("http", "ws")}/socket/websocket?vsn=2.0.0`;
+    let wasOpen = false;
+    socket = new WebSocket(url, ["phoenix", `base64url.bearer.phx.${btoa(token).replaceAll("=", "")}`]);
+    socket.onopen = () => {
+      wasOpen = true;
+      request(topic, "phx_join", payload()).catch(onTrouble);
+    };
     socket.onmessage = (message) => receive(JSON.parse(message.data));
-    socket.onclose = () => {
+    socket.onclose = async () => {
       for (const { reject } of waiting.values()) reject(null);
       waiting.clear();
       onTrouble(null);
-      setTimeout(connect, RETRY_MS);
+      if (wasOpen || (await shouldRetry())) setTimeout(connect, RETRY_MS);
     };
   }
 

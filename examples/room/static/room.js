@@ -1,9 +1,11 @@
 import { join } from "./presence.js";
+import { currentUser, signIn, signOut, token } from "./session.js";
 
 const LINES_MAX = 500;
 
 const $ = (id) => document.getElementById(id);
-const name = new URLSearchParams(location.search).get("name")?.trim() || "guest";
+let name;
+let push = () => Promise.reject("you are not signed in");
 const count = (number, one, many) => `${number} ${number === 1 ? one : many}`;
 const copy = (template) => $(template).content.firstElementChild.cloneNode(true);
 const hue = (key) => [...key].reduce((sum, it) => (sum * 31 + it.codePointAt(0)) % 360, 0);
@@ -62,7 +64,7 @@ function show(people) {
 
 function complain(reason) {
   $("people").replaceChildren();
-  $("status").textContent = reason ? `Refused: ${reason}` : "The server is away. Trying again…";
+  $("status").textContent = reason ? `Refused: ${reason}` : "Disconnected. Trying again…";
   $("status").className = "trouble";
 }
 
@@ -82,8 +84,42 @@ async function say(submit) {
   }
 }
 
-const payload = () => ({ name, away: $("away").checked });
-const push = join("room:lobby", { payload, onSync: show, onTrouble: complain, onMessage: receive });
-$("name").value = name;
-$("away").onchange = () => push("update", payload()).catch(complain);
+function showSession() {
+  $("sign-in").hidden = name !== null;
+  $("sign-out").hidden = name === null;
+  if (name !== null) return;
+  lines.replaceChildren();
+  $("status").textContent = "Sign in to join the room";
+  $("status").className = "";
+  $("text").disabled = $("away").disabled = true;
+  $("name").focus();
+}
+
+// An unreachable server is no sign-out, so wait for its answer.
+async function checkSession() {
+  for (;;) {
+    try {
+      name = await currentUser();
+      showSession();
+      return name !== null;
+    } catch {
+      await new Promise((resolve) => setTimeout(resolve, 1_000));
+    }
+  }
+}
+
+const submitAndReload = (action) => (submit) => {
+  submit.preventDefault();
+  action().then(() => location.reload(), (error) => complain(error.message));
+};
+
+const payload = () => ({ away: $("away").checked });
+$("name").value = new URLSearchParams(location.search).get("name") ?? "";
+$("sign-in").onsubmit = submitAndReload(() => signIn($("name").value.trim()));
+$("sign-out").onsubmit = submitAndReload(signOut);
 $("say").onsubmit = say;
+if (await checkSession()) {
+  const handlers = { shouldRetry: checkSession, onSync: show, onTrouble: complain, onMessage: receive };
+  push = join("room:lobby", { token, payload, ...handlers });
+  $("away").onchange = () => push("update", payload()).catch(complain);
+}

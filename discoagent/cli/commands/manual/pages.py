@@ -16,7 +16,12 @@ KINDS = {
     ),
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),
-        *("presence-reference", "render-reference", "containers-reference", "datacenters-reference"),
+        *(
+            "presence-reference",
+            "render-reference",
+            "containers-reference",
+            "datacenters-reference",
+        ),
         *("http", "dns", "xds", "local-api", "reference", "limits", "compatibility", "protocol"),
     ),
 }

@@ -1,0 +1,130 @@
+"""The presence guide's applications run as printed, with the guide's JavaScript in Chromium."""
+
+import re
+import socket
+import subprocess
+import sys
+from importlib.util import find_spec
+
+import pytest
+
+from discoagent import Disco
+from discoagent.adapters.phoenix import disconnect
+from tests.agent.harness import Cluster
+from tests.doors import browsing
+from tests.manual.documents import BLOCK, FILE, MANUAL
+from tests.processes import Running, free_port
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.doors
+browser = browsing.browser  # the fixture
+
+BLOCKS = list(BLOCK.finditer((MANUAL / "presence.md").read_text(encoding="utf-8")))
+SETTINGS = """
+INSTALLED_APPS.insert(0, "daphne")
+ASGI_APPLICATION = "mysite.asgi.application"
+"""
+URLS = """
+from django.contrib.auth import login, models
+from django.http import HttpResponse
+from django.urls import path
+from django.views.decorators.csrf import csrf_exempt
+from mysite.views import sign_out
+
+@csrf_exempt
+def sign_in(request):
+    login(request, models.User.objects.get_or_create(username=request.GET["name"])[0])
+    return HttpResponse()
+
+urlpatterns = [path("login", sign_in), path("logout", sign_out)]
+"""
+POST = """async path => {
+  const headers = {"X-CSRFToken": document.cookie.match(/csrftoken=(\\w+)/)?.[1]};
+  await fetch(path, {method: "POST", headers});
+}"""
+
+
+@pytest.fixture
+def agent():
+    with Cluster("a") as cluster:
+        yield cluster["a"].socket
+
+
+def write_files(directory):
+    files = {}
+    for block in BLOCKS:
+        if name := FILE.match(block[0]):
+            files[name[1]] = files.get(name[1], "") + block[2]
+    for name, source in files.items():
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).write_text(source)
+
+
+def fastapi_project(directory):
+    write_files(directory)
+    return ["-m", "uvicorn", "--app-dir", str(directory), "app:app", "--port"]
+
+
+def django_project(directory):
+    manage = str(directory / "manage.py")
+    subprocess.run(
+        [sys.executable, "-m", "django", "startproject", "mysite", directory], check=True
+    )
+    write_files(directory)
+    (directory / "mysite/urls.py").write_text(URLS)
+    with (directory / "mysite/settings.py").open("a") as settings:
+        settings.write(SETTINGS)
+    subprocess.run([sys.executable, manage, "migrate", "-v0"], check=True)
+    return [manage, "runserver", "--noreload"]
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.mark.parametrize(
+    ("project", "key"),
+    [(fastapi_project, "alice"), (django_project, "1")],
+    ids=["FastAPI", "Django"],
+)
+def test_from_sign_in_to_sign_out(browser, agent, phoenix_js, tmp_path, *, project, key):
+    for module in ("daphne", "fastapi", "uvicorn", "websockets"):
+        if find_spec(module) is None:
+            pytest.skip(f"needs {module}: pip install --group doors")
+    script = "".join(it[2] for it in BLOCKS if it[1] == "js")
+    script = re.sub(r"import (.*) from .*", r"const \1 = Phoenix;", script)
+    argv, port, environ = project(tmp_path), free_port(), {"DISCO_SOCKET": agent}
+    with (
+        Running([sys.executable, *argv, str(port)], environ),
+        Running([sys.executable, "-u", str(tmp_path / "last_seen.py")], environ) as worker,
+        Disco(agent) as disco,
+        browser.new_page() as page,
+    ):
+
+        def logs(text):
+            return page.expect_console_message(lambda it: text in it.text)
+
+        wait_until(lambda: is_listening(port))
+        page.goto(f"http://127.0.0.1:{port}/")
+        page.add_script_tag(path=phoenix_js)
+        with logs("response code: 403"):  # an anonymous visitor
+            page.add_script_tag(content=script)
+        assert disco.topics() == []
+
+        with logs("online: alice (1)"), logs("1 watching"):
+            page.evaluate(POST, "/login?name=alice")
+        worker.line(f"^online {key}$")
+
+        # A hidden tab is away, and reconnects while its session is valid.
+        page.evaluate("Object.defineProperty(document, 'hidden', {value: true})")
+        page.evaluate("Object.defineProperty(document, 'visibilityState', {value: 'hidden'})")
+        page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+        wait_until(lambda: [it.meta["away"] for it in disco.tracked("room:1")] == [True])
+        (before,) = disco.tracked("room:1")
+        disconnect(disco, key)
+        wait_until(lambda: [it for it in disco.tracked("room:1") if it.id != before.id])
+
+        with logs("online: nobody"), logs("response code: 403"):
+            page.evaluate(POST, "/logout")
+        worker.line(f"^offline {key}$")
