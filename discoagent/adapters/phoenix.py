@@ -262,7 +262,11 @@ class _Socket:
         message = {"type": "websocket.close", "code": error.code, "reason": error.reason}
         with suppress(ConnectionError, TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS):
-                await self._deliver(message)
+                try:
+                    await self._deliver(message)
+                except ConnectionError:
+                    # daphne rejects all codes but 1000 and 3000-4999, and leaves the socket open.
+                    await self._deliver({**message, "code": error.code + 3000})
 
     async def _deliver(self, message: Message) -> None:
         try:
