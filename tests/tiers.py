@@ -28,6 +28,9 @@ DEAR = {
         "test_a_join_gets_its_reply_then_the_state_then_diffs",
         "test_an_update_is_one_diff",
     ),
+    "adapters/test_phoenix_logouts.py": (
+        "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
+    ),
     "agent/broadcast/test_abuse.py": (),
     "agent/broadcast/test_agents.py": (
         "test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is",
@@ -141,6 +144,7 @@ DEAR = {
         "test_workers_share_an_instance_and_a_stranger_is_told_of_the_option",
     ),
     "client/test_types.py": (),
+    "client/test_watch_keys.py": ("test_events_have_the_first_and_the_last_meta",),
     "config/test_any_content.py": (),
     "consul/test_hcl.py": (),
     "core/test_chain_laws.py": (),
@@ -207,6 +211,8 @@ DEAR = {
     "model/test_filter.py": (),
     "package/test_wheels.py": (),
     "phoenix/test_batching.py": ("test_a_mass_leave_is_one_diff_for_each_room",),
+    "phoenix/test_counts.py": ("test_a_channel_gets_no_key_and_no_meta",),
+    "phoenix/test_grace.py": ("test_a_killed_owner_a_reload_and_a_move_never_remove_the_key",),
     "phoenix/test_shared_listeners.py": ("test_only_the_policy_refuses_a_further_join",),
     "portability/test_other_systems.py": (),
     "releases/test_surface.py": (),

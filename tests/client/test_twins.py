@@ -21,6 +21,7 @@ RETURN_AT_ONCE = {
     "watch",
     "watch_presence",
     "watch_mixed",
+    "watch_keys",
     "listen",
     "monitor",
     "read",
