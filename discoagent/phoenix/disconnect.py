@@ -2,13 +2,15 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
-from functools import partial
+from collections.abc import Coroutine
+from contextlib import closing
 from typing import TYPE_CHECKING, Any, overload
 
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
+from discoagent.client._async.connection import AsyncConnectionPool
+from discoagent.client._sync.connection import Connection, ConnectionPool
+from discoagent.client.session import Call
 from discoagent.client.specs import MetaSpec
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.phoenix import hub
@@ -35,43 +37,60 @@ def disconnect(disco: "AsyncDisco | Disco", socket_id: object) -> Coroutine[Any,
     Raises:
         InvalidRequest: the id is None, True, False or not a valid key.
         Refused: this user may not track on the topic `phoenix:disconnect`.
-        AgentUnavailable: the agent was absent for 10 s or did not answer, also with
-            `require=False`.
+        AgentUnavailable: the agent was absent or stalled for 10 s, regardless of the client's
+            `timeout` and `require`.
     """
     if socket_id is None or isinstance(socket_id, bool):
         rules.refuse("socket_id", "an id that on_connect has returned", socket_id)
     key = rules.topic(str(socket_id), "socket_id")
     call = MetaSpec(LOGOUT_TOPIC, key, {}, ttl=LOGOUT_LEASE_SECONDS).register_call()
     # With `require=False`, `track` would return before the agent has the meta.
-    ask: Callable[[], Any] = partial(disco._pool.ask, call)  # noqa: SLF001
-    if isinstance(disco, AsyncDisco):
-        return _publish_async(ask)
-    _publish(ask)
+    pool = getattr(disco, "_pool", None)
+    if isinstance(pool, AsyncConnectionPool):
+        return _publish_async(pool, call)
+    if not isinstance(pool, ConnectionPool):
+        rules.refuse("disco", "a Disco or an AsyncDisco", disco)
+    _publish(pool, call)
     return None
 
 
-def _publish(ask: Callable[[], object]) -> None:
-    deadline = time.monotonic() + hub.AGENT_WAIT_SECONDS
+class _Attempts:
+    """The time limit that all attempts of one logout share."""
+
+    def __init__(self) -> None:
+        self._deadline = time.monotonic() + hub.AGENT_WAIT_SECONDS
+
+    def seconds_left(self) -> float:
+        return max(self._deadline - time.monotonic(), 0)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: object, traceback: object) -> bool:
+        """Suppress the error of an absent agent while there is time for a retry."""
+        if isinstance(error, TimeoutExpired):  # a stalled agent would also execute the retry
+            raise hub.agent_timeout() from error
+        return isinstance(error, AgentUnavailable) and self.seconds_left() > 2 * RETRY_SECONDS
+
+
+def _publish(pool: ConnectionPool, call: Call[Any]) -> None:
+    attempts = _Attempts()
     while True:
-        try:
-            ask()
-        except TimeoutExpired as error:  # no retry: a stalled agent would execute both requests
-            raise AgentUnavailable(error.message) from error
-        except AgentUnavailable:
-            if time.monotonic() + RETRY_SECONDS >= deadline:
-                raise
-            time.sleep(RETRY_SECONDS)
-        else:
+        pool.check()
+        # The pool would apply the client's timeout to the wait for a connection.
+        with attempts, closing(Connection(pool.path, attempts.seconds_left())) as own:
+            own.ask(call, attempts.seconds_left()).result()
             return
+        time.sleep(RETRY_SECONDS)
 
 
-async def _publish_async(ask: Callable[[], Awaitable[object]]) -> None:
+async def _publish_async(pool: AsyncConnectionPool, call: Call[Any]) -> None:
+    attempts = _Attempts()
     async with hub.waiting_for_agent():
-        try:
-            while True:
-                with suppress(AgentUnavailable):
-                    await ask()
-                    return
-                await asyncio.sleep(RETRY_SECONDS)
-        except TimeoutExpired as error:
-            raise AgentUnavailable(error.message) from error
+        while True:
+            pool.check()
+            with attempts:
+                connection = await pool.connect()
+                (await connection.ask(call, attempts.seconds_left())).result()
+                return
+            await asyncio.sleep(RETRY_SECONDS)

@@ -46,9 +46,12 @@ async def waiting_for_agent() -> AsyncIterator[None]:
         async with asyncio.timeout(AGENT_WAIT_SECONDS):
             yield
     except TimeoutError:
-        raise AgentUnavailable(
-            f"the agent did not answer within {AGENT_WAIT_SECONDS:g} s"
-        ) from None
+        raise agent_timeout() from None
+
+
+def agent_timeout() -> AgentUnavailable:
+    """Return the error for a request that has waited too long."""
+    return AgentUnavailable(f"the agent did not answer within {AGENT_WAIT_SECONDS:g} s")
 
 
 class Streams(Generic[S]):

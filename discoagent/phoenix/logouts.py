@@ -20,6 +20,9 @@ from discoagent.phoenix.shared import CLOSED, RETRY_SECONDS
 LOGOUT_TOPIC = "phoenix:disconnect"
 LOGOUT_LEASE_SECONDS = 300
 LOGOUT_MEMORY_SECONDS = 600
+# The newest refs are kept regardless of age: after any downtime, an agent briefly restores the
+# metas whose leases have expired meanwhile.
+LOGOUT_MEMORY_REFS = 10_000
 REOPEN_SECONDS_MAX = 5.0
 STALLED_SECONDS = 1.0  # an agent that takes this long for the initial list counts as absent
 
@@ -36,12 +39,15 @@ class LogoutHistory:
         """Record a logout unless it is known, and forget the expired ones."""
         with self._lock:
             now = monotonic()
-            while self._by_ref and next(iter(self._by_ref.values())) < now - LOGOUT_MEMORY_SECONDS:
+            if (socket_id, ref) not in self._by_ref:
+                self._by_ref[socket_id, ref] = self._by_id[socket_id] = now
+            while (
+                len(self._by_ref) > LOGOUT_MEMORY_REFS
+                and next(iter(self._by_ref.values())) < now - LOGOUT_MEMORY_SECONDS
+            ):
                 (expired_id, _), seen_at = self._by_ref.popitem(last=False)
                 if self._by_id.get(expired_id) == seen_at:
                     del self._by_id[expired_id]
-            if (socket_id, ref) not in self._by_ref:
-                self._by_ref[socket_id, ref] = self._by_id[socket_id] = now
 
     def has_logout(self, socket_id: str, since: float) -> bool:
         """Return whether a logout of this id was first seen after that monotonic time."""

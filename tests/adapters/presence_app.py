@@ -24,6 +24,10 @@ async def authorize(scope, topic, payload):
     return payload.get("verdict", True)
 
 
+async def on_connect(scope):
+    return dict(scope["headers"])[b"user"].decode()
+
+
 @pytest.fixture(scope="module")
 def agent():
     with scratch_directory() as directory, start_agent(directory) as agent:

@@ -312,7 +312,16 @@ async def test_origins(origin, accepted):
             await client.beat()
 
 
-@pytest.mark.parametrize("options", [{"origins": ["app.example"]}, {"idle": 0}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"origins": ["app.example"]},
+        {"idle": 0},
+        {"on_connect": "user"},
+        *({"grace": it} for it in (-1, True, "5", None, float("inf"), float("nan"))),
+        *({"count_only": it} for it in (True, authorize)),
+    ],
+)
 def test_invalid_options_are_refused(options):
     with pytest.raises(InvalidRequest, match=next(iter(options))):
         PresenceApp(authorize, **options)

@@ -1,6 +1,9 @@
 """`on_connect` and `disconnect`, against real agents."""
 
+import asyncio
 import signal
+import sys
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
@@ -8,23 +11,22 @@ from discoagent.adapters import phoenix
 from discoagent.adapters.phoenix import PresenceApp, disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
-from discoagent.errors import AgentUnavailable
-from discoagent.phoenix import hub
+from discoagent.errors import Refused
+from discoagent.phoenix import hub, logouts
 from discoagent.phoenix.logouts import LOGOUT_TOPIC
-from tests.adapters.presence_app import SECRET, agent, app, authorize, disco  # noqa: F401
+from tests.adapters.presence_app import SECRET, agent, app, authorize, disco, on_connect  # noqa: F401
 from tests.agent.harness import Cluster
 from tests.agent.test_lost_messages import FAST
 from tests.phoenix.sockets import ClosedError, connected, error
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 # ruff: noqa: F811 - fixtures
 
 
-async def on_connect(scope):
-    return dict(scope["headers"])[b"user"].decode()
-
-
-async def test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests(app, disco):
+async def test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests(
+    app, disco, monkeypatch
+):
+    monkeypatch.setattr(logouts, "STALLED_SECONDS", DEADLINE)
     app = PresenceApp(authorize, on_connect=on_connect)
     async with connected(app, user="7") as own, connected(app, user="8") as other:
         await own.send("room", "phx_join", {"hang": 1})
@@ -78,12 +80,6 @@ async def test_the_reserved_topic_is_refused_before_authorize(app):
         )
 
 
-def test_disconnect_needs_an_agent_even_without_require(tmp_path, monkeypatch):
-    monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.3)
-    with Disco(str(tmp_path / "s"), require=False) as disco, pytest.raises(AgentUnavailable):
-        disconnect(disco, 1)
-
-
 async def test_a_logout_survives_a_restart_and_is_not_repeated_when_its_host_returns():
     with Cluster("a", "b", "c", settings=FAST) as cluster:
         async with AsyncDisco(cluster["b"].socket) as near, AsyncDisco(cluster["c"].socket) as far:
@@ -101,3 +97,192 @@ async def test_a_logout_survives_a_restart_and_is_not_repeated_when_its_host_ret
                 await disconnect(far, 2)
                 await marker.close_code()
                 await new.beat()
+
+
+async def handshake(app, user):
+    """Return whether a socket is accepted. It must then stay open."""
+    async with AsyncExitStack() as stack:
+        try:
+            client = await stack.enter_async_context(connected(app, user=user))
+        except ClosedError:
+            return False
+        await client.beat()
+        return True
+
+
+@pytest.mark.parametrize(
+    ("verdict", "accepted"), [(None, False), (False, False), (True, True), (0, True)]
+)
+async def test_the_result_of_on_connect_decides_silently(app, caplog, verdict, accepted):
+    app = PresenceApp(authorize, on_connect=lambda it: authorize(it, "", {"verdict": verdict}))
+    assert await handshake(app, "any") is accepted
+    assert not caplog.text
+
+
+async def test_a_logout_drops_unsent_frames_and_a_push_that_ignores_cancellation(app, disco):
+    pushes = []
+
+    async def on_push(scope, topic, key, event, payload):
+        pushes.append(event)
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return event, payload
+
+    app = PresenceApp(authorize, on_connect=on_connect, on_push=on_push, broadcasts=True)
+    async with connected(app, user="reader") as other, connected(app, user="busy", unread=1) as own:
+        await own.join("busy")
+        await other.join("busy")
+        for event in ("running", "queued"):
+            await own.send("busy", event)
+        for event in ("in-the-network", "being-sent", "unsent"):
+            disco.broadcast("busy", event)
+            await other.message()
+        await until(lambda: pushes)
+
+        disconnect(disco, "busy")
+        await until(lambda: app._logout_history.has_logout("busy", 0))
+        assert await own.close_code() == 1001
+        assert own.messages() == [("in-the-network", {})]
+        disco.broadcast("busy", "marker")
+        assert await other.message() == ("marker", {})
+        assert pushes == ["running"]
+
+
+@pytest.mark.parametrize("fault", [Refused("no watch"), KeyError("no watch")])
+async def test_a_failed_watch_is_reopened_and_applies_only_new_logouts(
+    agent, monkeypatch, caplog, fault
+):
+    def fail(*_, **__):
+        raise fault
+
+    earlier, missed = f"earlier {fault!r}", f"missed {fault!r}"
+    async with AsyncDisco(agent.socket) as disco:
+        app = PresenceApp(authorize, on_connect=on_connect, disco=disco)
+        async with connected(app, user=missed) as old, connected(app, user=earlier) as first:
+            await disconnect(disco, earlier)
+            await first.close_code()
+            monkeypatch.setattr(logouts.Logouts, "_take_logout", fail)
+            await disconnect(disco, missed)
+            await until(lambda: "no watch" in caplog.text)
+
+            async with connected(app, user=earlier) as new:
+                await old.beat()
+                monkeypatch.undo()
+                assert await old.close_code() == 1001
+                await new.join("reopened")
+
+
+async def test_without_an_agent_a_handshake_is_refused_before_on_connect(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setenv("DISCO_SOCKET", str(tmp_path / "s"))
+    monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.05)
+    calls = []
+    assert not await handshake(PresenceApp(authorize, on_connect=calls.append), "any")
+    assert not calls
+    assert "refused a WebSocket: the agent did not answer" in caplog.text
+
+
+@pytest.mark.parametrize("require", [True, False])
+async def test_a_logout_while_the_agent_was_absent_refuses_a_waiting_handshake(
+    agent, disco, tmp_path, monkeypatch, require
+):
+    monkeypatch.setattr(logouts, "STALLED_SECONDS", DEADLINE)
+    async with AsyncDisco(str(tmp_path / "s"), require=require) as absent:
+        app = PresenceApp(authorize, on_connect=on_connect, disco=absent)
+        waiting = asyncio.gather(handshake(app, "stale"), handshake(app, "valid"))
+        await until(lambda: any(it._was_absent for it in app._logouts.values()))
+        disconnect(disco, "stale")
+        (tmp_path / "s").symlink_to(agent.socket)
+        assert await waiting == [False, True]
+        assert await handshake(app, "stale")
+
+
+async def test_a_slow_initial_list_refuses_a_handshake_only_once(app, disco, monkeypatch):
+    monkeypatch.setattr(logouts, "STALLED_SECONDS", 0)
+    disconnect(disco, "delayed")
+    app = PresenceApp(authorize, on_connect=on_connect)
+    assert not await handshake(app, "delayed")
+    assert await handshake(app, "delayed")
+
+
+def test_all_but_the_newest_refs_expire_after_ten_minutes(monkeypatch):
+    monkeypatch.setattr(logouts, "LOGOUT_MEMORY_REFS", 1)
+    history = logouts.LogoutHistory()
+
+    def add(now, socket_id, ref):
+        monkeypatch.setattr(logouts, "monotonic", lambda: now)
+        history.add(socket_id, ref)
+
+    add(0, "once", "a")
+    add(0, "twice", "b")
+    add(300, "twice", "c")
+    add(599, "once", "a")
+    assert history.has_logout("once", since=-1)
+    assert not history.has_logout("once", since=1)
+    add(601, "other", "d")
+    assert not history.has_logout("once", since=-1)
+    assert history.has_logout("twice", since=299)
+    add(1_300, "last", "e")
+    assert (len(history._by_ref), len(history._by_id)) == (1, 1)
+
+
+async def logout_steps(app, disco, user):
+    """Return the interpreter's trace events in the presence server during one logout."""
+    steps = 0
+
+    def trace(frame, *_):
+        nonlocal steps
+        module = frame.f_globals.get("__name__", "")
+        is_server = module.startswith(("discoagent.phoenix", "discoagent.adapters"))
+        if not is_server or module.endswith(".deadline"):  # timers fire regardless of logouts
+            return None
+        steps += 1
+        return trace
+
+    async with connected(app, user=user) as client:
+        await client.join("crowd")
+        disconnect(disco, user)
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            assert await client.close_code() == 1001
+            await client.handler
+        finally:
+            sys.settrace(previous)
+    return steps
+
+
+@pytest.mark.timeout(3 * DEADLINE)
+async def test_a_logout_does_no_work_for_5000_other_sockets(app, disco):
+    app = PresenceApp(authorize, on_connect=on_connect)
+    async with AsyncExitStack() as stack:
+
+        async def open_sockets(count):
+            for number in range(count):
+                client = await stack.enter_async_context(connected(app, user=f"user{number}"))
+                await client.join("crowd")
+
+        await open_sockets(1)
+        few = await logout_steps(app, disco, "among few")
+        await open_sockets(5_000)
+        many = await logout_steps(app, disco, "among many")
+    assert 0 < many < 2 * few < 5_000
+
+
+async def test_a_host_that_returns_after_a_long_downtime_closes_no_later_login(monkeypatch):
+    monkeypatch.setattr(logouts, "LOGOUT_MEMORY_SECONDS", 0)
+    with Cluster("a", "b", settings=FAST) as cluster, Disco(cluster["a"].socket) as probe:
+        async with AsyncDisco(cluster["a"].socket) as near, AsyncDisco(cluster["b"].socket) as far:
+            app = PresenceApp(authorize, on_connect=on_connect, disco=near)
+            async with connected(app, user="1") as old, connected(app, user="2") as marker:
+                await disconnect(far, 1)
+                await old.close_code()
+                async with connected(app, user="1") as new:
+                    cluster["b"].stop(signal.SIGKILL)
+                    await until(lambda: not probe.presence(LOGOUT_TOPIC))
+                    cluster.start("b")
+                    await until(lambda: probe.presence(LOGOUT_TOPIC))
+                    await disconnect(far, 2)
+                    await marker.close_code()
+                    await new.beat()

@@ -1,4 +1,4 @@
-"""`PresenceApp` for uvicorn: `alone`, `chat`, and `mounted` in FastAPI."""
+"""`PresenceApp` for uvicorn: `alone`, `chat`, `with_grace`, and `mounted` in FastAPI."""
 
 import os
 
@@ -11,7 +11,7 @@ from discoagent.adapters.phoenix import PresenceApp, auth_token
 async def authorize(scope, topic, payload):
     if auth_token(scope) != (os.environ["TOKEN"] or None):
         return None
-    return payload.pop("name"), payload
+    return True if payload.get("watch") else (payload.pop("name"), payload)
 
 
 async def on_connect(scope):
@@ -23,6 +23,7 @@ async def on_push(scope, topic, key, event, payload):
 
 
 chat = PresenceApp(authorize, on_connect=on_connect, broadcasts=True, on_push=on_push)
+with_grace = PresenceApp(authorize, on_connect=on_connect, grace=60)
 alone = PresenceApp(authorize)
 mounted = FastAPI()
 mounted.mount("/socket", PresenceApp(authorize))

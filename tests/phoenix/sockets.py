@@ -20,7 +20,7 @@ class Client:
     """Makes requests, and applies states and diffs as Phoenix's `Presence` does."""
 
     def __init__(self, send, receive):
-        self.send_text, self._receive = send, receive
+        self.send_text, self.receive_text = send, receive
         self.frames = []
         self._refs = map(str, count(1))
         self._joins = {}
@@ -37,7 +37,7 @@ class Client:
         return ref
 
     async def read(self):
-        frame = json.loads(await self._receive())
+        frame = json.loads(await self.receive_text())
         self.frames.append(frame)
         _, ref, topic, event, payload = frame
         if event == "phx_reply":
