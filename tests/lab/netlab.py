@@ -11,6 +11,7 @@ them.
         lab.cut(1, 2); lab.cut(1, 3, one_way=True)     # now 1 receives from 3, but cannot send
         lab.split({1}, {2, 3}); lab.loss(20); lab.delay(2, 50); lab.link(2, up=False); lab.heal()
         lab.drop_large(3, 1400); lab.throttle(3, 20_000)
+        relay = lab.move_behind(Link(rtt_ms=300, bits_per_second=1e6), 2, 3)
 
 Faults drop frames in the switch: no RST, no FIN, no ICMP, no change of carrier.
 """
@@ -25,6 +26,8 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+
+from tests.lab.relay import Link, Relay
 
 ROOT = Path(__file__).resolve().parents[2]
 RELAY = Path(__file__).with_name("relay.py")
@@ -65,6 +68,10 @@ def missing() -> list[str]:
     return tools if namespaces_work() else ["the right to make namespaces (root)", *tools]
 
 
+def _mac(host: int) -> str:
+    return f"02:00:00:00:{host >> 8:02x}:{host & 255:02x}"
+
+
 class NetLab:
     """`size` hosts on one switch, numbered from 1; leaving the block ends everything in them.
 
@@ -83,7 +90,7 @@ class NetLab:
         self._arp_passes = arp_passes
         self._holders: dict[int, subprocess.Popen[str]] = {}
         self._processes: list[subprocess.Popen[Any]] = []
-        self._relays: dict[int, subprocess.Popen[str]] = {}
+        self._relays: dict[int, Relay] = {}
         self._cuts: set[tuple[int, int]] = set()
         self._losses: dict[tuple[int | None, int | None], float] = {}
         self._largest: dict[int, int] = {}
@@ -152,11 +159,10 @@ class NetLab:
             *(f"link set p{host} master br0 up" for host in self.hosts),
         )
         for host in self.hosts:
-            mac = f"02:00:00:00:{host >> 8:02x}:{host & 255:02x}"
             self._ip(
                 host,
                 # One segment a frame: no packets of 64 KB, so that 20 % loss is that of real ones.
-                f"link set eth0 address {mac} gso_max_segs 1",
+                f"link set eth0 address {_mac(host)} gso_max_segs 1",
                 f"addr add {self.ipv4(host)}/24 brd + dev eth0",
                 f"addr add {self.ipv6(host)}/64 dev eth0 nodad",
                 "link set eth0 up",
@@ -281,28 +287,50 @@ class NetLab:
 
         The cable blinks for some milliseconds when the relay goes in; 0 leaves it there.
         """
+        link = Link(rtt_ms=2 * milliseconds)
         if host in self._relays:
-            self._relays[host].kill()
-            self._relays[host].wait()
-        else:
-            self._ip(
-                SWITCH,
-                f"link set p{host} down",
-                f"link set p{host} nomaster name w{host}",
-                f"link add p{host} type veth peer name x{host}",
-                f"link set p{host} master br0 up",
-                *(f"link set {end}{host} promisc on up" for end in "wx"),
-            )
-        ends = [f"w{host}", f"x{host}"]
-        relay = self.popen(
+            self._relays[host].shape(link)
+            return
+        self._ip(
             SWITCH,
-            [sys.executable, str(RELAY), *ends, str(milliseconds)],
-            stdout=subprocess.PIPE,
-            text=True,
+            f"link set p{host} down",
+            f"link set p{host} nomaster name w{host}",
+            f"link add p{host} type veth peer name x{host}",
+            f"link set p{host} master br0 up",
         )
-        assert relay.stdout is not None
-        relay.stdout.readline()
-        self._relays[host] = relay
+        self._relays[host] = self._relay(f"x{host}", f"w{host}", link)
+
+    def move_behind(self, link: Link, *hosts: int) -> Relay:
+        """Move hosts to a second switch, which this link joins to the first. Call it once.
+
+        New IPv4 connections of all hosts use cubic, because BBR would keep the queue short. Cuts
+        apply across the link; for loss, use the link's own.
+        """
+        self._ip(
+            SWITCH,
+            "link add br1 type bridge mcast_snooping 0 forward_delay 0",
+            "link set br1 up",
+            *(f"link add trunk{side} type veth peer name end{side}" for side in (0, 1)),
+            *(f"link set trunk{side} master br{side} up" for side in (0, 1)),
+        )
+        relay = self._relay("end0", "end1", link)
+        self._ip(SWITCH, *(f"link set p{host} master br1" for host in hosts))
+        for host in self.hosts:
+            across = [it for it in self.hosts if (it in hosts) != (host in hosts)]
+            self._ip(
+                host,
+                # By route: the sysctl takes only what the machine allows its namespaces.
+                f"route replace {self.ipv4(0)}/24 dev eth0 src {self.ipv4(host)} congctl cubic",
+                # A real link is routed, so ARP costs no round trip over it.
+                *(f"neigh replace {self.ipv4(it)} lladdr {_mac(it)} dev eth0" for it in across),
+            )
+        return relay
+
+    def _relay(self, near: str, far: str, link: Link) -> Relay:
+        self._ip(SWITCH, *(f"link set {end} promisc on up" for end in (near, far)))
+        argv = [sys.executable, str(RELAY), near, far]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        return Relay(self.popen(SWITCH, argv, text=True, **pipes), link)
 
     def heal(self) -> None:
         """End every cut and loss and plug in every cable; delays stay."""
@@ -316,6 +344,8 @@ class NetLab:
         if self._cuts:
             pairs = ", ".join(f'"p{a}" . "p{b}"' for a, b in sorted(self._cuts))
             rules.append(f"iifname . oifname {{ {pairs} }} drop")
+            across = ", ".join(f'{_mac(a)} . "p{b}"' for a, b in sorted(self._cuts))
+            rules.append(f'iifname "trunk*" ether saddr . oifname {{ {across} }} drop')
         for (a, b), percent in self._losses.items():
             where = [f'iifname "p{a}"'] if a else []
             where += [f'oifname "p{b}"'] if b else []
