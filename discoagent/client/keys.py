@@ -11,6 +11,8 @@ from discoagent.client.view import WatchProgress
 from discoagent.model.keys import KeyEvent
 from discoagent.model.presence import TopicEvent
 
+LOGOUT_TOPIC = "phoenix:disconnect"  # its metas are signals, not users who are online
+
 TopicKey = tuple[str | None, str | None]
 
 
@@ -51,6 +53,8 @@ class KeyProgress(WatchProgress[Any]):
 
     def _apply(self, events: Iterable[TopicEvent], now: float) -> None:
         for event in events:
+            if event.topic == LOGOUT_TOPIC:
+                continue
             if event.kind == "added":
                 self._add(event)
             elif event.kind == "removed":

@@ -11,9 +11,11 @@ from contextlib import contextmanager
 import pytest
 
 from discoagent import Disco, InvalidRequest, KeyEvent
+from discoagent.adapters.phoenix import disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client._async import watch as async_watch
 from discoagent.client._sync import watch as sync_watch
+from discoagent.client.keys import LOGOUT_TOPIC
 from tests.adapters.presence_app import agent, disco  # noqa: F401
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE, wait_until
@@ -64,6 +66,12 @@ def test_events_have_the_first_and_the_last_meta(agent, disco, grace):
             assert (*event[:3], event.meta["n"]) == ("offline", "devices", "a", 3)
             assert event.cause
             assert poll(0) is None
+
+
+def test_a_logout_is_no_arrival(disco):
+    disconnect(disco, "alice")
+    with disco.watch_keys(LOGOUT_TOPIC, timeout=DEADLINE) as watch:
+        assert next(watch).kind == "synced"
 
 
 @pytest.mark.parametrize("grace", [-1, "soon", None, math.inf, math.nan])
