@@ -103,11 +103,16 @@ class Member(AsyncJsonWebsocketConsumer):
             await super().__call__(scope, receive, send)
             showing.cancel()
 
+    async def send(self, *args: Any, **kwargs: Any) -> None:
+        """Ignore a closed socket: Channels may deliver further events before `disconnect`."""
+        with suppress(OSError):
+            await super().send(*args, **kwargs)
+
     async def connect(self) -> None:
         """Join the group."""
         await self.channel_layer.group_add(GROUP, self.channel_name)
         await self.accept()
-        await self.send_json({"you": self.name, "host": HOST})
+        await self.send(json.dumps({"you": self.name, "host": HOST}))
         self.accepted.set()
 
     async def disconnect(self, code: int) -> None:
@@ -122,7 +127,7 @@ class Member(AsyncJsonWebsocketConsumer):
 
     async def chat_line(self, event: dict[str, Any]) -> None:
         """Show a line of the group."""
-        await self.send_json({"line": event["line"]})
+        await self.send(json.dumps({"line": event["line"]}))
 
     async def show_members(self) -> None:
         """Show the list at each change. A killed server could not announce its users' leaving."""
@@ -134,7 +139,7 @@ class Member(AsyncJsonWebsocketConsumer):
                 await self.channel_layer.send(self.channel_name, {"type": "chat.members"})
 
     async def chat_members(self, event: dict[str, Any]) -> None:
-        """Show the list. As an event, it cannot come after the socket's end."""
+        """Show the current list."""
         await self.send(roster.message)
 
 

@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 import signal
+import socket
 import sys
 from contextlib import ExitStack
 from importlib.util import find_spec
@@ -125,3 +126,9 @@ def test_tabs_share_one_watch_and_connect_during_a_restart() -> None:
         wait_for_full_lists()
         server.line("name=user5")
         assert server.lines.count("watch_presence") == 1
+
+        for _ in range(50):  # lines that are queued for closed tabs must cause no traceback
+            tabs[0].send('"hello"')
+        while len(tabs) > 1:
+            tabs.pop().socket.shutdown(socket.SHUT_RDWR)
+        wait_for_full_lists()
