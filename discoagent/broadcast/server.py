@@ -9,6 +9,8 @@ from discoagent.broadcast.messages import Batch, Fetch, Item
 from discoagent.broadcast.ring import Ring
 from discoagent.core.entry import ReplicaId
 
+LARGE_BATCH_BYTES = 4 * 1024  # a repeated Fetch does not get such a Batch again
+
 
 @dataclass(slots=True)
 class _Asker:
@@ -18,6 +20,7 @@ class _Asker:
     fetch: Fetch
     position: int
     at: float
+    large_sent_for: int | None = None  # the first Fetch at this cursor that got a large Batch
 
     @property
     def until(self) -> float:
@@ -51,6 +54,8 @@ class Server:
             return
         self._held.pop(asker.node, None)
         new = self._askers[asker.node] = _Asker(asker, fetch, fetch.cursor, now)
+        if former is not None and (former.replica, former.fetch.cursor) == (asker, fetch.cursor):
+            new.large_sent_for = former.large_sent_for
         self._due[asker.node] = new
 
     def added(self, item: Item) -> None:
@@ -74,7 +79,12 @@ class Server:
         node = next(iter(self._due))
         asker = self._due.pop(node)
         fetch = asker.fetch
+        if asker.large_sent_for == fetch.number:
+            # That Batch may still be queued. If it was lost, this one prompts a new Fetch.
+            return asker.replica, Batch(fetch.number, fetch.cursor, fetch.cursor, last=False)
         items, cursor = self._ring.read(asker.position, fetch.filter)
+        if asker.large_sent_for is None and sum(len(it.body) for it in items) >= LARGE_BATCH_BYTES:
+            asker.large_sent_for = fetch.number
         if items or (cursor >= self._ring.end and now >= asker.until):
             return asker.replica, Batch(fetch.number, fetch.cursor, cursor, last=False, items=items)
         asker.position = cursor

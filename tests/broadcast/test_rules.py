@@ -184,6 +184,46 @@ def test_a_new_connection_repeats_the_fetch_and_the_first_answer_still_counts(a,
     assert b.heard(listener) == []
 
 
+def test_a_large_batch_crosses_a_narrow_link_once(a, b):
+    listener = b.listen(0, "t")
+    a.post("t", "large", 0, size=16_000)
+    queued = []
+    for now in (0, 6, 8):
+        tick(now, a, b)
+        ask(b, a, now)
+        queued += a.answers(now)
+    for frame in queued:
+        b.exchange.answered(a.id, frame, 9)
+
+    assert [len(it) > 16_000 for it in queued] == [True, False, False]
+    assert b.heard(listener) == ["large"]
+
+
+def test_a_lost_large_batch_is_fetched_again(a, b):
+    listener = b.listen(0, "t")
+    a.post("t", "large", 0, size=16_000)
+    ask(b, a, 0)
+    a.answers(0)
+    b.exchange.fetcher.connected("a")
+    settle(b, a, 1)
+
+    assert b.heard(listener) == ["large"]
+
+
+def test_empty_answers_do_not_hide_that_large_batches_never_arrive(a, b):
+    listener = b.listen(0, "t")
+    a.post("t", "large", 0, size=16_000)
+    for now in range(20):
+        tick(now, a, b)
+        ask(b, a, now)
+        for frame in a.answers(now):
+            if len(frame) < 1_000:
+                b.exchange.answered(a.id, frame, now)
+        b.deliver()
+
+    assert b.heard(listener) == ["node-lost t"]
+
+
 def test_a_silent_node_is_lost_once_and_its_messages_may_follow(a, b):
     listener = b.listen(0, "t", "u")
     a.post("t", "late", 1)
