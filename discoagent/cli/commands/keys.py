@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from discoagent.model.results import KeyChange
 
 PATIENCE = 5.0  # seconds for a change that is on its way to the other nodes
+RECONNECT_ROUND_TRIPS = 15  # added for a far node: `use` ends all connections
+RTT_MS_MAX = 2_000
 LOOK_AGAIN = 0.1
 NODE_KEYS: TableView[JsonView] = TableView(
     (
@@ -176,9 +178,14 @@ def _read(file: str) -> tuple[ClusterKey, ...]:
 
 def _changed(disco: "Disco", action: str, key: str, *, force: bool) -> "KeyChange":
     """Change a key, once the nodes have received the previous change."""
-    until = time.monotonic() + PATIENCE
+    until, rtt_ms = time.monotonic() + PATIENCE, 0.0
     while True:
         found = disco.change_keys(action, key, force=force)
-        if not found["lagging"] or time.monotonic() > until:
+        if not found["lagging"]:
             return found
+        if (overdue := time.monotonic() - until) > 0:
+            rtts = [it.rtt_ms or 0 for it in disco.members() if it.node in found["lagging"]]
+            rtt_ms = min(max([rtt_ms, *rtts]), RTT_MS_MAX)  # a reconnecting node has none
+            if overdue > RECONNECT_ROUND_TRIPS * rtt_ms / 1000:
+                return found
         time.sleep(LOOK_AGAIN)

@@ -70,3 +70,35 @@ def test_a_key_that_only_other_nodes_still_have(ask, cluster):
 
     wait_until(lambda: installed() == [[NEW.fingerprint]] * 3)
     assert run(ask, cluster, "keys", "remove", OLD).code == 1
+
+
+class FarNode:
+    """A client and a clock. The node `far` lags until `catches_up_at`."""
+
+    def __init__(self, rtt_ms, catches_up_at):
+        self.node, self.rtt_ms, self.catches_up_at, self.now = "far", rtt_ms, catches_up_at, 0
+
+    def monotonic(self):
+        return self.now
+
+    def sleep(self, seconds):
+        self.now += seconds
+
+    def members(self):
+        return [self]
+
+    def change_keys(self, *_, force):
+        return {"lagging": [self.node] * (self.now < self.catches_up_at)}
+
+
+@pytest.mark.parametrize(
+    ("rtt_ms", "catches_up_at", "waited"), [(None, 9, 5), (0.2, 9, 5), (800, 9, 9), (9e6, 99, 35)]
+)
+def test_the_wait_for_a_node_grows_with_its_round_trip(monkeypatch, rtt_ms, catches_up_at, waited):
+    far = FarNode(rtt_ms, catches_up_at)
+    monkeypatch.setattr(keys, "time", far)
+
+    found = keys._changed(far, "remove", OLD, force=False)
+
+    assert far.now == pytest.approx(waited, abs=0.5)
+    assert found["lagging"] == ["far"] * (waited < catches_up_at)
