@@ -10,16 +10,22 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import browsers, busy, mesh, web_host
+from tests.benchmarks import browsers, busy, links, mesh, web_host
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
 SECONDS_MAX = 3_600  # for each benchmark, except `soak`
-CASES = {"browsers": browsers.CASES, "busy": busy.CASES, "web_host": tuple(web_host.CASES)}
+CASES = {
+    "browsers": browsers.CASES,
+    "busy": busy.CASES,
+    "links": tuple(links.CASES),
+    "web_host": tuple(web_host.CASES),
+}
 OPTIONS = {
     "ageing": ("full_tables", "ages"),
     "busy": ("cases", "seconds", "baseline"),
     "web_host": ("cases", "seconds", "baseline"),
+    "links": ("cases", "seconds"),
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
@@ -91,7 +97,7 @@ def descriptions() -> str:
 @click.option(
     "--seconds",
     type=click.FloatRange(0, min_open=True),
-    help="Duration of each measurement of `browsers`, `busy` and `web_host`.",
+    help="Duration of each measurement of `browsers`, `busy`, `links` and `web_host`.",
 )
 @click.option("--full-tables", is_flag=True, help="Run `ageing` with the real bounds.")
 @click.option("--ages", type=click.IntRange(2), help="Rounds of churn in `ageing`; by default 10.")
