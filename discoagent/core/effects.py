@@ -16,6 +16,7 @@ from discoagent.core.messages import (
     PackedTell,
     RefusalKind,
 )
+from discoagent.core.timing import CONNECT_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +69,7 @@ class Dial:
     """
 
     endpoint: str
+    timeout: float = CONNECT_TIMEOUT
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,7 +42,7 @@ from discoagent.core.member_reports import member_report
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, MemberReport, Probe, ProbeReply
 from discoagent.core.peer import NEVER, PRESENT, IndirectReport, Peer, PendingQuestion
-from discoagent.core.timing import CONNECT_TIMEOUT, TICK
+from discoagent.core.timing import CONNECT_TIMEOUT, LONG_CONNECT_TIMEOUT, TICK
 
 PROBE_INTERVAL = 0.5
 TURNS_MAX = 2  # rounds of probes within which each silent peer is probed itself
@@ -531,7 +531,7 @@ class FailureDetector:
                 peer.dialled = now
                 # The order decides among those of one tick; else the same would always wait.
                 self._members.down[peer.replica.node] = self._members.down.pop(peer.replica.node)
-                effects.append(Dial(peer.endpoint))
+                effects.append(Dial(peer.endpoint, LONG_CONNECT_TIMEOUT))
         return effects
 
     # ---- explanations

@@ -16,30 +16,31 @@ import socket
 from collections.abc import AsyncIterator
 
 from discoagent.core.effects import DialOutcome
-from discoagent.core.timing import CONNECT_TIMEOUT
+from discoagent.core.timing import CONNECT_TIMEOUT, LONG_CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint, parse, resolve
 
-GREETING_TIMEOUT = 1.0  # seconds until the first byte on an accepted connection
+GREETING_TIMEOUT = 1.0  # seconds until the first byte, in addition to two round trips
 LATE = 0.05  # seconds by which a timer is late only if this process was paused
 ADDRESSES_MAX = 8  # addresses of one name that are tried
 STRENGTH = (DialOutcome.OPEN, DialOutcome.MUTE, DialOutcome.SILENT, DialOutcome.REFUSED)
 NO_WAY = {errno.ENETUNREACH, errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL}
 
 
-async def dial(endpoint: str) -> DialOutcome:
-    """Connect to an endpoint and wait for its first byte, at most a second for each.
+async def dial(endpoint: str, seconds: float = LONG_CONNECT_TIMEOUT) -> DialOutcome:
+    """Connect to an endpoint and wait for its first byte, at most `seconds` for each.
 
     With several addresses, the result is OPEN if one of them answers, else MUTE, else SILENT.
     """
-    until = asyncio.get_running_loop().time() + CONNECT_TIMEOUT
+    until = asyncio.get_running_loop().time() + seconds
     try:
         async with pause_aware_timeout(until):
             found = await resolve(parse(endpoint))
     except (OSError, ValueError, TimeoutError):
         return DialOutcome.SILENT
     if len(found) == 1:  # the usual case needs no further task
-        return await _dial_address(found[0], until) or DialOutcome.SILENT
-    outcomes = await asyncio.gather(*(_dial_address(it, until) for it in found[:ADDRESSES_MAX]))
+        return await _dial_address(found[0], until, seconds) or DialOutcome.SILENT
+    dials = (_dial_address(it, until, seconds) for it in found[:ADDRESSES_MAX])
+    outcomes = await asyncio.gather(*dials)
     return min(filter(None, outcomes), key=STRENGTH.index, default=DialOutcome.SILENT)
 
 
@@ -75,25 +76,27 @@ class _Expiry:
             self.timer = self._loop.call_at(until, self._end, until)
 
 
-async def _dial_address(address: Endpoint, until: float) -> DialOutcome | None:
+async def _dial_address(address: Endpoint, until: float, seconds: float) -> DialOutcome | None:
     """Try one address; None if this host has no route to it, which proves nothing."""
     loop = asyncio.get_running_loop()
     try:
         with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as end:
             end.settimeout(0)
+            began = loop.time()
             async with pause_aware_timeout(until):
                 await loop.sock_connect(end, address)
-            return await _greeting(end)
+            round_trip = loop.time() - began
+            return await _greeting(end, min(seconds, GREETING_TIMEOUT + 2 * round_trip))
     except ConnectionError:  # refused, or reset because the process is ending
         return DialOutcome.REFUSED
     except OSError as error:
         return None if error.errno in NO_WAY else DialOutcome.SILENT
 
 
-async def _greeting(end: socket.socket) -> DialOutcome:
+async def _greeting(end: socket.socket, seconds: float) -> DialOutcome:
     loop = asyncio.get_running_loop()
     try:
-        async with pause_aware_timeout(loop.time() + GREETING_TIMEOUT):
+        async with pause_aware_timeout(loop.time() + seconds):
             return DialOutcome.OPEN if await loop.sock_recv(end, 1) else DialOutcome.REFUSED
     except TimeoutError:
         return DialOutcome.MUTE

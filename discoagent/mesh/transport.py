@@ -35,6 +35,7 @@ from discoagent.core.messages import (
     SyncRequest,
     Welcome,
 )
+from discoagent.core.timing import CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint, parse
 from discoagent.mesh.backlog import Backlog, Progress
 from discoagent.mesh.curve import (
@@ -313,12 +314,12 @@ class Transport:
             self._unbroken.pop(endpoint, None)
             link.redial()
 
-    async def dial(self, endpoint: str) -> DialOutcome:
+    async def dial(self, endpoint: str, seconds: float = CONNECT_TIMEOUT) -> DialOutcome:
         """Find out why an endpoint is silent, and let its link act on that."""
         link = self._links.get(endpoint)
         if link is not None and (outcome := await link.known_outcome()):
             return outcome
-        outcome = await dial(endpoint)
+        outcome = await dial(endpoint, seconds)
         if link is not None and link is self._links.get(endpoint):
             link.dialled(outcome)
         return outcome

@@ -25,7 +25,7 @@ from discoagent.core.failure_detector import (
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, Probe
 from discoagent.core.peer import NEVER, Peer, PendingQuestion
-from discoagent.core.timing import TICK
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK
 from tests.core.vocabulary import B, C, D, entry, forget, meet, refuses
 
 E1 = entry("1")
@@ -168,7 +168,7 @@ class TestDials:
         """One that answers is greeted, one that refuses is not."""
         endpoints = self.down(members, 2)
 
-        assert detector.tick(10.25) == [Dial(it) for it in endpoints]
+        assert detector.tick(10.25) == [Dial(it, LONG_CONNECT_TIMEOUT) for it in endpoints]
         assert detector.dialled("n00:1", OPEN, 10.6) == (True, [])
         assert detector.dialled("n01:1", REFUSED, 10.6) == (False, [])
         assert members.peers["n01"].state is NodeState.DOWN
@@ -219,13 +219,13 @@ class TestDials:
     ) -> None:
         """As long as it is mute."""
         (endpoint,) = self.down(members, 1)
-        assert detector.tick(10.25) == [Dial(endpoint)]
+        assert detector.tick(10.25) == [Dial(endpoint, LONG_CONNECT_TIMEOUT)]
         detector.dialled(endpoint, MUTE, 11.0)
 
         assert detector.tick(11.5) == []
-        assert detector.tick(12.25) == [Dial(endpoint)]
+        assert detector.tick(12.25) == [Dial(endpoint, LONG_CONNECT_TIMEOUT)]
         detector.dialled(endpoint, SILENT, 12.75)
-        assert detector.tick(13.25) == [Dial(endpoint)]
+        assert detector.tick(13.25) == [Dial(endpoint, LONG_CONNECT_TIMEOUT)]
 
     def test_an_answer_of_a_present_peer_is_nothing_new(
         self, detector: FailureDetector, b: Peer

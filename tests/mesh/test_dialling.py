@@ -38,7 +38,7 @@ async def test_an_agent() -> None:
 async def test_a_pause_of_this_process_is_no_silence() -> None:
     """The agent has answered, and this process was too busy to see it."""
     with peers(Peer("a")) as (a,):
-        dialled = asyncio.create_task(dial(a.endpoint))
+        dialled = asyncio.create_task(dial(a.endpoint, CONNECT_TIMEOUT))
         await asyncio.sleep(0)
         time.sleep(CONNECT_TIMEOUT + 0.1)  # it stands still
 

@@ -64,7 +64,7 @@ async def test_a_slow_handshake_is_neither_dialled_nor_begun_again():
 async def test_an_acknowledged_message_stands_in_for_a_dial(monkeypatch):
     dials = []
 
-    async def dial(endpoint):
+    async def dial(endpoint, _seconds: float):
         dials.append(endpoint)
         return DialOutcome.MUTE
 

@@ -112,7 +112,7 @@ class KnownPeers:
                     self._driver.greet(filter(self._table.is_tried, answering))
 
     async def _answers(self, endpoint: str) -> bool:
-        try:  # a dial would give a slow resolver only a second
+        try:  # a dial would give up on a slow resolver
             found = await resolve(parse(endpoint))
         except (OSError, ValueError) as error:  # the name may be gone with its host
             _log.debug("former peer %s: %s", endpoint, error)

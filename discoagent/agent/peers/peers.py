@@ -133,7 +133,7 @@ class Peers:
         driver.on(Connect, lambda effect: transport.connect(effect.endpoint))
         driver.on(Redial, lambda effect: transport.redial(effect.endpoint))
         driver.on(Disconnect, lambda effect: transport.disconnect(effect.endpoint))
-        driver.on(Dial, lambda effect: self._lifecycle.spawn(self._dial(effect.endpoint)))
+        driver.on(Dial, lambda effect: self._lifecycle.spawn(self._dial(effect)))
         driver.on(Greeted, self._discovery.greeted)
         driver.on(Greeted, self.known.greeted)
         driver.log.takes_refusal = self.known.takes_hello_refusal
@@ -337,7 +337,7 @@ class Peers:
             self._driver.hear(self._transport.drain_heartbeats())
             self._driver.link_down(endpoint)
 
-    async def _dial(self, endpoint: str) -> None:
-        outcome = await self._transport.dial(endpoint)
+    async def _dial(self, effect: Dial) -> None:
+        outcome = await self._transport.dial(effect.endpoint, effect.timeout)
         if not self._lifecycle.ended.done():
-            self._driver.dialled(endpoint, outcome)
+            self._driver.dialled(effect.endpoint, outcome)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from discoagent import endpoints
 from discoagent.core.effects import DialOutcome, Greeted, HelloRefused
 from discoagent.core.messages import RefusalKind
+from discoagent.core.timing import CONNECT_TIMEOUT, LONG_CONNECT_TIMEOUT
 from discoagent.errors import DiscoError, InvalidRequest
 from discoagent.mesh.dialling import dial
 from discoagent.system.troubles import UNTIL_ENDED, Troubles
@@ -15,7 +16,7 @@ from discoagent.system.troubles import UNTIL_ENDED, Troubles
 RETRY = 1.0  # seconds between two rounds until a seed is reached, and between connection attempts
 ROUNDS_REACHED = 10  # the interval of rounds after that, in these seconds
 DIALS_A_ROUND = 16
-DIALS_PENDING_MAX = 2 * DIALS_A_ROUND  # one takes up to two rounds, unless this agent is behind
+DIALS_PENDING_MAX = 3 * DIALS_A_ROUND  # the dial of a dead host spans three rounds
 WHY_SILENT = {  # the reason for a missing answer, by the outcome of a dial
     DialOutcome.SILENT: ": its host does not answer, or a firewall drops the connection",
     DialOutcome.MUTE: ": a process accepts the connection, but sends nothing",
@@ -177,8 +178,8 @@ class Seeds:
             if endpoint not in self._open:  # a slow dial ends after the next one has begun
                 self._open.add(endpoint)
                 self._greet([endpoint])
-        elif outcome is not DialOutcome.MUTE:
-            self._unreachable(endpoint)
+        elif outcome is not DialOutcome.MUTE and not self._accepted(endpoint):
+            self._unreachable(endpoint)  # this would close a handshake that began during the dial
 
 
 class Result(NamedTuple):
@@ -259,7 +260,7 @@ class Joins:
         answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         waiting = self._asked.setdefault(endpoint, [])
         waiting.append(answer)
-        looking = asyncio.ensure_future(self._look(endpoint, answer))
+        looking = asyncio.ensure_future(self._look(endpoint, answer, wait))
         try:
             if not self._greet(endpoint):
                 return Result("", ok=True)
@@ -275,9 +276,12 @@ class Joins:
             if not waiting:
                 self._asked.pop(endpoint, None)
 
-    async def _look(self, endpoint: str, answer: "asyncio.Future[Result]") -> DialOutcome:
+    async def _look(
+        self, endpoint: str, answer: "asyncio.Future[Result]", wait: float
+    ) -> DialOutcome:
         """Dial as well, because a Hello gets no error if no process listens."""
-        outcome = await dial(endpoint)
+        seconds = LONG_CONNECT_TIMEOUT if wait > LONG_CONNECT_TIMEOUT else CONNECT_TIMEOUT
+        outcome = await dial(endpoint, seconds)
         if outcome is DialOutcome.REFUSED and not answer.done():
             error = f"no agent listens at {endpoint}: connection refused"
             answer.set_result(Result("", ok=False, error=error, code=NOT_REACHED))
