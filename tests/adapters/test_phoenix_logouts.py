@@ -120,12 +120,12 @@ async def test_the_result_of_on_connect_decides_silently(app, caplog, verdict, a
 
 
 async def test_a_logout_drops_unsent_frames_and_a_push_that_ignores_cancellation(app, disco):
-    pushes = []
+    pushes, resume = [], asyncio.Event()
 
     async def on_push(scope, topic, key, event, payload):
         pushes.append(event)
         with suppress(asyncio.CancelledError):
-            await asyncio.Event().wait()
+            await resume.wait()
         return event, payload
 
     app = PresenceApp(authorize, on_connect=on_connect, on_push=on_push, broadcasts=True)
@@ -143,9 +143,10 @@ async def test_a_logout_drops_unsent_frames_and_a_push_that_ignores_cancellation
         await until(lambda: app._logout_history.has_logout("busy", 0))
         assert await own.close_code() == 1001
         assert own.messages() == [("in-the-network", {})]
-        disco.broadcast("busy", "marker")
+        resume.set()
+        await other.send("busy", "marker")
         assert await other.message() == ("marker", {})
-        assert pushes == ["running"]
+        assert pushes == ["running", "marker"]
 
 
 @pytest.mark.parametrize("fault", [Refused("no watch"), KeyError("no watch")])
