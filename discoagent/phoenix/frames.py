@@ -22,7 +22,7 @@ Ref = str | int | None
 
 _encode = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-_HEADER = re.compile(r"\[" + 4 * r'("(?:[^"\\]++|\\.)*+"|[^,]+),')  # the fields before the payload
+_HEADER = re.compile(r"\[" + 4 * r'("[^"\\]*(?:\\.[^"\\]*)*"|[^,]+),')  # all but the payload
 
 
 def dump(value: object) -> str:
