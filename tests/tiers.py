@@ -28,6 +28,7 @@ DEAR = {
         "test_a_join_gets_its_reply_then_the_state_then_diffs",
         "test_an_update_is_one_diff",
     ),
+    "adapters/test_phoenix_disconnect.py": (),
     "adapters/test_phoenix_logouts.py": (
         "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
     ),
@@ -177,6 +178,7 @@ DEAR = {
     "doors/test_load.py": (),
     "doors/test_openapi.py": ("test_the_answers_of_the_door_conform",),
     "doors/test_presence.py": ("test_queries", "test_a_server_tracks_replaces_and_untracks_by_id"),
+    "doors/test_presence_protocol_1.py": ("test_the_door_serves_it_beside_version_2",),
     "doors/test_program.py": (),
     "doors/test_read_token.py": ("test_it_changes_nothing_by_any_route",),
     "doors/test_refusals.py": (),

@@ -19,12 +19,13 @@ from typing import Any
 from discoagent.adapters.refusals import Refusals
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
+from discoagent.client.keys import LOGOUT_TOPIC
 from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
 from discoagent.phoenix import frames
 from discoagent.phoenix.disconnect import disconnect
 from discoagent.phoenix.faults import Faults
 from discoagent.phoenix.hub import Hub, close_client, patient_client, waiting_for_agent
-from discoagent.phoenix.logouts import LOGOUT_TOPIC, LogoutHistory, Logouts
+from discoagent.phoenix.logouts import LogoutHistory, Logouts, socket_key
 from discoagent.phoenix.metas import Presence
 from discoagent.phoenix.policy import OWN_ID, Admission, Broadcast, Change, unknown_event
 from discoagent.phoenix.session import CLOSE_SECONDS, LoggedOutError, Session
@@ -160,7 +161,7 @@ class PresenceApp:
             async with waiting_for_agent():
                 await logouts.ready()
             verdict = await _verdict("on_connect", self._on_connect, scope)
-            return True if verdict is True else rules.topic(str(verdict), "socket_id")
+            return True if verdict is True else socket_key(verdict)
         except DiscoError as error:
             if error.kind != UNAUTHORIZED:
                 self._refusals.handshake(error)

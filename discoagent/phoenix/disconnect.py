@@ -10,11 +10,12 @@ from discoagent.aio import AsyncDisco
 from discoagent.api import rules
 from discoagent.client._async.connection import AsyncConnectionPool
 from discoagent.client._sync.connection import Connection, ConnectionPool
+from discoagent.client.keys import LOGOUT_TOPIC
 from discoagent.client.session import Call
 from discoagent.client.specs import MetaSpec
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.phoenix import hub
-from discoagent.phoenix.logouts import LOGOUT_LEASE_SECONDS, LOGOUT_TOPIC
+from discoagent.phoenix.logouts import LOGOUT_LEASE_SECONDS, socket_key
 from discoagent.phoenix.shared import RETRY_SECONDS
 
 if TYPE_CHECKING:
@@ -40,17 +41,15 @@ def disconnect(disco: "AsyncDisco | Disco", socket_id: object) -> Coroutine[Any,
         AgentUnavailable: the agent was absent or stalled for 10 s, regardless of the client's
             `timeout` and `require`.
     """
-    if socket_id is None or isinstance(socket_id, bool):
-        rules.refuse("socket_id", "an id that on_connect has returned", socket_id)
-    key = rules.topic(str(socket_id), "socket_id")
-    call = MetaSpec(LOGOUT_TOPIC, key, {}, ttl=LOGOUT_LEASE_SECONDS).register_call()
     # With `require=False`, `track` would return before the agent has the meta.
     pool = getattr(disco, "_pool", None)
-    if isinstance(pool, AsyncConnectionPool):
-        return _publish_async(pool, call)
-    if not isinstance(pool, ConnectionPool):
+    if not isinstance(pool, ConnectionPool | AsyncConnectionPool):
         rules.refuse("disco", "a Disco or an AsyncDisco", disco)
-    _publish(pool, call)
+    key = socket_key(socket_id)
+    call = MetaSpec(LOGOUT_TOPIC, key, {}, ttl=LOGOUT_LEASE_SECONDS).register_call()
+    if isinstance(pool, AsyncConnectionPool):
+        return _disconnect_async(pool, call)
+    _disconnect_blocking(pool, call)
     return None
 
 
@@ -73,7 +72,7 @@ class _Attempts:
         return isinstance(error, AgentUnavailable) and self.seconds_left() > 2 * RETRY_SECONDS
 
 
-def _publish(pool: ConnectionPool, call: Call[Any]) -> None:
+def _disconnect_blocking(pool: ConnectionPool, call: Call[Any]) -> None:
     attempts = _Attempts()
     while True:
         pool.check()
@@ -84,7 +83,7 @@ def _publish(pool: ConnectionPool, call: Call[Any]) -> None:
         time.sleep(RETRY_SECONDS)
 
 
-async def _publish_async(pool: AsyncConnectionPool, call: Call[Any]) -> None:
+async def _disconnect_async(pool: AsyncConnectionPool, call: Call[Any]) -> None:
     attempts = _Attempts()
     async with hub.waiting_for_agent():
         while True:

@@ -5,6 +5,7 @@ that appears again, as when its host returns, does not affect a later login.
 """
 
 import asyncio
+import inspect
 import math
 import threading
 from collections import OrderedDict
@@ -13,11 +14,12 @@ from contextlib import contextmanager
 from time import monotonic
 
 from discoagent.aio import AsyncDisco
+from discoagent.api import rules
+from discoagent.client.keys import LOGOUT_TOPIC
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.phoenix.faults import Faults
 from discoagent.phoenix.shared import CLOSED, RETRY_SECONDS
 
-LOGOUT_TOPIC = "phoenix:disconnect"
 LOGOUT_LEASE_SECONDS = 300
 LOGOUT_MEMORY_SECONDS = 600
 # The newest refs are kept regardless of age: after any downtime, an agent briefly restores the
@@ -25,6 +27,19 @@ LOGOUT_MEMORY_SECONDS = 600
 LOGOUT_MEMORY_REFS = 10_000
 REOPEN_SECONDS_MAX = 5.0
 STALLED_SECONDS = 1.0  # an agent that takes this long for the initial list counts as absent
+
+
+def socket_key(socket_id: object) -> str:
+    """Return an id as the key of its logouts. Raises InvalidRequest.
+
+    `str` accepts anything, so a forgotten `await` or an empty query result would admit a visitor.
+    """
+    if inspect.isawaitable(socket_id):
+        rules.refuse("socket_id", "awaited first", socket_id)
+    is_no_id = socket_id is None or isinstance(socket_id, bool | dict | list | set)
+    if is_no_id or str(socket_id) == object.__repr__(socket_id):
+        rules.refuse("socket_id", "an id such as a string, a number or a UUID", socket_id)
+    return rules.topic(str(socket_id), "socket_id")
 
 
 class LogoutHistory:

@@ -61,6 +61,8 @@ async def test_a_logout_during_on_connect_closes_the_socket(app, disco):
         ({"fail": "ours"}, SECRET),
         ({"hang": 1}, "must return within"),
         ({"verdict": ""}, "socket_id"),
+        ({"verdict": {}}, "must be an id"),
+        ({"verdict": object()}, "must be an id"),
     ],
 )
 async def test_a_failed_on_connect_refuses(app, monkeypatch, caplog, payload, logged):
@@ -71,6 +73,17 @@ async def test_a_failed_on_connect_refuses(app, monkeypatch, caplog, payload, lo
         ):
             pass
     assert logged in caplog.text
+
+
+async def test_a_forgotten_await_admits_nobody(app, caplog):
+    lookup = asyncio.sleep(0)
+
+    async def careless(scope):
+        return lookup
+
+    assert not await handshake(PresenceApp(authorize, on_connect=careless), "any")
+    assert "must be awaited first" in caplog.text
+    await lookup
 
 
 async def test_the_reserved_topic_is_refused_before_authorize(app):
