@@ -4,7 +4,6 @@ import json
 import os
 import shlex
 import signal
-import socket
 import sys
 from contextlib import ExitStack
 from importlib.util import find_spec
@@ -127,8 +126,27 @@ def test_tabs_share_one_watch_and_connect_during_a_restart() -> None:
         server.line("name=user5")
         assert server.lines.count("watch_presence") == 1
 
-        for _ in range(50):  # lines that are queued for closed tabs must cause no traceback
-            tabs[0].send('"hello"')
-        while len(tabs) > 1:
-            tabs.pop().socket.shutdown(socket.SHUT_RDWR)
-        wait_for_full_lists()
+
+CLOSED_TAB = """
+import asyncio, sys
+sys.path.insert(0, "examples/django_chat")
+from chat import Member
+
+async def closed(message):
+    print("tried")
+    raise OSError  # as ASGI specifies for a closed connection
+
+member = Member()
+member.base_send = closed
+asyncio.run(member.chat_line({"line": "late"}))
+asyncio.run(member.chat_members({}))
+"""
+
+
+def test_events_for_a_closed_tab_are_ignored() -> None:
+    with (
+        Cluster("a") as cluster,
+        Running([sys.executable, "-c", CLOSED_TAB], {"DISCO_SOCKET": cluster["a"].socket}) as tab,
+    ):
+        assert tab.code() == 0
+        assert tab.line("tried")
