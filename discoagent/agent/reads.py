@@ -46,6 +46,7 @@ class Reads:
         messaging: Messaging,
     ) -> None:
         self._replies: Replies = context.server
+        self._now = context.driver.now
         self._privileges = context.privileges
         self._readiness = context.readiness
         self._queries = context.queries
@@ -87,7 +88,14 @@ class Reads:
             )
         else:
             read = partial(self._datacenters.read, self._later(caller), dc, kind, names, then)
-            self._replies.when_ready(caller, call.wait_ms, read)
+            self._when_ready(caller, call.wait_ms, lambda left: read(wait_ms=left))
+
+    def _when_ready(self, caller: Caller, wait_ms: int, then: Callable[[int], None]) -> None:
+        """Wait until the agent is ready, and call `then` with what is left of `wait_ms`."""
+        began = self._now()
+        self._replies.when_ready(
+            caller, wait_ms, lambda: then(wait_ms - int((self._now() - began) * 1000))
+        )
 
     def _later(self, caller: Caller) -> Later:
         """Return a function that runs a later part of a request; an exception is its answer."""
@@ -97,8 +105,9 @@ class Reads:
         def answer(queries: EntryQueries, quality: Quality) -> None:
             self._replies.pages(caller, queries.listed(call), quality())
 
-        def fail_over() -> None:
-            self._datacenters.fail_over(self._later(caller), call, self._replies.quality, answer)
+        def fail_over(wait_ms: int) -> None:
+            rest = call._replace(wait_ms=wait_ms)
+            self._datacenters.fail_over(self._later(caller), rest, self._replies.quality, answer)
 
         if not call.failover:
             self._read(caller, call, Kind.SERVICE, call.services, answer)
@@ -106,7 +115,7 @@ class Reads:
             raise InvalidRequest("failover: needs exactly one service, and no dc", field="failover")
         else:
             call = call._replace(usable=True)
-            self._replies.when_ready(caller, call.wait_ms, fail_over)
+            self._when_ready(caller, call.wait_ms, fail_over)
 
     def _list_datacenters(self, caller: Caller, call: operations.DatacentersCall) -> None:
         def answer(rows: list[dict[str, Any]]) -> None:

@@ -32,7 +32,7 @@ from discoagent.core.limits import (
 from discoagent.datacenters.limits import (
     ERROR_BYTES_MAX,
     PACKED_HOST_BYTES_MAX,
-    PAGE_BYTES,
+    PAGE_ROWS_MAX,
     WANTS_MAX,
 )
 from discoagent.datacenters.messages import (
@@ -220,7 +220,9 @@ def _read_update(reader: Reader) -> Update:
         raise WireError("missing", "update.cursor has no epoch")
     age, steady_age = _read_optional(reader, "update.age"), _read_optional(reader, "update.steady")
     page, last = reader.integer("update.page"), reader.boolean("update.last")
-    changes = _rows(reader, "update.changes", PAGE_BYTES, 7, lambda _: _read_change(reader, view))
+    changes = _rows(
+        reader, "update.changes", PAGE_ROWS_MAX, 7, lambda _: _read_change(reader, view)
+    )
     return Update(view, cursor, base, age, steady_age, changes, page, last)
 
 
@@ -245,5 +247,5 @@ def _read_change(reader: Reader, view: ViewKey) -> Change:
         raise WireError("reference", f"the view of {view.name} has a change of {name}")
     position = reader.integer("change.incarnation"), reader.integer("change.clock")
     state, host = reader.choice("change.state", _STATES), reader.blob("host", PACKED_HOST_BYTES_MAX)
-    steps = dict(_rows(reader, "change.steps", PAGE_BYTES, 7, read_step))
+    steps = dict(_rows(reader, "change.steps", PAGE_ROWS_MAX, 7, read_step))
     return Change(name, node, position, state, host, steps)

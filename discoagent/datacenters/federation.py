@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import ReplicaId
-from discoagent.core.limits import NEAREST
+from discoagent.core.limits import FIRST_WAIT, NEAREST
 from discoagent.core.peer import NEVER
 from discoagent.core.replica import Replica
 from discoagent.datacenters import limits
@@ -20,7 +20,7 @@ from discoagent.datacenters.gateway import Gateway, Role
 from discoagent.datacenters.importer import Changed, Importer, taken
 from discoagent.datacenters.merge import Meter, Source
 from discoagent.datacenters.messages import Ask, Tell, ViewKey
-from discoagent.datacenters.view import Terms
+from discoagent.datacenters.view import Condition, Terms, View
 
 
 class AskGateway(NamedTuple):
@@ -127,6 +127,22 @@ class Federation:
         horizon = now - self.importer.terms.hide_after
         return [it.name for it in self.directory.listed() if it.heard >= horizon][:NEAREST]
 
+    def is_fetching(self, view: View, now: float) -> bool:
+        """Return whether a new view is worth waiting for beyond `FIRST_WAIT`.
+
+        It is while its pages keep arriving, or while the first one from far away is not due yet.
+        """
+        if view.date > NEVER or view.condition(now) is not Condition.UNREACHABLE:
+            return False
+        if view.is_arriving(now):
+            return True
+        waited = now - view.began
+        return waited < limits.FIRST_WAIT_MAX and any(
+            waited < FIRST_WAIT + (it.round_trip or 0) - limits.FAR_ROUND_TRIP
+            for it in self.directory.listed()
+            if it.name == view.key.datacenter and it.answering
+        )
+
     # ---- what arrives
 
     def follow(self, events: Iterable[EntryEvent], now: float) -> None:
@@ -165,8 +181,13 @@ class Federation:
         if (gateway := self.gateway) is not None:
             source = datacenter, address
             is_first = gateway.is_connecting(source, now)
-            if self._told(gateway.importer, source, tell, now) is not None and is_first:
-                gateway.report_again()
+            age = now - gateway.importer.heard(datacenter)
+            if self._told(gateway.importer, source, tell, now) is not None:
+                if is_first:
+                    gateway.report_again()
+                # Over a slow link, the agents' views would be stale before their next dates.
+                if age > gateway.importer.terms.stale_after - limits.DATE_DELAY:
+                    gateway.mesh.hurry_dates(it.view for it in tell.updates)
         return self._shed(now)
 
     def link_up(self, datacenter: str, address: str) -> None:

@@ -46,6 +46,12 @@ class Poll:
     exports: int = 0
     round_trips: deque[float] = field(default_factory=lambda: deque(maxlen=ROUND_TRIPS_KEPT))
 
+    @property
+    def timeout(self) -> float:
+        """The time until an Ask is repeated. TCP may need a second round trip for an answer."""
+        needed = 2.5 * min(self.round_trips, default=0.0)
+        return min(max(needed, limits.ASK_AGAIN), limits.ASK_AGAIN_MAX)
+
 
 class Importer:
     """The views on one hop. A source of this mesh serves all datacenters, a remote one its own."""
@@ -86,6 +92,10 @@ class Importer:
         view = self.shelf.tables.get(key)
         # A remote that denies its name is a mistake in the set-up: for askers it is unreachable.
         return Refusal.LIMIT if view and view.refusal(now) is Refusal.LIMIT else None
+
+    def heard(self, datacenter: str) -> float:
+        """Return the date of the newest answer about a datacenter."""
+        return max((self.polls[it].heard for it in self._sources_of(datacenter)), default=NEVER)
 
     def hurry(self, source: Source) -> None:
         """Ask a source now, for an answer at once."""
@@ -140,16 +150,16 @@ class Importer:
             if view := self._asked_view(source, update.view, now):
                 if update.base != update.cursor or not view.has(source, update.cursor):
                     poll.moved[view.key] = view
-                view.told(source, update, sent)
+                view.told(source, update, sent, now)
                 views.append(view)
             else:  # so that the next Ask has all views, and thereby withdraws this one
                 poll.wants = UNLIKE
-        return _refreshed(views, now)
+        return _refreshed(dict.fromkeys(views), now)
 
     def tick(self, now: float) -> list[Changed]:
         """Repeat the Asks without an answer, and let the views age."""
         for source, poll in self.polls.items():
-            if now - poll.asked_at >= limits.ASK_AGAIN:
+            if now - poll.asked_at >= poll.timeout:
                 self.hurry(source)
         self._note_answering(now)
         return _refreshed((it for it in self.shelf if not it.rests(now)), now)

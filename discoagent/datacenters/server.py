@@ -1,7 +1,8 @@
 """The server: the Asks that wait at a gateway on one hop, and their answers."""
 
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import chain, islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from discoagent.core.peer import NEVER
@@ -9,6 +10,7 @@ from discoagent.datacenters import limits
 from discoagent.datacenters.messages import Ask, Refusal, Refused, Update, ViewKey, Want
 from discoagent.datacenters.shelf import Shelf
 from discoagent.datacenters.table import Table, bytes_of
+from discoagent.datacenters.window import Page, SendWindow
 
 A = TypeVar("A", bound=Hashable)
 
@@ -38,6 +40,7 @@ class Asker:
     wants: dict[ViewKey, Want] = field(default_factory=dict)
     pinned: dict[ViewKey, Table[Any]] = field(default_factory=dict)
     refused: set[ViewKey] = field(default_factory=set)
+    window: SendWindow = field(default_factory=SendWindow)
 
 
 class Server(Generic[A]):
@@ -80,6 +83,7 @@ class Server(Generic[A]):
             if full or wants > limits.WANTS_HELD_MAX:
                 return False
             self._askers[name], self._wants, asker.wants = asker, wants, given
+        asker.window.asked(ask, asker.wants, now)
         ask = ask._replace(wants=tuple(asker.wants.values()))
         if not ask.amends or len(asker.pinned) < len(asker.wants):
             ask = _limited(ask, asker)
@@ -104,6 +108,13 @@ class Server(Generic[A]):
         for name, asker in self._askers.items():
             if asker.ask is None or asker.ask.directory:  # None: its next Ask is on the way
                 asker.dated = NEVER
+                self._due[name] = None
+
+    def hurry_dates(self, keys: Iterable[ViewKey]) -> None:
+        """Send the askers of these views their dates at once."""
+        for key in keys:
+            for name in self._wanted_by.get(key, ()):
+                self._askers[name].dated = NEVER
                 self._due[name] = None
 
     def answers(self, now: float) -> Iterator[tuple[A, Answer]]:
@@ -152,30 +163,40 @@ class Server(Generic[A]):
                 refused.append(Refused(want.view, reason or Refusal.LIMIT))
             elif quiet:
                 updates.append(table.update(want, now))
-            else:
+            elif want.view not in asker.window.in_flight:
                 behind.append(want)
-        pages = list(self._pages(behind, now)) if behind else []
-        updates += pages
-        asker.owed = sum(it.last for it in pages) < len(behind)
+        pages = self._pages(behind, asker.window.room, limits.WANTS_MAX - len(updates), now)
+        updates += (it.update for it in pages)
+        final = {it.update.view: it.update for it in pages}.values()
+        full = sum(it.last for it in final) < len(behind)
+        asker.owed = full or bool(asker.window.in_flight)
+        asker.window.sent(pages, asker.wants, now, full=full)
         asker.refused = {it.view for it in refused}
-        if any(it.page and it.last for it in updates):  # its dates are those of its first page
+        if any(it.page and it.last for it in final):  # its dates are those of its first page
             asker.dated = NEVER
         elif dated:
             asker.dated = now
         return Answer(ask, now - asker.arrived, tuple(updates), tuple(refused), dated)
 
-    def _pages(self, wants: list[Want], now: float) -> Iterator[Update]:
-        """Yield what fits into one answer. A long transfer comes last, so it delays no change."""
-        tables, size = self._shelf.tables, 0
+    def _pages(self, wants: list[Want], room: float, most: int, now: float) -> list[Page]:
+        """Return up to `most` pages of about `room` bytes in all.
+
+        Each view gets one page first, so that all make progress. A long transfer comes last, so it
+        delays no change.
+        """
+        tables = self._shelf.tables
 
         def length(want: Want) -> int:
             return tables[want.view].size if want.cursor is None or want.page else 0
 
-        for want in sorted(wants, key=length):
-            if size < limits.PAGE_BYTES // 2:
-                update = tables[want.view].update(want, now)
-                size += bytes_of(update.changes)
-                yield update
+        streams = [tables[it.view].updates(it, now) for it in sorted(wants, key=length)]
+        pages = []
+        for update in islice(chain((next(it) for it in streams), *streams), most):
+            pages.append(Page(update, bytes_of(update.changes)))
+            room -= pages[-1].size
+            if room < limits.PAGE_BYTES // 2:
+                break
+        return pages
 
 
 def _limited(ask: Ask, asker: Asker) -> Ask:

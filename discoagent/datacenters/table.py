@@ -166,9 +166,23 @@ class Table(Generic[S]):
         last = page == len(transfer.pages) - 1
         transfer.used, transfer.sent = now, last
         ages = _age(transfer.date, now), _age(transfer.steady_date, now)
-        if want.cursor is None and self.has_news(transfer.cursor):
+        if not last:  # this dates nothing, but tells the asker whether the rest is worth a wait
+            ages = _age(self.date, now), None
+        elif want.cursor is None and self.has_news(transfer.cursor):
             ages = None, None  # a new view is not shown before the delta that follows
         return Update(self.key, transfer.cursor, base, *ages, transfer.pages[page], page, last)
+
+    def updates(self, want: Want, now: float) -> Iterator[Update]:
+        """Yield the pages that an asker lacks. A transfer is followed by the changes since then."""
+        while True:
+            update = self.update(want, now)
+            yield update
+            if not update.last:
+                want = Want(self.key, want.cursor, update.cursor, update.page + 1)
+            elif update.page:
+                want = Want(self.key, update.cursor)
+            else:
+                return
 
     def _reaches(self, cursor: Cursor) -> bool:
         return cursor.epoch == self._epoch and 0 <= self._number - cursor.number <= len(self._log)
@@ -203,6 +217,8 @@ class Table(Generic[S]):
             return True
         if sent := [key for key in deltas if self._transfers[key].sent]:
             del self._transfers[sent[0]]
+        elif sum(len(self._transfers[key].pages) for key in deltas) < limits.TRANSFER_PAGES_SPARE:
+            return True
         elif None in self._transfers and self._transfers[None].cursor <= base:
             del self._transfers[None]
         return bool(sent)
@@ -260,7 +276,7 @@ def bytes_of(changes: Iterable[Change]) -> int:
 
 
 def _paged(changes: Iterable[Change]) -> Iterator[tuple[Change, ...]]:
-    """Yield at least one page. A large slice is divided among several."""
+    """Yield at least one page. A large slice is divided among several; the first has its host."""
     page: list[Change] = []
     size = 0
     for change in changes:
@@ -268,12 +284,14 @@ def _paged(changes: Iterable[Change]) -> Iterator[tuple[Change, ...]]:
             yield tuple(page)
             page, size = [], 0
         size += _head_bytes(change)
+        part = change
         steps: dict[str, Step] = {}
         for entry_id, step in change.steps.items():
             if size >= limits.PAGE_BYTES and steps:
-                yield (*page, change._replace(steps=steps))
-                page, steps, size = [], {}, _head_bytes(change)
+                yield (*page, part._replace(steps=steps))
+                part = change._replace(host=b"")
+                page, steps, size = [], {}, _head_bytes(part)
             steps[entry_id] = step
             size += _step_bytes(entry_id, step)
-        page.append(change._replace(steps=steps))
+        page.append(part._replace(steps=steps))
     yield tuple(page)

@@ -59,6 +59,12 @@ class Reading:
     base: Cursor | None = None
     pages: list[tuple[Change, ...]] = field(default_factory=list)
     weight: int = 0
+    progressed: float = NEVER  # when a page of current data last arrived, here or at that source
+    steps: int = 0  # received before the view had a date
+
+    def is_arriving(self, now: float) -> bool:
+        """Return whether a transfer has made progress lately."""
+        return self.refusal is None and now - self.progressed < limits.PAGE_WAIT
 
 
 class View(MergedTable):
@@ -73,7 +79,7 @@ class View(MergedTable):
         self.inherits = False
         self.hidden_at: float | None = None
         self._terms = terms
-        self._began = now
+        self.began = now
         self._failed_at = NEVER
         self._readings: dict[Source, Reading] = {}
         self._counted: dict[Source, bool] = {}  # at the last merge, and if it had a steady date
@@ -91,7 +97,7 @@ class View(MergedTable):
             return Condition.FRESH if age < self._terms.stale_after else Condition.STALE
         if (refusal := self.refusal(now)) is not None:
             return Condition.UNKNOWN if refusal is Refusal.UNKNOWN else Condition.LIMIT
-        loading = self.date == NEVER and now - self._began < FIRST_WAIT
+        loading = self.date == NEVER and now - self.began < FIRST_WAIT
         return Condition.LOADING if loading else Condition.UNREACHABLE
 
     def refusal(self, now: float) -> Refusal | None:
@@ -114,6 +120,10 @@ class View(MergedTable):
     def in_transfer(self) -> bool:
         """True while pages arrive."""
         return any(reading.pages for reading in self._readings.values())
+
+    def is_arriving(self, now: float) -> bool:
+        """Return whether the view is new and its pages keep arriving, here or at a gateway."""
+        return self.date == NEVER and any(it.is_arriving(now) for it in self._readings.values())
 
     def has(self, source: Source, cursor: Cursor) -> bool:
         """Return whether a source's copy is at this cursor, without pages of a further update."""
@@ -141,12 +151,14 @@ class View(MergedTable):
         """Note that a source does not serve the view. Its copy ages."""
         self._readings[source].refusal = reason
 
-    def told(self, source: Source, update: Update, sent: float) -> None:
+    def told(self, source: Source, update: Update, sent: float, now: float) -> None:
         """Process an update that left its source at the time `sent`, or later (rule 2)."""
         reading = self._readings[source]
         reading.refusal = None
         if update.base not in (None, reading.cursor):
             return
+        if self._stands_still:
+            self._note_progress(source, update, now)
         whole = update.last and not update.page and reading.target is None
         changes = update.changes if whole else self._completed(reading, update)
         if changes is None:
@@ -163,6 +175,18 @@ class View(MergedTable):
                 self._touched[change.name, change.node] = None
         reading.cursor, reading.date = update.cursor, date
         reading.steady_date = NEVER if update.steady_age is None else sent - update.steady_age
+
+    def _note_progress(self, source: Source, update: Update, now: float) -> None:
+        """A gateway passes on the arrival of pages as an empty delta that moves its cursor."""
+        reading, over_wan = self._readings[source], bool(source[0])
+        if self.date == NEVER:
+            reading.steps += sum(len(it.steps) for it in update.changes)
+        if not update.last and update.age is not None and update.age < self._terms.stale_after:
+            reading.progressed = now
+            if over_wan:
+                self.wake()
+        elif not over_wan and not update.changes and update.base not in (None, update.cursor):
+            reading.progressed = now
 
     def _completed(self, reading: Reading, update: Update) -> Iterable[Change] | None:
         """Collect a page; return all changes of the update if it is the last."""
@@ -264,6 +288,11 @@ class View(MergedTable):
         awaited = self._terms.answering if first else self._counted
         patience = limits.GATHER_FIRST if first else limits.GATHER_AGAIN
         self._gathers_until = min(self._gathers_until, now + patience)
+        if first and now < self._gathers_until + limits.WATCH_WAIT_MAX:
+            # A gateway that has lost its mesh has the least to send, so it finishes first.
+            most = max(self._readings[source].steps for source in fresh)
+            if any(it.steps > most and it.is_arriving(now) for it in self._readings.values()):
+                return True
         return now < self._gathers_until and any(
             source in awaited and source not in fresh and reading.refusal is None
             for source, reading in self._readings.items()

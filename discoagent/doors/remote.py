@@ -26,6 +26,8 @@ from discoagent.model.instance import Instance, Member
 
 NEW_VIEWS_MAX = 128  # that the calls for new names hold at a time
 QUEUED_SECONDS = 3.0  # for which such a call waits for its turn
+FETCH_SECONDS = 10.0  # the timeout of a call; the agent uses it while a large view is arriving
+DIRECTORY_SECONDS = 2.0  # that of the list of datacenters, for which a scrape of metrics waits
 IN_USE_MAX = 10_000  # names of one kind that are remembered to have had instances
 # An answer is shared for a moment. A long one takes more work, so it is shared for longer.
 SHARED_SECONDS, SHARED_SECONDS_PER_ROW, SHARED_SECONDS_MAX = 0.02, 0.0002, 1.0
@@ -124,6 +126,12 @@ def remember(recent: OrderedDict[K, T], key: K, value: T) -> None:
 class RemoteClient(AsyncDisco):
     """A client that can also ask for the services of other datacenters in any case."""
 
+    async def datacenters(self) -> list[Datacenter]:
+        """Return the datacenters. This fetches no view, so it has a short timeout."""
+        call = calls.datacenters().within(DIRECTORY_SECONDS)
+        extra_seconds = call.extra_seconds + DIRECTORY_SECONDS - self.timeout
+        return await self._pool.ask(call._replace(waits=False, extra_seconds=extra_seconds))
+
     async def list_any_case(self, names: Sequence[str], dc: str | None) -> list[Instance]:
         """Return instances in any state; without `dc` the usable ones of a failover."""
         call = calls.instances(names, all=dc is not None, dc=dc, failover=dc is None)
@@ -147,7 +155,7 @@ class Remotes:
 
     def __init__(self, follower: Follower) -> None:
         self._follower = follower
-        self.disco = RemoteClient(follower.socket)
+        self.disco = RemoteClient(follower.socket, timeout=FETCH_SECONDS)
         """A client of its own, so that calls that wait for a datacenter delay no others."""
         self.standby = Standby(self.disco, partial(self._note, None))
         self._shared: dict[Hashable, tuple[float, asyncio.Task[Any]]] = {}  # with when it was asked

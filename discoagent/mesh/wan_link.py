@@ -49,6 +49,8 @@ CONNECT_SECONDS = 1.6  # the kernel repeats a SYN after 1 s, and some kernels ne
 HANDSHAKE_SECONDS = 2.0  # besides its round trips
 HANDSHAKE_ROUND_TRIPS = 3
 SILENCE_SECONDS = 3.0  # after a question, which a gateway answers within 1 s
+SILENCE_ROUND_TRIPS = 2  # are added: TCP needs them to resend a lost packet
+ROUND_TRIP_MAX = 2.0  # seconds: a longer one extends no timeout further
 SLOWEST = 64 * 1024  # bytes a second: a large question gets more time
 PAUSE_MIN, PAUSE_MAX = 0.05, 1.0  # seconds from one attempt to the next; it doubles
 MUTE_CONNECTIONS = 2  # in a row, after which the MTU is named
@@ -88,7 +90,7 @@ class _Dealer:
             if event != CONNECTED:
                 return _Outcome.UNCONNECTED
             self.connection = TcpConnection(descriptor, peer_of(descriptor) or ("", 0))
-            seconds = HANDSHAKE_ROUND_TRIPS * (round_trip(*self.connection) or 0)
+            seconds = HANDSHAKE_ROUND_TRIPS * self.round_trip()
             event, _ = await self._next(HANDSHAKE_SECONDS + seconds)
         except TimeoutError:
             return _Outcome.SILENT
@@ -98,6 +100,10 @@ class _Dealer:
         ended = self._monitor is None or self._monitor.behind or not self._events.empty()
         self._unwatch()  # it takes two descriptors; the kernel shows the end as well
         return _Outcome.UP if event == LINK_UP and not ended else _Outcome.HUNG_UP
+
+    def round_trip(self) -> float:
+        """Return the kernel's estimate for the connection, up to `ROUND_TRIP_MAX`."""
+        return min(round_trip(*self.connection) or 0, ROUND_TRIP_MAX)
 
     def close(self) -> None:
         """Close it, unless that is done."""
@@ -183,7 +189,8 @@ class WanLink:
             self._count("no-link")
             return
         if session.due is None:
-            session.patience = SILENCE_SECONDS + len(frame) / SLOWEST
+            resending = SILENCE_ROUND_TRIPS * session.dealer.round_trip()
+            session.patience = SILENCE_SECONDS + resending + len(frame) / SLOWEST
             session.due = time.monotonic() + session.patience
         try:
             session.dealer.socket.send(frame, zmq.NOBLOCK)
@@ -338,7 +345,7 @@ class WanLink:
             self._failed(address, NO_ANSWER)
         elif outcome is _Outcome.BARRED:
             self._failed(address, "takes no connection from this host at the moment")
-        elif reason := await _not_a_gateway(address):
+        elif reason := await _not_a_gateway(address, connected=outcome is _Outcome.HUNG_UP):
             self._failed(address, reason)
         elif again:  # once, a gateway may have ended or changed its key
             keys = ", ".join(sorted(key.fingerprint for key in self._keys))
@@ -400,10 +407,14 @@ def _doubled(pause: float) -> float:
     return min(max(2 * pause, PAUSE_MIN), PAUSE_MAX)
 
 
-async def _not_a_gateway(address: Endpoint) -> str:
-    """Return what a plain connection shows to be wrong; empty if a gateway may listen there."""
+async def _not_a_gateway(address: Endpoint, *, connected: bool) -> str:
+    """Return what a plain connection shows to be wrong; empty if a gateway may listen there.
+
+    An address that has just `connected` is not cut off, and gets time for a greeting from far away.
+    """
+    seconds = CONNECT_SECONDS + (HANDSHAKE_SECONDS if connected else 0)
     try:
-        async with pause_aware_timeout(asyncio.get_running_loop().time() + CONNECT_SECONDS):
+        async with pause_aware_timeout(asyncio.get_running_loop().time() + seconds):
             mechanism = await exchange_greetings(address, b"CURVE")
     except ConnectionRefusedError:
         return "refuses the connection: no gateway listens there"

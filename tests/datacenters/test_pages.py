@@ -10,8 +10,10 @@ from tests.datacenters.test_polling import API, CAUSE, WEB, Hop
 
 @pytest.fixture
 def hop(monkeypatch):
-    """Each entry fills a page."""
-    monkeypatch.setattr(limits, "PAGE_BYTES", 200)
+    """Each entry fills a page, and each page an answer."""
+    for name in ("PAGE_BYTES", "WINDOW_MIN", "WINDOW_FIRST", "WINDOW_MAX"):
+        monkeypatch.setattr(limits, name, 200)
+    monkeypatch.setattr(limits, "TRANSFER_PAGES_SPARE", 0)
     hop = Hop()
     rewrite(hop, 0)
     return hop

@@ -90,7 +90,7 @@ def test_pages_are_installed_together_while_the_table_changes(hop):
 
     assert view.size == 195
     assert hop.agrees(view)
-    assert max(hop.sizes) < limits.PAGE_BYTES * 1.1
+    assert max(hop.sizes) < limits.WINDOW_MAX * 1.1
 
 
 def test_a_long_transfer_delays_no_other_view(hop):
@@ -104,6 +104,51 @@ def test_a_long_transfer_delays_no_other_view(hop):
     hop.round()
 
     assert (small.size, large.in_transfer) == (1, True)
+
+
+def test_an_answer_has_no_more_updates_than_the_decoder_accepts(hop, monkeypatch):
+    for module in (limits, codec):
+        monkeypatch.setattr(module, "WANTS_MAX", 3)
+    fill(hop, 100, b"x" * 1_000)
+    views = [hop.importer.shelf.pin(it, 0) for it in (WEB, API)]
+    hop.rest()
+
+    assert all(map(hop.agrees, views))
+
+
+def test_the_labels_of_a_node_are_not_repeated_on_each_page(hop):
+    fill(hop, 30, b"x" * 1_000)
+    key, host = ("web", "n0"), b"h" * 50_000
+    hop.tables[WEB].describe(key, (1, 99), State.STEADY, host, 0)
+    view = hop.importer.shelf.pin(WEB, 0)
+    hop.rest()
+
+    assert view.slices[key].host == host
+    assert sum(hop.sizes) < 2 * len(host)
+
+
+def test_pages_that_were_lost_are_sent_again(hop):
+    fill(hop, 20)
+    view = hop.importer.shelf.pin(WEB, 0)
+    ((_, ask),) = hop.importer.asks(0)
+    hop.server.asked("asker", ask, 0)
+    assert list(hop.server.answers(0))
+
+    hop.now = limits.ASK_AGAIN
+    hop.importer.tick(hop.now)
+    hop.rest()
+
+    assert hop.agrees(view)
+
+
+def test_many_askers_of_small_deltas_get_no_snapshot(hop):
+    table, cursors = hop.tables[WEB], []
+    for _ in range(2 * limits.TRANSFERS_MAX):
+        hop.put(WEB, "one", b"body")
+        cursors.append(table.update(Want(WEB), 0).cursor)
+    fill(hop, 3)
+
+    assert [table.update(Want(WEB, it), 0).base for it in cursors] == cursors
 
 
 def test_a_delta_of_several_pages_keeps_its_causes(hop):

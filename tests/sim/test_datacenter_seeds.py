@@ -11,8 +11,9 @@ from discoagent.datacenters.view import View
 from discoagent.sim.__main__ import main
 from discoagent.sim.datacenters import checks
 from discoagent.sim.datacenters.chaos import cause_chaos, run_seed
-from discoagent.sim.datacenters.profile import Failing, WanProfile
+from discoagent.sim.datacenters.profile import FAR_SEEDS, Failing, WanProfile
 from discoagent.sim.datacenters.world import Datacenters
+from tests.soak import in_soak
 
 REPLAYED = """
 from discoagent.sim.datacenters.chaos import Failing, run_seed
@@ -42,6 +43,13 @@ def test_no_check_fails(failing: Failing, worlds: int) -> None:
 )
 def test_fifteen_hundred_worlds(failing: Failing, first: int) -> None:
     assert failures(run_seed(seed, failing) for seed in range(first, first + 100)) == []
+
+
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("failing", Failing)
+@pytest.mark.parametrize("worlds", [1, in_soak(50)])
+def test_far_and_narrow_worlds(failing: Failing, worlds: int) -> None:
+    assert failures(run_seed(FAR_SEEDS + it, failing) for it in range(worlds)) == []
 
 
 def test_one_at_a_time_always_leaves_a_healthy_path() -> None:

@@ -57,10 +57,17 @@ class Datacenters:
         return None if dc is None or dc.lower() == self._name.lower() else dc.lower()
 
     def read(
-        self, later: Later, dc: str, kind: Kind, names: Collection[str], then: Reading
+        self,
+        later: Later,
+        dc: str,
+        kind: Kind,
+        names: Collection[str],
+        then: Reading,
+        *,
+        wait_ms: int,
     ) -> None:
         """Run a query for these names, or all, of another datacenter."""
-        self._required(dc).read(later, dc, kind, names, then)
+        self._required(dc).read(later, dc, kind, names, then, wait_ms=wait_ms)
 
     def fail_over(self, later: Later, call: ListCall, local: Quality, then: Reading) -> None:
         """Run a query in the first datacenter that has such instances, beginning with the own."""

@@ -28,10 +28,11 @@ class Failover:
         self, later: Later, call: ListCall, local: EntryQueries, quality: Quality, then: Reading
     ) -> None:
         """Run a query for one service."""
+        deadline = self._views.deadline(call.wait_ms)
 
         def ask_others() -> None:
             views = self._candidates(call)
-            decided = partial(self._decided, views, call)
+            decided = partial(self._decided, views, call, deadline)
             self._views.after(decided, views, partial(later, partial(answer, views)))
 
         def answer(views: Sequence[View]) -> None:
@@ -70,15 +71,20 @@ class Failover:
         names = self._driver.settings.failover or self._federation.nearest(self._driver.now())
         return self._views.pinned(ViewKey.of(it, Kind.SERVICE, call.services[0]) for it in names)
 
-    def _decided(self, views: Sequence[View], call: ListCall, now: float) -> bool:
-        """Return whether no view that is loading could change the outcome."""
+    def _decided(self, views: Sequence[View], call: ListCall, deadline: float, now: float) -> bool:
+        """Return whether no view that is loading could change the outcome.
+
+        A slow view is waited for only if no other one has instances.
+        """
         for view in views:
             condition = view.condition(now)
             if condition is Condition.LOADING:
                 return False
             if condition is Condition.FRESH and self._has(view, call):
-                break
-        return True
+                return True
+        if now >= deadline or not self._views.is_fetching(views, now):
+            return True
+        return any(it.condition(now) in READABLE and self._has(it, call) for it in views)
 
     def _has(self, view: View, call: ListCall) -> bool:
         return any(self._views.reading([view])[0].listed(call))

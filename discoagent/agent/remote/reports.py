@@ -67,6 +67,11 @@ def error_of(view: View, federation: Federation, now: float) -> DiscoError:
         return InvalidRequest(text, kind="limit", field="dc")
     if condition is Condition.UNKNOWN:
         return InvalidRequest(_unknown(dc, federation, now), kind="unknown-datacenter", field="dc")
+    if federation.is_fetching(view, now):
+        return DatacenterUnreachable(
+            f"the entries of datacenter {dc} are still being fetched: try again, or allow a longer "
+            "timeout"
+        )
     reason, _ = why_outdated(view, federation, now)
     since = "" if view.date == NEVER else f" for {now - view.date:.0f} s"
     return DatacenterUnreachable(f"datacenter {dc} is unreachable{since}: {reason}")
@@ -77,7 +82,7 @@ def why_outdated(view: View, federation: Federation, now: float) -> tuple[str, s
     dc = view.key.datacenter
     if not answering(federation, now):
         return NO_GATEWAY, "check that the agents of the gateways run, and can be reached"
-    if view.in_transfer:
+    if view.in_transfer or view.is_arriving(now):
         return "its entries are still being fetched", "if that lasts, ask for single names"
     if error := next((it.error for it in federation.directory.listed() if it.name == dc), ""):
         return error, remedy_for(error)

@@ -16,6 +16,7 @@ from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.agent.remote.failover import Failover
 from discoagent.agent.remote.views import Views
 from discoagent.core.entry import Kind
+from discoagent.datacenters.limits import WATCH_WAIT_MAX
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import View
 from discoagent.errors import DiscoError
@@ -33,16 +34,27 @@ class RemoteRequests:
         self._watches = watches
 
     def read(
-        self, later: Later, dc: str, kind: Kind, names: Collection[str], then: Reading
+        self,
+        later: Later,
+        dc: str,
+        kind: Kind,
+        names: Collection[str],
+        then: Reading,
+        *,
+        wait_ms: int = 0,
     ) -> None:
-        """Run a query for these names, or all. A view that is new is waited for."""
+        """Run a query for these names, or all. A view that is new is waited for.
+
+        A running agent of 0.9.0 that loads this module passes no `wait_ms`.
+        """
         views = self._views.pinned(sorted({ViewKey.of(dc, kind, it) for it in names or [""]}))
 
         def answer() -> None:
             self._views.check(views)
             then(*self._views.reading(views))
 
-        self._views.after(self._views.loaded(views), views, partial(later, answer))
+        loaded = self._views.loaded(views, self._views.deadline(wait_ms))
+        self._views.after(loaded, views, partial(later, answer))
 
     def watch(self, replies: Replies, caller: Caller, call: WatchCall, scope: Scope) -> None:
         """Open a watch. It fails only at its beginning, and not if it continues an earlier one."""
@@ -61,7 +73,10 @@ class RemoteRequests:
             self._watches.begin(watch)
 
         def wait() -> None:
-            ready = self._views.dated(views) if call.resumed else self._views.loaded(views)
+            if call.resumed:
+                ready = self._views.dated(views)
+            else:
+                ready = self._views.loaded(views, self._now() + WATCH_WAIT_MAX)
             self.driver.wait(ready, partial(guarded, begin))
 
         replies.when_ready(caller, call.wait_ms, partial(guarded, wait))

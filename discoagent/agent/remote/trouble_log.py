@@ -9,7 +9,7 @@ from collections.abc import Callable
 from discoagent.agent.remote import reports
 from discoagent.core.peer import NEVER
 from discoagent.datacenters.federation import Federation
-from discoagent.datacenters.limits import VIEWS_MAX
+from discoagent.datacenters.limits import VIEWS_MAX, WATCH_WAIT_MAX
 from discoagent.datacenters.messages import Refusal, Tell, ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.mesh.wan_faults import is_of_set_up, remedy_for
@@ -91,7 +91,7 @@ class TroubleLog:
         if now - self._checked_at < CHECK_INTERVAL and not at_once:
             return
         self._checked_at, federation = now, self._federation
-        views = {it.key.datacenter: it for it in federation.views if it.condition(now) in OUTDATED}
+        views = {it.key.datacenter: it for it in federation.views if _is_outdated(it, now)}
         if views:
             federation.want_directory(now)  # it has the reason
         self._outdated.update({dc: self._explain(it, now) for dc, it in views.items()}, now)
@@ -109,6 +109,11 @@ class TroubleLog:
         effect = "the last known instances" if is_stale else "none of its instances"
         text = f"datacenter {view.key.datacenter} is silent, so clients get {effect}: {reason}"
         return text, remedy
+
+
+def _is_outdated(view: View, now: float) -> bool:
+    is_loading = view.is_arriving(now) and now - view.began < WATCH_WAIT_MAX
+    return not is_loading and view.condition(now) in OUTDATED
 
 
 def _in_words(view: ViewKey) -> str:

@@ -11,7 +11,7 @@ from discoagent.agent.remote.entries import ViewEntries, ViewQueries
 from discoagent.core.entry import Entry
 from discoagent.core.limits import FIRST_WAIT
 from discoagent.core.peer import NEVER
-from discoagent.datacenters.limits import RESUME_WAIT, VIEWS_MAX
+from discoagent.datacenters.limits import QUERY_WAIT_MAX, RESUME_WAIT, VIEWS_MAX, WATCH_WAIT_MAX
 from discoagent.datacenters.messages import ViewKey
 from discoagent.datacenters.view import Condition, View
 from discoagent.errors import InvalidRequest
@@ -68,7 +68,11 @@ class Views:
             self.unpin(views)
             raise
 
-    def loaded(self, views: Sequence[View]) -> Callable[[float], bool]:
+    def deadline(self, wait_ms: int) -> float:
+        """Return the time until which a query may wait for pages that keep arriving."""
+        return self._now() + min(wait_ms / 1000, QUERY_WAIT_MAX)
+
+    def loaded(self, views: Sequence[View], deadline: float) -> Callable[[float], bool]:
         """Return a test of whether a query need not wait for these views any longer."""
         until = self._now() + FIRST_WAIT
 
@@ -76,14 +80,26 @@ class Views:
             conditions = {view.condition(now) for view in views}
             if Condition.UNKNOWN in conditions:  # the error has the known names
                 return now >= until or self._federation.has_directory(now)
-            return Condition.LOADING not in conditions
+            if Condition.LOADING in conditions:
+                return False
+            return now >= deadline or not self.is_fetching(views, now)
 
         return loaded
 
     def dated(self, views: Sequence[View]) -> Callable[[float], bool]:
         """The same for a watch that continues an earlier one: an error must not end it."""
-        until = self._now() + min(RESUME_WAIT, self._driver.settings.hide_after)
-        return lambda now: now >= until or all(view.date > NEVER for view in views)
+        began, longest = self._now(), min(WATCH_WAIT_MAX, self._driver.settings.hide_after)
+
+        def dated(now: float) -> bool:
+            if now - began >= longest or all(view.date > NEVER for view in views):
+                return True
+            return now - began >= RESUME_WAIT and not self.is_fetching(views, now)
+
+        return dated
+
+    def is_fetching(self, views: Iterable[View], now: float) -> bool:
+        """Return whether any of these views is still on its way."""
+        return any(self._federation.is_fetching(view, now) for view in views)
 
     def after_directory(self, then: Callable[[], None]) -> None:
         """Call `then` once the directory is current, or was waited for long enough.

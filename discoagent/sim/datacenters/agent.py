@@ -31,7 +31,7 @@ from discoagent.datacenters.federation import (
 )
 from discoagent.datacenters.gateway import Role
 from discoagent.datacenters.importer import Changed
-from discoagent.datacenters.limits import RESUME_WAIT
+from discoagent.datacenters.limits import RESUME_WAIT, WATCH_WAIT_MAX
 from discoagent.datacenters.messages import Tell, Update, ViewKey
 from discoagent.datacenters.view import Condition
 from discoagent.sim.datacenters.profile import WanProfile
@@ -185,7 +185,10 @@ class Agent(Host):
             if (view := watch.view) is None or watch.live or not self.ready:
                 continue
             if watch.synced:
-                patience = min(RESUME_WAIT, self._profile.hide_after)
+                arriving = view.is_arriving(self.clock())
+                patience = min(
+                    WATCH_WAIT_MAX if arriving else RESUME_WAIT, self._profile.hide_after
+                )
                 begins = view.date > NEVER or self.world.now - watch.opened >= patience
             else:
                 begins = view.condition(self.clock()) in (Condition.FRESH, Condition.STALE)
@@ -344,8 +347,9 @@ class Agent(Host):
             case AskRemote(datacenter, address, ask):
                 self.sent["asks"] += 1
                 link = next(it for it in self.wan if str(it.source) == f"{datacenter}/{address}")
-                asked = partial(_agent(link.source.host).asked, link, codec.encode_ask(ask))
-                link.carry(Way.ASKS, asked)
+                frame = codec.encode_ask(ask)
+                asked = partial(_agent(link.source.host).asked, link, frame)
+                link.carry(Way.ASKS, len(frame), asked)
             case TellRemote(connection, tell):
                 self._monitor.exported(self, tell)
                 link = self._askers[connection]
@@ -353,7 +357,7 @@ class Agent(Host):
                 dates = {update.view: self._current_at for update in tell.updates}
                 if link.connection == connection:
                     answered = partial(_agent(link.reader.host).answered, link, frame, dates)
-                    link.carry(Way.TELLS, answered)
+                    link.carry(Way.TELLS, len(frame), answered)
 
     def _encoded(self, asker: str, tell: Tell) -> bytes:
         frame = codec.encode_tell(tell)

@@ -46,6 +46,7 @@ class SiteChaos:
                 if rng.random() < 0.5:
                     self._watch(agent)
         if any(there == site.name for _, there in self._wan.reads):
+            site.register_bulk("a", "api-bulk", self._wan.bulk)
             self._every(site.profile.writes, Chaos(site).write)
             self._every(self._wan.reloads, self._reload)
 

@@ -20,6 +20,7 @@ from discoagent.sim.timeline import event_in_words
 
 RECOVERY = 7.0  # after its last fault a gateway is healthy: reconnected, synced and warmed up
 FIRST_ANSWER = 2.5  # for a new view
+LAST_PAGE = 30.0  # for one whose pages keep arriving
 CHANGE_WITHIN = 2.0
 DEATH_WITHIN = 10.0
 PASSED_ON_WITHIN = 10.0  # a removal by the owner's mesh, beside a faulty gateway
@@ -36,6 +37,7 @@ class Checks:
     def __init__(self, sites: Mapping[str, Site], profile: WanProfile) -> None:
         self._sites = sites
         self._profile = profile
+        self._transferred: dict[tuple[str, ViewKey], float] = {}
 
     def emitted(self, agent: Agent, events: list[EntryEvent]) -> None:
         """Check the events of its replica."""
@@ -68,11 +70,23 @@ class Checks:
             site = self._sites[watch.key.datacenter]
             views_are_as_old_as_they_seem(agent, watch.view, self._profile)
             self._check_content(agent, watch, site)
-            if is_served(agent, site) and site.now - watch.opened > FIRST_ANSWER:
+            arriving = watch.view.is_arriving(agent.clock())
+            due = watch.opened + (LAST_PAGE if arriving else FIRST_ANSWER)
+            if self._profile.bulk and self._is_in_transfer(agent, watch.key):
+                self._transferred[agent.datacenter, watch.key] = site.now
+            # A view's own dates and changes wait for its pages, which take several round trips.
+            transferred = self._transferred.get((agent.datacenter, watch.key), -inf)
+            if is_served(agent, site) and site.now > max(due, transferred + CHANGE_WITHIN):
                 served_views_are_fresh(agent, watch.view)
                 changes_arrive_in_time(agent, watch, site)
             else:
                 watch.behind.clear()
+
+    def _is_in_transfer(self, agent: Agent, key: ViewKey) -> bool:
+        hosts = self._sites[agent.datacenter].gateways
+        gateways = (it.federation.gateway for it in hosts if it.federation)
+        views = (it.importer.shelf.tables.get(key) for it in gateways if it)
+        return any(it is not None and it.in_transfer for it in views)
 
     def _check_content(self, agent: Agent, watch: Watch, site: Site) -> None:
         assert watch.view is not None

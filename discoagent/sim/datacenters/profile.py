@@ -2,13 +2,15 @@
 
 import random
 from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from math import inf
 
 from discoagent.datacenters import limits
 from discoagent.sim.profile import BRISK, PATIENT, Profile, changed
 
 LAG_MAX = 3.0  # of a gateway or a link, in seconds
+FAR_SEEDS = 100_000  # from this seed on, the WAN is far or narrow
 
 
 class Failing(StrEnum):
@@ -26,9 +28,10 @@ class WanProfile:
     - `reads`: pairs of a datacenter and another one that it reads.
     - `gateways`, `agents`: the names in each datacenter. An agent named `old` runs an earlier
       release; each other node has watches, gateways in some worlds.
-    - `latency`: on the WAN, in one direction.
+    - `latency`, `bits_per_second`: on the WAN, in one direction.
     - `gateway_faults`, `agent_faults`, `reloads` (of the exports), `watchers` (come and go): rates.
     - `outage`: the maximum duration of a fault.
+    - `bulk`: bytes of instances that each datacenter exports from its start.
     - `small`: pages, logs and the lives of unused views are so short that small worlds reach them.
     - `thorough`: all checks of a single mesh run as well, which doubles the time.
     """
@@ -38,6 +41,7 @@ class WanProfile:
     gateways: tuple[str, ...] = ("g1", "g2")
     agents: tuple[str, ...] = ("a", "b")
     latency: tuple[float, float] = (0.02, 0.03)
+    bits_per_second: float = inf
     stale_after: float = 4.0
     hide_after: float = 60.0
     failing: Failing = Failing.ALL
@@ -47,6 +51,7 @@ class WanProfile:
     reloads: float = 0.0
     watchers: float = 0.0
     outage: float = 8.0
+    bulk: int = 0
     small: bool = False
     thorough: bool = True
 
@@ -58,7 +63,8 @@ class WanProfile:
     def applied(self) -> AbstractContextManager[None]:
         """Return a context in which the protocol has the limits of this profile."""
         small = {"PAGE_BYTES": 300, "LOG_MIN": 2, "LOG_MAX": 24, "TRANSFERS_MAX": 1}
-        small |= {"VIEW_LINGER": 2, "GATEWAY_LINGER": 2}
+        small |= {"VIEW_LINGER": 2, "GATEWAY_LINGER": 2, "TRANSFER_PAGES_SPARE": 0}
+        small |= {"WINDOW_MIN": 300, "WINDOW_FIRST": 300, "WINDOW_MAX": 1_200}
         return changed(tuple((limits, *it) for it in small.items() if self.small))
 
     @classmethod
@@ -80,7 +86,7 @@ class WanProfile:
         # Each page takes a round trip, so small ones cannot carry many writes far.
         small = rng.random() < 0.4 and far * writes < 0.025
         faults, outage = rng.choice((0.3, 0.6)), rng.choice((2.0, 6.0, 12.0))
-        return cls(
+        profile = cls(
             mesh=Profile(
                 clogs=faults,  # for the checks of a mesh: so late may its messages be
                 clog_lasts=outage + LAG_MAX,
@@ -108,4 +114,16 @@ class WanProfile:
             outage=outage,
             small=small,
             thorough=rng.random() < 0.05,
+        )
+        if seed < FAR_SEEDS:
+            return profile
+        far = rng.choice((0.04, 0.15, 0.3, 0.6, 0.7))
+        return replace(
+            profile,
+            latency=(far * 0.9, far),
+            bits_per_second=rng.choice((1e6, 2e6, 1e7)) * len(profile.gateways) ** 2 / 4,
+            stale_after=4.0,
+            seconds=profile.seconds + 20,
+            bulk=rng.choice((0, 30_000, 100_000)),
+            small=False,
         )

@@ -19,6 +19,7 @@ from discoagent.sim.timeline import Timeline
 from discoagent.sim.world import World
 
 EXPORTS = ("[Ww]eb", "api*")  # services and topics; `db` is not exported
+BULK_ENTRY_BYTES = 1_000
 
 
 class Site(World):
@@ -91,6 +92,11 @@ class Site(World):
         role = Role(self.exports, self.exports, dict.fromkeys(reads, self._wan.gateways))
         for gateway in self.gateways:
             gateway.role = role
+
+    def register_bulk(self, node: str, service: str, size: int) -> None:
+        """Register instances of about `size` bytes in all."""
+        for number in range(size // BULK_ENTRY_BYTES):
+            self.register(node, service, f"bulk{number}", owner=f"{number:0{BULK_ENTRY_BYTES}}")
 
     def watch(self, node: str, datacenter: str, name: str = "", kind: Kind = Kind.SERVICE) -> Watch:
         """Let a client of an agent watch one name of another datacenter, or all."""

@@ -1,6 +1,6 @@
 """The simulated WAN: one connection from each gateway to each gateway that it reads."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import NamedTuple
 
@@ -29,6 +29,21 @@ class End(NamedTuple):
         return f"{self.datacenter}/{self.host.name}"
 
 
+class Bottleneck:
+    """One direction between two datacenters. All their connections share its rate and its queue."""
+
+    def __init__(self, bits_per_second: float) -> None:
+        self.bits_per_second = bits_per_second
+        self.bytes = 0
+        self._busy_until = NEVER
+
+    def send(self, size: int, now: float) -> float:
+        """Queue a frame; return the time when its last byte has left."""
+        self.bytes += size
+        self._busy_until = max(now, self._busy_until) + 8 * size / self.bits_per_second
+        return self._busy_until
+
+
 class Link:
     """The connection from a `reader` to a `source`. It preserves the order of its frames.
 
@@ -41,12 +56,14 @@ class Link:
         latency: tuple[float, float],
         ends: tuple[End, End],
         connected: Callable[["Link"], None],
+        bottlenecks: Mapping[Way, Bottleneck],
     ) -> None:
         self.reader, self.source = ends
         self.troubled_until = NEVER
         self._timeline = timeline
         self._latency = latency
         self._connected = connected
+        self._bottlenecks = bottlenecks
         self._number = 0
         self._up = False
         self._cut_until = dict.fromkeys(Way, NEVER)
@@ -62,12 +79,13 @@ class Link:
         """By which the source knows the reader, until the connection breaks."""
         return f"{self} {self._number}".encode()
 
-    def carry(self, way: Way, arrives: Callable[[], None]) -> None:
+    def carry(self, way: Way, size: int, arrives: Callable[[], None]) -> None:
         """Send a frame: call `arrives` after the latency, unless it is lost."""
         timeline, number = self._timeline, self._number
         if not self._up:
             return
-        arrival = timeline.now + timeline.random.uniform(*self._latency)
+        sent = self._bottlenecks[way].send(size, timeline.now)
+        arrival = sent + timeline.random.uniform(*self._latency)
         if timeline.now < self._lags_until:
             arrival += self._lag
         arrival = max(arrival, self._clogged_until[way], self._last_arrival[way] + 1e-6)

@@ -2,13 +2,14 @@
 
 from collections import Counter
 from collections.abc import Callable
+from itertools import permutations
 
 from discoagent.sim.checks import BACK_OFF_MAX, agreement
 from discoagent.sim.datacenters import checks
 from discoagent.sim.datacenters.agent import Agent
 from discoagent.sim.datacenters.profile import WanProfile
 from discoagent.sim.datacenters.site import Site
-from discoagent.sim.datacenters.wan import End, Link
+from discoagent.sim.datacenters.wan import Bottleneck, End, Link, Way
 from discoagent.sim.model import CheckFailed
 from discoagent.sim.timeline import Progress, Timeline
 from discoagent.sim.world import Restore
@@ -34,6 +35,9 @@ class Datacenters(Timeline):
         self.sites: dict[str, Site] = {}
         monitor = checks.Checks(self.sites, wan)
         self.sites.update({name: Site(name, self, wan, monitor) for name in wan.datacenters})
+        self.bottlenecks = {  # by the sending and the receiving datacenter
+            pair: Bottleneck(wan.bits_per_second) for pair in permutations(wan.datacenters, 2)
+        }
         self.links = [
             self._link(reader, source)
             for here, there in wan.reads
@@ -44,7 +48,9 @@ class Datacenters(Timeline):
 
     def _link(self, reader: Agent, source: Agent) -> Link:
         ends = End(reader.datacenter, reader), End(source.datacenter, source)
-        link = Link(self, self.wan.latency, ends, reader.link_up)
+        here, there = reader.datacenter, source.datacenter
+        ways = {Way.ASKS: self.bottlenecks[here, there], Way.TELLS: self.bottlenecks[there, here]}
+        link = Link(self, self.wan.latency, ends, reader.link_up, ways)
         reader.wan.append(link)
         source.wan.append(link)
         return link
@@ -88,8 +94,15 @@ class Datacenters(Timeline):
                 all_agree = self.now
                 if self.now - meshes_agree > HEALS_WITHIN:
                     raise CheckFailed("views equal the exports", "world", wrong)
+            elif self._is_transferring() and self.now - meshes_agree < checks.LAST_PAGE:
+                all_agree = self.now
             self.run(0.5)
         return all_agree - began
+
+    def _is_transferring(self) -> bool:
+        """Return whether a gateway still fetches what the agents have from another one."""
+        gateways = (it.federation.gateway for it in self.agents if it.federation)
+        return any(view.in_transfer for it in gateways if it for view in it.importer.shelf)
 
     def _demand_silence(self) -> None:
         """No event, no change in any answer, and no more polls than it takes to keep the dates."""
