@@ -3,6 +3,7 @@
 import itertools
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -38,6 +39,12 @@ def watched_at_first(sites, service):
         return len(list(itertools.takewhile(lambda it: it.kind != "synced", watch)))
 
 
+def is_idle(sites, link):
+    before = sites.relay.delivered()[1]
+    time.sleep(0.3 + 2 * link.rtt_ms / 1000)
+    return sites.relay.delivered()[1] - before < 5_000
+
+
 def beside_a_fresh_view(sites, *reads):
     """Return the results of these reads. The small service must not be stale meanwhile."""
     disco, began, before = sites.reader.disco, now(), sites.relay.delivered()[1]
@@ -69,6 +76,7 @@ def test_a_large_service_on_a_link_that_was_wide(link):
             sites.register(service, LARGE)
         before = sites.relay.delivered()[1]
         assert listed(sites, "api") == LARGE
+        until(lambda: is_idle(sites, link), "the slower gateways to have it, too")
         between = sites.relay.delivered()[1]
         sites.relay.shape(link)
 
