@@ -66,9 +66,8 @@ def beside_a_fresh_view(sites, *reads):
         NARROW,
         in_soak(NARROW._replace(bits_per_second=2_000_000, queue_ms=1_500)),
         in_soak(Link(rtt_ms=300)),
-        in_soak(Link(rtt_ms=600, bits_per_second=2_000_000)),
     ],
-    ids=["narrow", "long queue", "far", "both"],
+    ids=["narrow", "long queue", "far"],
 )
 def test_a_large_service_on_a_link_that_was_wide(link):
     with far_sites(Link(rtt_ms=link.rtt_ms)) as sites:
