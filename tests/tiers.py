@@ -83,6 +83,7 @@ DEAR = {
         "test_a_watch_has_each_change_with_its_cause",
         "test_failover_takes_the_local_instances_while_there_are_usable_ones",
     ),
+    "agent/remote/test_slow_views.py": (),
     "agent/remote/test_wan_keys.py": (),
     "agent/remote/test_wan_port.py": (),
     "agent/stored/test_commit_pace.py": (
@@ -222,6 +223,7 @@ DEAR = {
     "sim/test_addresses.py": (),
     "sim/test_busy.py": (),
     "sim/test_copies.py": (),
+    "sim/test_datacenter_links.py": (),
     "sim/test_datacenter_seeds.py": (),
     "sim/test_datacenters.py": (),
     "sim/test_first_answers.py": (),

@@ -101,7 +101,7 @@ LIMITS = {
     "time until a quarantined node is tried again": "QUARANTINE",
     "views of an agent": "VIEWS_MAX",
     "time for which a view is kept after its last use": "VIEW_LINGER",
-    "time for which a query waits for a new view": "FIRST_WAIT",
+    "time for which a query waits for the first data of a new view": "FIRST_WAIT",
     "views that a gateway imports; also those that it exports": "GATEWAY_VIEWS_MAX",
     "views that a gateway imports from one datacenter": "WANTS_MAX",
     "datacenters that a gateway reads": "REMOTES_MAX",
