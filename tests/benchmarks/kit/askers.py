@@ -15,7 +15,7 @@ from discoagent.core.entry import Kind
 from discoagent.core.messages import PackedAsk, PackedTell
 from discoagent.datacenters import codec
 from discoagent.datacenters.limits import ASK_AGAIN
-from discoagent.datacenters.messages import Ask, Cursor, ViewKey, Want
+from discoagent.datacenters.messages import Ask, ViewKey, Want
 from discoagent.wire.codec import decode, encode
 from tests.benchmarks.kit import swarm
 from tests.benchmarks.kit.peer import Peer
@@ -44,28 +44,28 @@ class Asker(Peer):
         super().__init__(*arguments)
         self.tells = self.instances = 0
         self.dates: dict[ViewKey, float] = {}
-        self._cursors: dict[ViewKey, Cursor | None] = {}
+        self._wants: dict[ViewKey, Want] = {}
         self._asked = 0, 0.0  # the number and the time
 
     def follow(self, views: list[ViewKey]) -> None:
         """Begin to ask at the next heartbeat, so that the peers do not poll in step."""
-        self._cursors, self.dates = dict.fromkeys(views), dict.fromkeys(views, 0.0)
+        self._wants, self.dates = {it: Want(it) for it in views}, dict.fromkeys(views, 0.0)
 
     def beat(self, beat: int) -> None:
         """Send a heartbeat, and repeat an Ask that has no answer."""
         super().beat(beat)
-        if self._cursors and time.monotonic() - self._asked[1] >= ASK_AGAIN:
-            self._ask(self._cursors)
+        if self._wants and time.monotonic() - self._asked[1] >= ASK_AGAIN:
+            self._ask(self._wants)
 
     def _ask(self, views: Iterable[ViewKey], amends: int = 0) -> None:
         self._asked = next(self._numbers), time.monotonic()
-        wants = tuple(Want(it, self._cursors[it]) for it in views)
+        wants = tuple(self._wants[it] for it in views)
         ask = Ask(self._asked[0], wants, prompt=not amends, amends=amends)
         assert self._dealer is not None
         self._dealer.send(encode(PackedAsk(codec.encode_ask(ask)), self.replica))
 
     def _take_answer(self, connection: Connection, frame: bytes) -> None:
-        message = decode(frame).message if self._cursors else None
+        message = decode(frame).message if self._wants else None
         if not isinstance(message, PackedTell):
             super()._take_answer(connection, frame)
             return
@@ -74,12 +74,18 @@ class Asker(Peer):
             return
         self.tells += 1
         for update in tell.updates:
-            self._cursors[update.view] = update.cursor
+            key = update.view
+            if update.last:
+                self._wants[key] = Want(key, update.cursor)
+            else:
+                self._wants[key] = Want(
+                    key, self._wants[key].cursor, update.cursor, update.page + 1
+                )
             steps = (step for change in update.changes for step in change.steps.values())
             self.instances += sum(entry is not None for entry, _ in steps)
-            if update.age is not None:
-                self.dates[update.view] = asked + tell.held - update.age
-        self._ask((it.view for it in tell.updates if it.base != it.cursor), number)
+            if update.last and update.age is not None:
+                self.dates[key] = asked + tell.held - update.age
+        self._ask(dict.fromkeys(it.view for it in tell.updates if it.base != it.cursor), number)
 
 
 class Askers(swarm.Swarm):
