@@ -1,6 +1,7 @@
 """A pytest plugin: a run such as `-m lab` leaves out the soak, and loads only its own files.
 
-Each worker would otherwise spend seconds on importing tests that it then deselects.
+Each worker would otherwise spend seconds on importing tests that it then deselects. The plugin also
+gives the most CPU-intensive files to a single worker.
 """
 
 import functools
@@ -8,9 +9,13 @@ import re
 from pathlib import Path
 
 import pytest
+from xdist.scheduler import LoadScopeScheduling
 
 MARKS = ("doors", "lab", "mutants", "releases", "root")
 OWN_RUNS = ("doors", "lab", "mutants", "releases", "soak")  # the default run leaves these out
+# The clients of one of these files take most of two cores. Several files at once starve their own
+# clients, and the browsers of other tests.
+SERIAL = "tests/doors/xds/clients/"
 
 
 @functools.cache
@@ -45,3 +50,19 @@ def pytest_itemcollected(item: pytest.Item) -> None:
             raise pytest.UsageError(
                 f"`-m {mark.name}` would miss {item.nodeid}: write `mark.{mark.name}` in its file"
             )
+
+
+class Scheduler(LoadScopeScheduling):
+    """Treats the files below `SERIAL` as one unit of work."""
+
+    def _split_scope(self, nodeid):
+        return SERIAL if nodeid.startswith(SERIAL) else super()._split_scope(nodeid)
+
+
+def pytest_xdist_make_scheduler(config, log):
+    return Scheduler(config, log) if config.option.dist == "loadscope" else None
+
+
+def pytest_collection_modifyitems(items):
+    """Start the long serial unit first, so that the run does not end with it alone."""
+    items.sort(key=lambda it: not it.nodeid.startswith(SERIAL))
