@@ -226,6 +226,7 @@ DEAR = {
     "sim/test_datacenter_links.py": (),
     "sim/test_datacenter_seeds.py": (),
     "sim/test_datacenters.py": (),
+    "sim/test_far.py": (),
     "sim/test_first_answers.py": (),
     "sim/test_forgetting.py": (),
     "sim/test_guard.py": (),

@@ -18,7 +18,8 @@ from discoagent.core.peer import PRESENT, Peer, PendingQuestion
 DUE_AFTER = 3  # heartbeats
 MAJORITY_PATIENCE = 2  # further heartbeats for which the majority waits for the other node to ask
 ASKERS_AT_ONCE = 8  # nodes of the majority that ask one node within a heartbeat
-ANSWER_TIMEOUT = 1.5
+ANSWER_TIMEOUT = 1.5  # after which the next exchange may begin
+LATE_SECONDS = 10.0  # for which its answer still counts: on a slow link, the next is as late
 BACK_OFF_MIN = 2.0
 BACK_OFF_MAX = 30.0
 
@@ -28,7 +29,7 @@ class AntiEntropy:
 
     def __init__(self, members: Membership) -> None:
         self._members = members
-        self._question: PendingQuestion | None = None
+        self._questions: dict[int, PendingQuestion] = {}
         self._number = 0
         self._lists_read = ReportBudget()
 
@@ -65,13 +66,16 @@ class AntiEntropy:
 
     def _asking(self, now: float) -> bool:
         """Return whether an exchange is pending; there is one at a time."""
-        return self._question is not None and now - self._question.at < ANSWER_TIMEOUT
+        latest = self._questions.get(self._number)
+        return latest is not None and now - latest.at < ANSWER_TIMEOUT
 
     def _ask(self, peer: Peer, now: float) -> list[Effect]:
         members = self._members
         members.count_own()
         self._number += 1
-        self._question = PendingQuestion(self._number, now, members.real, peer.replica.node)
+        asked = PendingQuestion(self._number, now, members.real, peer.replica.node)
+        self._questions = {n: it for n, it in self._questions.items() if now - it.at < LATE_SECONDS}
+        self._questions[asked.number] = asked
         known = [(members.id, members.own.clock)]
         known += [
             (other.replica, other.node.chain.clock)
@@ -89,12 +93,11 @@ class AntiEntropy:
 
     def answered(self, reply: DigestReply, sender: ReplicaId) -> PendingQuestion | None:
         """Return the pending question that this answers, and remove it; None if there is none."""
-        question = self._question
-        if question is None or (question.number, question.target) != (reply.number, sender.node):
+        question = self._questions.get(reply.number)
+        if question is None or question.target != sender.node:
             self._members.counters["digest-unasked"] += 1
             return None
-        self._question = None
-        return question
+        return self._questions.pop(reply.number)
 
     def changed(self, peer: Peer) -> None:
         """Reset the interval of exchanges with this peer, because one was useful."""

@@ -189,7 +189,10 @@ class FailureDetector:
         peer = self._members.peer_at(endpoint)
         if peer is None or peer.state not in PRESENT:
             return []
-        if now - peer.redialled >= TICK:  # else we have hung up ourselves
+        record = peer.node.chain.record
+        is_rotating = record is not None and len(record.keys) > 1  # a new key ends all connections
+        is_redial = now - peer.redialled < TICK
+        if not (is_rotating or is_redial):
             peer.lost = now
         return self._dial(peer, now)
 

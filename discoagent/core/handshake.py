@@ -44,7 +44,8 @@ from discoagent.core.peer import NEVER, PRESENT, Peer, PendingQuestion
 
 WIRE = (1, 1)
 GREETING_TIMEOUT = 2.0  # after which a Hello without an answer is repeated
-ANSWER_SECONDS = 10.0  # for which a connection without an answer stays open
+ANSWER_SECONDS = 15.0  # for which a connection awaits an answer: nine round trips with a second key
+NAME_REFUSED_SECONDS = 10.0  # for another peer to accept a name that one has refused
 LATE_SECONDS = 30.0  # for which the answer to a Hello that was repeated is still accepted
 NOTE_INTERVAL = 60.0
 NOTES_MAX = 1_000
@@ -447,7 +448,10 @@ class Handshake:
         if asked.at > peer.since:
             peer.farewell = False  # it answered later, so it did not stop
         if peer.state is NodeState.DOWN and not elsewhere:
-            effects += members.show(peer, "it answered", now)
+            if now - peer.sign <= members.timing.suspect_after:
+                effects += members.show(peer, "it answered", now)
+            else:  # it would be down again at once, so stay connected and wait for a heartbeat
+                peer.kept = True
         peer.welcomed = True
         self.welcomed = True
         self._invited.discard(asked.target)
@@ -504,7 +508,8 @@ class Handshake:
             if self.welcomed:
                 self._name_refused = None
             # Else they have only greeted us, as one of their seeds, and are greeted back.
-            return [] if self.welcomed or now - since < ANSWER_SECONDS else [NameConflict(text)]
+            waits = now - since < NAME_REFUSED_SECONDS
+            return [] if self.welcomed or waits else [NameConflict(text)]
         pending = bool(self._queue) or any(asked.number for asked in self._said.values())
         return [] if pending and now - since < GREETING_TIMEOUT else [NameConflict(text)]
 

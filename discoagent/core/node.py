@@ -13,6 +13,8 @@ SHOWN_KINDS = (Kind.SERVICE, Kind.PRESENCE)
 
 SAME_ID_MAX = 1_000
 
+HANDOVER_SECONDS_MAX = 600.0  # up to which a transfer extends it: a scan may never end
+
 
 class Node:
     """The state that one replica has of one node.
@@ -21,8 +23,8 @@ class Node:
     whose key has not appeared in the new chain yet. `held` is None outside a handover. The handover
     ends when the new incarnation is settled, when the node is hidden, or `restart_grace` after
     `handed_over`, the first handover since the node was last settled: an agent that crashes again
-    and again must not leave ended services visible. The pages of a long transfer extend the
-    handover, unless their incarnation began after that grace.
+    and again must not leave ended services visible. A long transfer extends the handover, up to
+    `HANDOVER_SECONDS_MAX`, unless its incarnation began after that grace.
 
     A hidden node shows only its `leftovers`: presence metas that are being removed in slices.
     """
@@ -85,9 +87,10 @@ class Node:
         self.chain = Chain(replica, self.chain.ring.budget)
 
     def extend(self, until: float) -> None:
-        """Extend the handover, because another page of the new chain has arrived."""
-        if self.held is not None and self.extensible:
-            self.held_until = max(self.held_until, until)
+        """Extend the handover, because more of the new chain has arrived."""
+        if self.held is not None and self.extensible and self.handed_over is not None:
+            limit = self.handed_over + HANDOVER_SECONDS_MAX
+            self.held_until = max(self.held_until, min(until, limit))
 
     # ---- visible entries
 

@@ -88,6 +88,7 @@ class MissingRange:
     request: int | None = None  # the pending request, one for each chain
     assembly: SnapshotAssembly | None = None
     arrivals: int = 0  # reports that an answer with this chain is arriving
+    progressed: float = NEVER  # when the last complete page or delta arrived
     pause: float = STRUCK_OUT_PAUSE  # after all holders have failed
     paused_until: float = NEVER
 
@@ -262,6 +263,18 @@ class Sync:
                 request.extend(now + ARRIVING_TIMEOUT)
                 for missing in filter(None, map(self._missing.get, request.nodes)):
                     missing.arrivals += 1
+                    self._extend_handover(missing, now)
+
+    def _extend_handover(self, missing: MissingRange, now: float) -> None:
+        """Hold a restarted node's entries until the request, and the next one, could time out.
+
+        Only a complete page or delta renews the limit, so a trickle cannot keep stale entries.
+        """
+        peer = self._members.peers.get(missing.replica.node)
+        if peer is None or peer.replica != missing.replica or peer.node.handed_over is None:
+            return
+        limit = max(peer.node.handed_over, missing.progressed) + CHUNK_SECONDS_MAX
+        peer.node.extend(min(now + ARRIVING_TIMEOUT + REQUEST_TIMEOUT, limit))
 
     def chunk(self, chunk: SyncChunk, sender: ReplicaId, now: float) -> list[Effect]:
         """Process an answer; when the request is complete, request what is still missing."""
@@ -319,6 +332,7 @@ class Sync:
                 segments = chain.join(part)
                 if segments:
                     request.came.add(name)
+                    missing.progressed = now
                 return self._members.joined(peer, segments or [], now)
             case Page():
                 return self._page(part, peer, missing, request, now)
@@ -335,6 +349,7 @@ class Sync:
         if self._bound(peer, len(missing.assembly.entries), missing.assembly.size, now):
             return []
         request.came.add(page.replica.node)
+        missing.progressed = now
         peer.node.extend(now + self._members.timing.down_after)
         if page.live is None:
             return []

@@ -317,6 +317,7 @@ def settle(world: Cluster) -> float:
         host.resume()
     timings = {host.timing for host in world.hosts.values()}
     within = max(it.restart_grace + it.down_after for it in timings) + BACK_OFF_MAX + 10
+    within += world.network.backlog()  # changes may have outpaced a narrow link
     began = world.now
     while True:
         _end_unreachable_clones(world)
@@ -326,7 +327,7 @@ def settle(world: Cluster) -> float:
                 raise CheckFailed("agreement", "world", f"{within} s after the faults: {wrong}")
             world.run(0.25)
             continue
-        world.run(ON_ITS_WAY)
+        world.run(ON_ITS_WAY + world.network.backlog())
         if agreement(world) is None:
             break
     demand_silence(world, world.profile.quiet)

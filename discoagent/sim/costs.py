@@ -16,11 +16,11 @@ from math import inf
 
 from discoagent.core.effects import ACCEPTING, Answer, Broadcast, DialOutcome, Send
 from discoagent.core.messages import Envelope, Farewell, Heard, Hello, Message
-from discoagent.core.timing import TICK
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import ModelReplica
 from discoagent.sim.network import (
-    DIAL_HALF,
+    GREETING_TIMEOUT,
     NEVER,
     NO_ROUTE,
     QUEUE_MAX,
@@ -149,13 +149,15 @@ class ChargedHost(Host):
         label = f"connection to {endpoint} is made"
         self.later(0.0, partial(self._turn, label, self.replica.link_up, endpoint))
 
-    def _dial(self, endpoint: str) -> None:
+    def _dial(self, endpoint: str, timeout: float) -> None:
         """Dial, unless the link shows the outcome."""
-        outcome, delay = self.world.network.dial(self.name, endpoint)
+        outcome, delay = self.world.network.dial(self.name, endpoint, LONG_CONNECT_TIMEOUT)
         known = self.links.known_outcome(endpoint) if outcome in ACCEPTING else None
         self.main.charge(SHORT_DIAL if known or outcome is DialOutcome.REFUSED else DIAL)
         if known:
             self.later(ACK_SECONDS, partial(super()._dialled, endpoint, known))
+        elif delay > timeout:
+            self.later(timeout, partial(self._dialled, endpoint, DialOutcome.SILENT))
         elif outcome is DialOutcome.OPEN:
             self._await_greeting(endpoint, delay)
         else:
@@ -178,7 +180,7 @@ class ChargedHost(Host):
                 self.later(round_trip, pass_on)
 
         self.at(endpoint).io.run(ACCEPT, greeted)
-        self.later(DIAL_HALF, pass_on)
+        self.later(GREETING_TIMEOUT, pass_on)
 
     def _dialled(self, endpoint: str, outcome: DialOutcome) -> None:
         self.links.dialled(endpoint, outcome)
@@ -292,7 +294,7 @@ class ChargedLinks(Links):
         self._timeline.at(delay, partial(if_open, job))
 
     def _attempt(self, link: Link) -> None:
-        outcome, delay = self._network.dial(self._host.name, link.endpoint)
+        outcome, delay = self._network.dial(self._host.name, link.endpoint, LONG_CONNECT_TIMEOUT)
         if outcome is DialOutcome.OPEN:
             link.accepted = True
             self._shake_hands(2 * ROUND_TRIPS, link)

@@ -37,6 +37,7 @@ from discoagent.core.former_peers import FormerPeers
 from discoagent.core.messages import Envelope, Heard, Heartbeat, Parting
 from discoagent.core.removal import forget_request
 from discoagent.core.replica import Replica
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT
 from discoagent.sim.model import (
     MEMBER_KEY,
     CheckFailed,
@@ -190,8 +191,8 @@ class Host(Station):
         """
         self._store_ends = stored
         endpoint = self.advertise or self.endpoint
-        record = MemberRecord(endpoint, "sim", features=self.features, boot=self.boot)
-        world = self.world
+        world, keys = self.world, self.world.profile.cluster_keys
+        record = MemberRecord(endpoint, "sim", features=self.features, boot=self.boot, keys=keys)
         with world.profile.knobs.applied():
             self.replica = Replica(
                 node=self.node,
@@ -432,6 +433,11 @@ class Host(Station):
         else:
             self._receive(frame, key, via, route)
 
+    def arriving(self, node: str) -> None:
+        """Process that another part of a large answer from this node has arrived."""
+        if self.replica is not None and not self.paused:
+            self.replica.arriving(node, self.clock())
+
     def _receive(self, frame: bytes, key: str, via: tuple[str, ...], route: Route) -> None:
         assert self.replica is not None
         try:
@@ -504,7 +510,7 @@ class Host(Station):
         if self._former_peers.is_outdated(now_ms := round(now * 1000)):
             self._former_peers.update(replica.members(now), now_ms)
         for endpoint in self._former_peers.due(now):
-            outcome, delay = self.world.network.dial(self.name, endpoint)
+            outcome, delay = self.world.network.dial(self.name, endpoint, LONG_CONNECT_TIMEOUT)
             if outcome is DialOutcome.OPEN:
                 label = f"a former peer answers at {endpoint}"
                 self.later(delay, partial(self._turn, label, replica.seeds, [endpoint]))
@@ -584,8 +590,8 @@ class Host(Station):
                 self.links.redial(endpoint)
             case Disconnect(endpoint):
                 self.links.hang_up(endpoint)
-            case Dial(endpoint):
-                self._dial(endpoint)
+            case Dial(endpoint, timeout):
+                self._dial(endpoint, timeout)
             case IncarnationTooLow(incarnation):
                 self.later(0.0, lambda: self._rise_above(incarnation))
             case Greeted(former=former) if self._store_ends is not None:
@@ -615,9 +621,9 @@ class Host(Station):
         label = f"connection to {endpoint} ends"
         self.later(0.000_1, partial(self._turn, label, self.replica.link_down, endpoint))
 
-    def _dial(self, endpoint: str) -> None:
+    def _dial(self, endpoint: str, timeout: float) -> None:
         """Pass the outcome of a connection attempt to the replica, with a realistic delay."""
-        outcome, delay = self.world.network.dial(self.name, endpoint)
+        outcome, delay = self.world.network.dial(self.name, endpoint, timeout)
         self.later(delay, partial(self._dialled, endpoint, outcome))
 
     def _dialled(self, endpoint: str, outcome: DialOutcome) -> None:

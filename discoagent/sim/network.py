@@ -24,6 +24,7 @@ from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import MESSAGE_BYTES_MAX
 from discoagent.core.messages import DeltaMessage, Envelope, Heartbeat, Message, SyncChunk
 from discoagent.core.replica import Replica
+from discoagent.core.timing import CONNECT_TIMEOUT, TICK
 from discoagent.sim.model import CheckFailed, ModelReplica
 from discoagent.sim.timeline import Timeline
 from discoagent.wire import codec
@@ -32,7 +33,7 @@ from discoagent.wire.messages import Number
 PORT = 7000
 HEARTBEAT_BYTES_MAX = 100 - codec.TOPIC_BYTES  # in this release
 QUEUE_MAX = 1_000  # waiting frames of a DEALER, and waiting heartbeats; further ones are lost
-DIAL_HALF = 1.0  # seconds for connecting, and again for the greeting
+GREETING_TIMEOUT = 1.0  # seconds after which a dial finds a port mute
 RECONNECT = (0.05, 1.0)  # seconds until a connection is established again after a cut
 HELD_BACK = 0.5  # minimum seconds until heartbeats that were cut off are sent again
 NEVER = float("-inf")
@@ -143,25 +144,35 @@ class Network:
         self.lose = None
         self.heal()
 
+    def backlog(self) -> float:
+        """Return the seconds until narrow links have delivered all frames that were sent."""
+        if not self.profile.bytes_per_second:
+            return 0.0
+        return max(0.0, max(self._last.values(), default=0.0) - self.timeline.now)
+
     def host_at(self, endpoint: str) -> "Station | None":
         """Return the host with this endpoint, if there is one."""
         return self.hosts.get(self.places.get(endpoint, ""))
 
-    def dial(self, source: str, endpoint: str) -> tuple[DialOutcome, float]:
+    def dial(
+        self, source: str, endpoint: str, timeout: float = CONNECT_TIMEOUT
+    ) -> tuple[DialOutcome, float]:
         """Return the outcome of a plain connection attempt, and the seconds that it takes."""
         host, rng = self.host_at(endpoint), self.timeline.random
         target = "" if host is None else host.name
         round_trip = 2 * rng.uniform(*self.profile.latency)
         ways = ((source, target), (target, source))
         blocked = any(way in self.cuts or way in self._clogged for way in ways)
-        if host is None or host.dark or blocked or round_trip > DIAL_HALF:
-            return DialOutcome.SILENT, DIAL_HALF
+        if host is None or host.dark or blocked or round_trip > timeout:
+            return DialOutcome.SILENT, timeout
         if not self.calm and rng.random() < self.profile.loss:
-            return DialOutcome.SILENT, DIAL_HALF
+            return DialOutcome.SILENT, timeout
         if not host.running:  # a second address that is silent hides the refusal of the first
             hidden = host.two_addresses
-            return (DialOutcome.SILENT, DIAL_HALF) if hidden else (DialOutcome.REFUSED, round_trip)
-        return (DialOutcome.MUTE, DIAL_HALF) if host.paused else (DialOutcome.OPEN, round_trip)
+            return (DialOutcome.SILENT, timeout) if hidden else (DialOutcome.REFUSED, round_trip)
+        if host.paused:
+            return DialOutcome.MUTE, GREETING_TIMEOUT
+        return DialOutcome.OPEN, round_trip
 
     # ---- agents start and end
 
@@ -266,9 +277,23 @@ class Network:
         if self.profile.ordered:
             line = (source, target, channel)
             arrival = self._last[line] = max(arrival, self._last.get(line, 0.0))
+            if rate := self.profile.bytes_per_second:
+                if channel is Channel.ANSWER:
+                    self._report_progress(source, target, arrival, len(frame) / rate)
+                arrival = self._last[line] = arrival + len(frame) / rate
         timeline.at(
             arrival - timeline.now, lambda: self._arrive(source, target, channel, frame, to)
         )
+
+    def _report_progress(self, source: str, target: str, begins: float, seconds: float) -> None:
+        """Tell the receiver of a slow answer at each tick that more of it has arrived."""
+
+        def report() -> None:
+            if not self.is_cut(source, target):
+                self.hosts[target].arriving(self.hosts[source].node)
+
+        for tick in range(1, int(seconds / TICK) + 1):
+            self.timeline.at(begins + tick * TICK - self.timeline.now, report)
 
     def _keep(self, source: str, target: str, goes_on: Callable[[], None]) -> None:
         """Delay an action until the direction is free, unless the receiver ends before."""
@@ -505,6 +530,10 @@ class Station(ABC):
     def misplaced(self) -> bool:
         """True if the agent advertises an address that this host has no longer."""
         return self.replica is not None and self.replica.endpoint not in self.endpoints
+
+    @abstractmethod
+    def arriving(self, node: str) -> None:
+        """Process that another part of a large answer from this node has arrived."""
 
     @abstractmethod
     def arrived(

@@ -17,6 +17,7 @@ PATIENT = Timing()
 BRISK = Timing(restart_grace=7.0, forget_after=25.0)
 GRACELESS = Timing(restart_grace=0.0, forget_after=30.0)
 NEARBY = (0.0005, 0.003)  # minimum and maximum latency in seconds
+FAR = 400_000  # from this seed up to `BUSY`, links are far and narrow
 BUSY = 500_000  # from this seed up to `CROWDS`, all nodes keep changing their presence
 CROWDS = 1_000_000  # from this seed on, worlds have many nodes
 LARGE = 64  # a larger world begins with a complete mesh
@@ -97,6 +98,7 @@ class Profile:
 
     - `newcomers`: further nodes that join later, each with one seed.
     - `ordered`: each connection preserves the order of its frames, as TCP does.
+    - `bytes_per_second`: the rate of each ordered connection, except for heartbeats; 0: unlimited.
     - `late`: heartbeats that were cut off arrive afterwards, all at once.
     - `clogs`: messages in one direction between two hosts are delayed, and then arrive together.
     - `pacing`: the maximum delay of a flush.
@@ -118,6 +120,7 @@ class Profile:
     - `skew`: the maximum drift of a host's clock, as a share.
     - `services`: the registrations of each node at the start.
     - `boot`: the time between two first starts is one of these.
+    - `cluster_keys`: the fingerprints in each member record; several during a key rotation.
     - `keys`: each host has a node key, as in a cluster with a cluster key.
     - `preconnected`: instead, all nodes know each other at the start.
     - `outage`: the maximum duration of a cut, clog, absence or pause, unless its own `..._lasts` is
@@ -167,6 +170,8 @@ class Profile:
     timing: Timing = PATIENT
     knobs: Knobs = Knobs()
     presence: float = 0.0
+    bytes_per_second: float = 0.0
+    cluster_keys: tuple[str, ...] = ()
 
     @classmethod
     def asked(
@@ -224,6 +229,8 @@ class Profile:
             return cls.crowd(seed)
         if seed >= BUSY:
             return cls.busy(seed)
+        if seed >= FAR:
+            return cls.far(seed)
         rng = random.Random(f"profile {seed}")
 
         def rarely(*values: float) -> float:
@@ -272,6 +279,23 @@ class Profile:
             aliases=_rare("aliases", seed, 1) == 1,
             two_addresses=_rare("two addresses", seed, 1) == 1,
             keys=_rare("insecure", seed, 1) == 0,
+        )
+
+    @classmethod
+    def far(cls, seed: int) -> "Profile":
+        """Draw a random profile with round trips of up to 1.4 s, and mostly with narrow links.
+
+        Simulated tables are small, so the rates are low enough to make their transfer take seconds.
+        """
+        rng, faults = random.Random(f"far {seed}"), cls.swarm(seed - FAR)
+        one_way = rng.choice((0.3, 0.6, 0.8, 1.2, 1.4)) / 2
+        return replace(
+            faults,
+            latency=(0.9 * one_way, one_way),
+            ordered=True,
+            bytes_per_second=rng.choice((0.0, 1_000.0, 2_000.0, 10_000.0)),
+            services=rng.choice((1, 5, 20)),
+            cluster_keys=rng.choice(((), ("old", "new"))),
         )
 
     @classmethod

@@ -9,6 +9,7 @@ from discoagent.core.anti_entropy import (
     BACK_OFF_MAX,
     BACK_OFF_MIN,
     DUE_AFTER,
+    LATE_SECONDS,
     MAJORITY_PATIENCE,
     AntiEntropy,
 )
@@ -223,3 +224,16 @@ def test_two_nodes_meet_through_a_third(cluster: Cluster) -> None:
     cluster.said()
     cluster.wait(30)
     assert cluster.said() == []
+
+
+@pytest.mark.parametrize(("later", "counts"), [(BACK_OFF_MIN, True), (LATE_SECONDS, False)])
+def test_an_answer_that_arrives_after_the_next_question(
+    members: Membership, anti_entropy: AntiEntropy, b: Peer, later: float, counts: bool
+) -> None:
+    for _ in range(DUE_AFTER):
+        hears(members, anti_entropy, b, 10.0, set=1)
+    assert hears(members, anti_entropy, b, 10.0 + later, set=1)
+
+    asked = anti_entropy.answered(DigestReply(1, ()), B)
+
+    assert (asked and asked.at) == (10.0 if counts else None)

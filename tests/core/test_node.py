@@ -3,7 +3,7 @@
 import pytest
 
 from discoagent.core.entry import Entry, Kind, ReplicaId
-from discoagent.core.node import Node
+from discoagent.core.node import HANDOVER_SECONDS_MAX, Node
 from tests.core.vocabulary import REGISTERED, A, entry, member
 
 GRACE = 15.0
@@ -103,6 +103,13 @@ class TestHandover:
         node.begin(life(4), 115.5, GRACE)
         node.extend(120.0)
         assert node.held_until == 119.0
+
+    def test_an_endless_scan_does_not_extend_it_for_ever(self) -> None:
+        node = restarted(E1)
+        for until in range(104, 2_000, 3):
+            node.extend(until)
+
+        assert node.held_until == 100.0 + HANDOVER_SECONDS_MAX
 
     def test_nothing_shown_is_nothing_held(self) -> None:
         """No handover begins with nothing, nor with a node that is hidden."""

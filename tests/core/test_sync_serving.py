@@ -163,6 +163,25 @@ class TestScans:
 
         assert peer.node.held_until == until - 1 + members.timing.down_after
 
+    @pytest.mark.parametrize("is_page", [True, False])
+    def test_a_complete_part_renews_the_limit_of_a_trickle(
+        self, members: Membership, sync: Sync, is_page: bool
+    ) -> None:
+        peer = meet(members, B)
+        join(members, peer, snapshot(B, E1))
+        newer = ReplicaId("b", 2)
+        meet(members, newer)
+        sync.behind(peer, 6, "b", 10.0)
+        sync.pump(10.0)
+        record = member(settled=False)
+        delta = Delta(newer, 0, 1, {1: (record, REGISTERED)}, {})
+        part = Page(newer, 0, 4, {1: record}) if is_page else delta
+        sync.chunk(chunk(1, part, last=False), B, 50.0)
+        for now in range(51, 200):
+            sync.arriving("b", now)
+
+        assert peer.node.held_until == 50.0 + sync_module.CHUNK_SECONDS_MAX
+
     def test_an_assembly_takes_its_own_chain_s_pages_only(self) -> None:
         """A page of another incarnation is refused."""
         assert not SnapshotAssembly(C).accept(self.PAGES[0])

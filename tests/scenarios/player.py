@@ -200,7 +200,7 @@ class Player:
         """Report twice a second, as the shell does, that parts of a large message have arrived."""
         host = self.world.hosts[target]
         for turn in range(1, 2 * int(seconds)):
-            host.later(turn / 2, lambda: self.world.replica(target).arriving(source, host.clock()))
+            host.later(turn / 2, lambda: host.arriving(source))
 
     # ---- looking
 

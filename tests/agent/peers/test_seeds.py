@@ -181,3 +181,13 @@ async def test_so_many_are_dialled_in_turn(monkeypatch: pytest.MonkeyPatch) -> N
 
     assert turns[0] | turns[1] == set(many[1:])
     assert turns[2] == turns[0]
+
+
+@pytest.mark.usefixtures("network")
+async def test_a_failed_dial_spares_a_handshake_that_began_meanwhile() -> None:
+    unreachable: list[str] = []
+    seeds = module.Seeds(lambda _: None, dict, unreachable.append, lambda it: it == HERE)
+    await seeds._dial(HERE)
+    await seeds._dial(LOST)
+
+    assert unreachable == [LOST]

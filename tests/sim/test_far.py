@@ -1,0 +1,67 @@
+"""Far and narrow links: random worlds, the return after a cut, and a key rotation."""
+
+import pytest
+
+from discoagent.sim import Profile, World
+from discoagent.sim.chaos import run_seed
+from discoagent.sim.profile import FAR
+from tests.sim.worlds import no_event_within, told
+
+
+def far_cluster(round_trip, names="ab", seed=1, cluster_keys=()):
+    """Return agents with one service each, whose messages wait for the handshakes."""
+    latency = (round_trip / 2, round_trip / 2)
+    world = World(seed, Profile(latency=latency, charged=True, cluster_keys=cluster_keys))
+    for name in names:
+        world.start(name)
+        world.register(name, "web", name)
+    world.run(40)
+    for name in names:
+        assert sorted(told(world, name)) == [("added", f"{it}@{it}", "registered") for it in names]
+        world.hosts[name].seeds = ()
+    return world
+
+
+@pytest.mark.parametrize("names", ["ab", "abc"])
+@pytest.mark.parametrize("round_trip", [0.8, 1.2, 1.4])
+def test_a_peer_returns_once(round_trip, names):
+    world = far_cluster(round_trip, names)
+    world.partition({"a"}, set(names[1:]))
+    world.run(8)
+    world.heal()
+    world.run(30)
+
+    for observer, instance in (("a", "b@b"), ("b", "a@a")):
+        causes = [cause for _, it, cause in told(world, observer) if it == instance]
+        assert causes == ["registered", "node-down", "node-returned"]
+
+
+def end_connections(world):
+    for one, other in ("ab", "ba"):
+        world.hosts[one].loses(world.hosts[other])
+
+
+def test_a_key_rotation_causes_no_event():
+    """The simulated handshake has fewer round trips than a real one, so each is longer here."""
+    world = far_cluster(1.2, cluster_keys=("old", "new"))
+    end_connections(world)
+
+    no_event_within(world, 20)
+
+
+def test_a_host_that_dies_during_a_key_rotation_is_hidden_in_time():
+    world = far_cluster(0.002, cluster_keys=("old", "new"))
+    end_connections(world)
+    world.run(2)
+    world.power_off("b")
+    world.run(world.profile.timing.down_after + 0.5)
+
+    assert world.shown("a") == ["web/a@a"]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [3, pytest.param(100, marks=pytest.mark.soak)])
+def test_no_check_fails(count):
+    reports = map(run_seed, range(FAR, FAR + count))
+
+    assert [(it.seed, str(it.failure)) for it in reports if it.failure] == []
