@@ -1,7 +1,8 @@
 """Waiting for replication: asks peers in rounds, until enough have certain changes.
 
 A question may be lost (a broken connection, a restarted peer), so the peers that have not confirmed
-everything are asked again in each round. A peer that is down or has left is no longer waited for.
+everything are asked again in each round. Answers to earlier rounds count too, because those of a
+far peer always arrive after their round. A peer that is down or has left is no longer waited for.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from discoagent.core.entry import ReplicaId
 
 ROUND = 1.0  # seconds for a peer to reach the clocks, before it is asked again
 LATE = 0.5  # seconds added for its answer, because it checks the clocks at its ticks
+ROUNDS_KEPT = 6  # whose answers count; the replica drops older questions anyway
 
 
 @dataclass(slots=True, eq=False)
@@ -39,7 +41,7 @@ class ReplicationQuestion:
     here: frozenset[str] = frozenset()
     seen: dict[str, float] = field(default_factory=dict)
     behind: dict[str, dict[str, int]] = field(default_factory=dict)
-    number: int = 0
+    numbers: list[int] = field(default_factory=list)  # of the last rounds, in order
     until: float = 0.0  # when this round ends
     waiting: set[str] = field(default_factory=set)  # the peers that have not answered in this round
     timer: asyncio.TimerHandle | None = None
@@ -63,8 +65,7 @@ class ReplicationQuestion:
         return ("silent", {}) if lacking is None else ("behind", lacking)
 
     def take(self, effect: SeenBy, now: float) -> None:
-        """Process one answer."""
-        self.waiting.discard(effect.node)
+        """Process one answer, which may belong to an earlier round."""
         lacking = {
             replica.node: self.goals[replica] - held
             for replica, held in effect.behind
@@ -73,7 +74,9 @@ class ReplicationQuestion:
         if lacking:
             self.behind[effect.node] = lacking
         else:
-            self.seen[effect.node] = now - self.began
+            self.seen.setdefault(effect.node, now - self.began)
+        if not lacking or effect.number == self.numbers[-1]:
+            self.waiting.discard(effect.node)
 
 
 class ReplicationWait:
@@ -184,7 +187,8 @@ class ReplicationWait:
     ) -> None:
         """Begin a round with these peers, or with all."""
         number, asked = self._driver.ask_seen(question.goals, patience, nodes)
-        question.number, question.waiting = number, set(asked)
+        question.numbers.append(number)
+        question.waiting = set(asked)
         question.here = frozenset(asked) | (question.here & question.seen.keys())
         question.until = now + patience
         self._asked[number] = question
@@ -201,16 +205,19 @@ class ReplicationWait:
         if left <= 0 or not question.there():
             self._conclude(question)
             return
-        self._forget(question)
+        self._forget(question, keep=ROUNDS_KEPT - 1)
         vector = self._replica.vector()
         question.goals = {it: clock for it, clock in question.goals.items() if it in vector}
         self._ask(question, question.missing, min(ROUND, left), now)
         if not question.waiting:
             self._conclude(question)
 
-    def _forget(self, question: ReplicationQuestion) -> None:
-        self._asked.pop(question.number, None)
-        self._replica.forget_seen(question.number)
+    def _forget(self, question: ReplicationQuestion, *, keep: int = 0) -> None:
+        """Ignore further answers, except those to the last `keep` rounds."""
+        while len(question.numbers) > keep:
+            number = question.numbers.pop(0)
+            self._asked.pop(number, None)
+            self._replica.forget_seen(number)
 
     def _conclude(self, question: ReplicationQuestion) -> None:
         if question.timer is not None:

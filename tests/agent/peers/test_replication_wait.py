@@ -165,9 +165,7 @@ def test_without_peers() -> None:
 
 
 def test_a_peer_without_an_answer_is_asked_again() -> None:
-    """Only that peer, or one that was behind at the end of its time. A late answer to the first
-    question no longer counts.
-    """
+    """Only that peer, or one that was behind at the end of its time."""
 
     async def story(it: Story) -> None:
         it.ask_own()
@@ -175,12 +173,43 @@ def test_a_peer_without_an_answer_is_asked_again() -> None:
         it.reply(first, C)
         second = await it.question(2, "b")
         assert (second.goals, second.number > first.number) == (first.goals, True)
-        it.reply(first, B)
         it.reply(second, B, (it.me, 2))
         it.reply(await it.question(3, "b"), B)
 
         assert (await it.answer()).missing == []
         assert [node for node, _ in it.asked] == ["b", "c", "b", "b"]
+
+    told(story)
+
+
+def test_answers_to_earlier_rounds_count() -> None:
+    """A far peer answers each question only after the next one was sent."""
+
+    async def story(it: Story) -> None:
+        it.ask_all()
+        first, second = await it.question(1, "b"), await it.question(2, "b")
+        await it.question(3, "b")
+        (asked,) = set(it.replication._asked.values())
+        it.reply(first, B, (it.me, 2))
+        assert asked.standing("b") == ("behind", {"a": 1})
+        it.reply(first, C)
+        confirmed = asked.seen["c"]
+        it.reply(second, C)
+        it.reply(second, B)
+
+        assert it.answers == [asked]
+        assert (asked.missing, asked.seen["c"]) == ([], confirmed)
+
+    told(story)
+
+
+def test_a_long_wait_keeps_only_its_last_rounds() -> None:
+    async def story(it: Story) -> None:
+        it.ask_own()
+        await it.question(module.ROUNDS_KEPT + 2, "b")
+        assert len(it.replication._asked) == module.ROUNDS_KEPT
+        it.there = False
+        await it.answer()
 
     told(story)
 
