@@ -13,11 +13,12 @@ import asyncio
 import contextlib
 import errno
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from discoagent.core.effects import DialOutcome
 from discoagent.core.timing import CONNECT_TIMEOUT, LONG_CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint, parse, resolve
+from discoagent.mesh.sockets import peer_of, round_trip
 
 GREETING_TIMEOUT = 1.0  # seconds until the first byte, in addition to two round trips
 LATE = 0.05  # seconds by which a timer is late only if this process was paused
@@ -26,10 +27,15 @@ STRENGTH = (DialOutcome.OPEN, DialOutcome.MUTE, DialOutcome.SILENT, DialOutcome.
 NO_WAY = {errno.ENETUNREACH, errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL}
 
 
-async def dial(endpoint: str, seconds: float = LONG_CONNECT_TIMEOUT) -> DialOutcome:
+async def dial(
+    endpoint: str,
+    seconds: float = LONG_CONNECT_TIMEOUT,
+    connected: Callable[[float], None] | None = None,
+) -> DialOutcome:
     """Connect to an endpoint and wait for its first byte, at most `seconds` for each.
 
     With several addresses, the result is OPEN if one of them answers, else MUTE, else SILENT.
+    `connected` gets the round trip of each connection at once, as the kernel has measured it.
     """
     until = asyncio.get_running_loop().time() + seconds
     try:
@@ -38,8 +44,8 @@ async def dial(endpoint: str, seconds: float = LONG_CONNECT_TIMEOUT) -> DialOutc
     except (OSError, ValueError, TimeoutError):
         return DialOutcome.SILENT
     if len(found) == 1:  # the usual case needs no further task
-        return await _dial_address(found[0], until, seconds) or DialOutcome.SILENT
-    dials = (_dial_address(it, until, seconds) for it in found[:ADDRESSES_MAX])
+        return await _dial_address(found[0], until, seconds, connected) or DialOutcome.SILENT
+    dials = (_dial_address(it, until, seconds, connected) for it in found[:ADDRESSES_MAX])
     outcomes = await asyncio.gather(*dials)
     return min(filter(None, outcomes), key=STRENGTH.index, default=DialOutcome.SILENT)
 
@@ -76,7 +82,9 @@ class _Expiry:
             self.timer = self._loop.call_at(until, self._end, until)
 
 
-async def _dial_address(address: Endpoint, until: float, seconds: float) -> DialOutcome | None:
+async def _dial_address(
+    address: Endpoint, until: float, seconds: float, connected: Callable[[float], None] | None
+) -> DialOutcome | None:
     """Try one address; None if this host has no route to it, which proves nothing."""
     loop = asyncio.get_running_loop()
     try:
@@ -85,8 +93,11 @@ async def _dial_address(address: Endpoint, until: float, seconds: float) -> Dial
             began = loop.time()
             async with pause_aware_timeout(until):
                 await loop.sock_connect(end, address)
-            round_trip = loop.time() - began
-            return await _greeting(end, min(seconds, GREETING_TIMEOUT + 2 * round_trip))
+            took = loop.time() - began
+            if connected is not None and (peer := peer_of(end.fileno())):
+                # Not `took`, which includes the delay of a busy event loop.
+                connected(round_trip(end.fileno(), peer, shortest=True) or 0.0)
+            return await _greeting(end, min(seconds, GREETING_TIMEOUT + 2 * took))
     except ConnectionError:  # refused, or reset because the process is ending
         return DialOutcome.REFUSED
     except OSError as error:

@@ -63,6 +63,7 @@ class Link:
     """The connection to one peer, which is restored until it is closed."""
 
     generation = 0  # rises whenever messages that were sent may have been lost
+    connect_round_trip = 0.0  # seconds that the last TCP connect took, as the kernel measured them
 
     def __init__(
         self,
@@ -143,11 +144,11 @@ class Link:
             self._drain.arm_if_readable()
 
     def round_trip(self, subscribers: Mapping[str, float]) -> float | None:
-        """Return the seconds to the peer and back; None while it is not connected.
+        """Return the seconds to the peer and back; None without a TCP connection.
 
         `subscribers` has those to the hosts that get this node's heartbeats, which are the latest.
         """
-        if not self.up or self._current is None:
+        if not (self.up or self.shaking_hands) or self._current is None:
             return None
         host, port = _plain(self._current)
         latest = subscribers.get(host)
@@ -378,6 +379,8 @@ class Link:
             return
         if event & CONNECTED:
             self._descriptor = value
+            measured = round_trip(*self._connection, shortest=True)
+            self.connect_round_trip = measured or self.connect_round_trip
         elif event & LINK_UP:
             self._failures = self._failure = 0
             self._set_up(up=True)

@@ -339,12 +339,25 @@ class Transport:
         link = self._links.get(endpoint)
         return link is not None and link.up
 
+    def acknowledged_within(self, endpoint: str, seconds: float) -> bool:
+        """Return whether the kernel at this endpoint has answered the DEALER so recently."""
+        link = self._links.get(endpoint)
+        sources = self._dealer_sources({endpoint: link} if link and link.up else {})
+        return any(it.connection.acknowledged_within(seconds) for it in sources)
+
     def round_trips(self, endpoints: Iterable[str]) -> dict[str, float]:
         """Return the seconds to these endpoints and back, for those that are connected."""
         subscribers = self._connections.round_trips()
         links = {endpoint: self._links.get(endpoint) for endpoint in endpoints}
         found = {at: link and link.round_trip(subscribers) for at, link in links.items()}
         return {endpoint: seconds for endpoint, seconds in found.items() if seconds}
+
+    def connect_round_trips(self) -> dict[str, float]:
+        """Return the round trip of each link's last TCP connect; 0 if none has succeeded.
+
+        It is also known between two handshakes, as after a peer has refused the first key.
+        """
+        return {endpoint: link.connect_round_trip for endpoint, link in self._links.items()}
 
     @property
     def unaccepted(self) -> int:

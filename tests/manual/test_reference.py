@@ -215,6 +215,8 @@ LIMITS = {
 # Numbers within sentences.
 SENTENCES = [
     ("limits", r"or after (\S+ s) without", "ALONE_AFTER"),
+    ("limits", r"waits (\d+) more round trips", "WELCOME_ROUND_TRIPS"),
+    ("limits", r"at most (\S+ s) in all", "ALONE_AFTER_MAX"),
     ("limits", r"has at least (\d+) peers", "PEERS_MIN"),
     ("limits", r"(\S+ s) for a connection attempt", "core/CONNECT_TIMEOUT"),
     ("dns", r"by UDP has at most (\S+ bytes)", "UDP_BYTES"),

@@ -35,6 +35,15 @@ async def test_an_agent() -> None:
         assert await dial(a.endpoint) is DialOutcome.OPEN
 
 
+async def test_the_round_trip_is_reported() -> None:
+    measured: list[float] = []
+    with peers(Peer("a")) as (a,):
+        await dial(a.endpoint, connected=measured.append)
+
+    (seconds,) = measured
+    assert seconds > 0
+
+
 async def test_a_pause_of_this_process_is_no_silence() -> None:
     """The agent has answered, and this process was too busy to see it."""
     with peers(Peer("a")) as (a,):

@@ -7,19 +7,20 @@ gone.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import ALONE_AFTER, Readiness
 from discoagent.agent.peers.known_peers import last_present
-from discoagent.agent.peers.seeds import NOT_OF_US, JoinOutcome, Joins, Seeds
+from discoagent.agent.peers.seeds import NOT_OF_US, WELCOME_ROUND_TRIPS, JoinOutcome, Joins, Seeds
 from discoagent.core.effects import Greeted, HelloRefused
 from discoagent.errors import DiscoError
 from discoagent.store.rows import KnownPeer
 
 LATE = 1.0  # seconds added for nodes that started at the same time
 LOOK_AGAIN = 1.0  # seconds between two checks of missing former peers
+ALONE_AFTER_MAX = 16.0  # seconds of waiting for the first Welcome, however far the peers are
 
 _log = logging.getLogger("discoagent")
 
@@ -43,16 +44,19 @@ class Discovery:
         caught_up: Callable[[], None],
         accepted: Callable[[str], bool] = lambda _: False,
         host_answered: Callable[[str], bool] = lambda _: False,
+        round_trips: Callable[[], Mapping[str, float]] = dict,
     ) -> None:
         """`former` are the peers of the previous incarnation; `ready_line` is logged when ready.
 
         `caught_up` is called once. `accepted`: see `Seeds`. `host_answered`: see `KnownPeers`.
+        `round_trips`: see `Joins`.
         """
         self._loop = loop
         self._driver = driver
         self._replica = driver.replica
         self._missed = last_present(former)
         self._host_answered = host_answered
+        self._round_trips = round_trips
         self._caught_up = caught_up
         self._catching_up: asyncio.TimerHandle | None = None
         self._is_caught_up = False
@@ -64,7 +68,7 @@ class Discovery:
         self._configured: tuple[str, ...] = ()
         self._found: tuple[str, ...] = ()
         self._tried: tuple[str, ...] = ()
-        self._joins = Joins(driver.join)
+        self._joins = Joins(driver.join, round_trips)
         self.readiness = readiness
         self.readiness.awaits_peers = bool(self._missed)
 
@@ -90,7 +94,7 @@ class Discovery:
         grace = self._now() + max(patience, timing.restart_grace)
         self._catching_up = self._loop.call_later(patience, self._lose_patience, grace)
         if self._tried:
-            self._alone = self._loop.call_later(ALONE_AFTER, self._serve_alone)
+            self._alone = self._loop.call_later(ALONE_AFTER, self._await_welcome, ALONE_AFTER)
         else:
             self._be_ready()
         await self._seeds.run()
@@ -179,15 +183,24 @@ class Discovery:
         self.readiness.open()
         _log.info("%s", self._ready_line)
 
-    def _serve_alone(self) -> None:
+    def _await_welcome(self, waited: float) -> None:
+        """Serve alone, unless a peer that has accepted a connection is too far to have answered."""
         if self._seeds.reached or self.readiness.ready:
             return
+        farthest = max(self._round_trips().values(), default=0.0)
+        needed = min(ALONE_AFTER + WELCOME_ROUND_TRIPS * farthest, ALONE_AFTER_MAX)
+        if needed > waited:
+            self._alone = self._loop.call_later(needed - waited, self._await_welcome, needed)
+        else:
+            self._serve_alone(waited)
+
+    def _serve_alone(self, waited: float) -> None:
         self._is_unanswered = True
         self.peers_changed()
         if self.readiness.alone:
             _log.warning(
                 "no peer was reached in %g s (tried %s): serving alone, and retrying",
-                ALONE_AFTER,
+                round(waited, 1),
                 ", ".join(self._tried),
             )
         self._be_ready()

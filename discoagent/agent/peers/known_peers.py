@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine
+from functools import partial
 from typing import Any, NamedTuple
 
 from discoagent.agent.driver import Driver
@@ -53,6 +54,7 @@ class KnownPeers:
         self._table.resume(driver.now(), driver.wall_ms(), driver.replica.timing.forget_after)
         self._stored = {it.endpoint for it in stored}
         self._living = dict.fromkeys(self._stored, False)
+        self.round_trips: dict[str, float] = {}  # to the stored peers that have accepted a dial
         self._is_accepted = False  # by any peer, since the start
         self._refusals: dict[str, _Refusal] = {}  # until then
         self._troubles = {
@@ -117,10 +119,16 @@ class KnownPeers:
         except (OSError, ValueError) as error:  # the name may be gone with its host
             _log.debug("former peer %s: %s", endpoint, error)
             found = []
-        outcomes = await asyncio.gather(*(dial(str(it)) for it in found[:ADDRESSES_MAX]))
+        connected = partial(self._connected, endpoint)
+        dials = (dial(str(it), connected=connected) for it in found[:ADDRESSES_MAX])
+        outcomes = await asyncio.gather(*dials)
         if endpoint in self._living:
             self._living[endpoint] = any(it is not DialOutcome.SILENT for it in outcomes)
         return DialOutcome.OPEN in outcomes
+
+    def _connected(self, endpoint: str, round_trip: float) -> None:
+        if endpoint in self._living:
+            self.round_trips[endpoint] = round_trip
 
     # ---- refusals
 

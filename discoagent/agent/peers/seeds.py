@@ -17,6 +17,7 @@ RETRY = 1.0  # seconds between two rounds until a seed is reached, and between c
 ROUNDS_REACHED = 10  # the interval of rounds after that, in these seconds
 DIALS_A_ROUND = 16
 DIALS_PENDING_MAX = 3 * DIALS_A_ROUND  # the dial of a dead host spans three rounds
+WELCOME_ROUND_TRIPS = 10  # allowed for a Welcome: it takes six, and nine with a second key
 WHY_SILENT = {  # the reason for a missing answer, by the outcome of a dial
     DialOutcome.SILENT: ": its host does not answer, or a firewall drops the connection",
     DialOutcome.MUTE: ": a process accepts the connection, but sends nothing",
@@ -197,9 +198,15 @@ JoinOutcome = Sequence[Result] | DiscoError
 class Joins:
     """The Hellos for which operators wait."""
 
-    def __init__(self, greet: Callable[[str], bool]) -> None:
-        """`greet` sends a Hello to one endpoint; it returns False if that is this agent itself."""
+    def __init__(
+        self, greet: Callable[[str], bool], round_trips: Callable[[], Mapping[str, float]]
+    ) -> None:
+        """`greet` sends a Hello to one endpoint; it returns False if that is this agent itself.
+
+        `round_trips` returns the seconds to the endpoints that have accepted a connection.
+        """
         self._greet = greet
+        self._round_trips = round_trips
         self._asked: dict[str, list[asyncio.Future[Result]]] = {}
 
     async def join(self, addresses: Sequence[str], wait_ms: int) -> list[Result]:
@@ -268,6 +275,9 @@ class Joins:
                 return await answer
         except TimeoutError:
             why = WHY_SILENT.get(looking.result(), "") if looking.done() else ""
+            round_trip = self._round_trips().get(endpoint, 0.0)
+            if WELCOME_ROUND_TRIPS * round_trip > wait:
+                why = f": a round trip takes {round_trip * 1000:.0f} ms, so use a longer timeout"
             error = f"no answer from {endpoint} in {wait:g} s{why}"
             return Result("", ok=False, error=error, code=NOT_REACHED)
         finally:

@@ -1,11 +1,13 @@
 """When an agent is ready, when it is alone, and when it has caught up after a restart."""
 
 import asyncio
-from collections.abc import Callable
+import socket
+from collections.abc import Callable, Mapping
 
 import pytest
 
 from discoagent.agent.driver import Driver
+from discoagent.agent.local_api.operations import JoinCall
 from discoagent.agent.local_api.replies import Readiness
 from discoagent.agent.peers import discovery as module
 from discoagent.agent.peers.discovery import Discovery
@@ -15,12 +17,17 @@ from discoagent.store.rows import KnownPeer
 from tests.agent.virtual_clock import VirtualClock
 from tests.core.cluster import Cluster
 from tests.core.vocabulary import UPDATED
+from tests.loop_time import skip
 
 FORMER = [KnownPeer("127.0.0.1:1", "b", 7), KnownPeer("127.0.0.1:2", "c", 7)]
 LONG_GONE = KnownPeer("127.0.0.1:3", "z", 6)
 
 
-def finding_of(cluster: Cluster, caught_up: Callable[[], None]) -> Discovery:
+def finding_of(
+    cluster: Cluster,
+    caught_up: Callable[[], None],
+    round_trips: Callable[[], Mapping[str, float]] = dict,
+) -> Discovery:
     """Let node `a` search for its former peers; its messages to them are dropped."""
     a = cluster.running["a"]
     return Discovery(
@@ -30,6 +37,7 @@ def finding_of(cluster: Cluster, caught_up: Callable[[], None]) -> Discovery:
         former=[*FORMER, LONG_GONE],
         ready_line="ready",
         caught_up=caught_up,
+        round_trips=round_trips,
     )
 
 
@@ -153,3 +161,39 @@ async def test_an_agent_whose_hello_was_lost_is_not_alone_while_a_peer_is_presen
     assert finding.readiness.alone
     searching.cancel()
     finding.close()
+
+
+@pytest.mark.parametrize(("round_trip", "seconds"), [(0.000_1, 2), (0.6, 8), (60, 16)])
+def test_the_wait_for_a_welcome_grows_with_the_round_trip(caplog, round_trip, seconds):
+    async def story():
+        cluster = Cluster()
+        cluster.start("a")
+        round_trips = {FORMER[0].endpoint: 0.0, FORMER[1].endpoint: round_trip}
+        finding = finding_of(cluster, lambda: None, lambda: round_trips)
+        finding.use(())
+        searching = asyncio.ensure_future(finding.run())
+        await asyncio.sleep(0)
+        if extension := seconds - module.ALONE_AFTER:
+            await skip(module.ALONE_AFTER)
+            await skip(extension / 2)
+            assert not finding.readiness.ready
+        await skip(seconds)
+        await skip(0.01)
+
+        assert finding.readiness.alone
+        assert f"no peer was reached in {seconds} s" in caplog.text
+        searching.cancel()
+        finding.close()
+
+    asyncio.run(story())
+
+
+async def test_a_join_that_times_out_names_a_long_round_trip():
+    cluster, outcomes = Cluster(), []
+    cluster.start("a")
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        endpoint = f"127.0.0.1:{mute.getsockname()[1]}"
+        finding = finding_of(cluster, lambda: None, lambda: {endpoint: 0.6})
+        await finding.join(JoinCall(addresses=(endpoint,), wait_ms=10), outcomes.extend)
+
+    assert outcomes[0].error.endswith("a round trip takes 600 ms, so use a longer timeout")
