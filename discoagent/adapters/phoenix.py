@@ -102,6 +102,8 @@ class PresenceApp:
         self._on_connect = on_connect
         self._logouts: dict[Hub, Logouts] = {}
         self._logout_history = LogoutHistory()
+        if disco is not None and not hasattr(disco, "__aenter__"):
+            rules.refuse("disco", "an AsyncDisco", disco)
         self._disco = disco
         self._origins = {_origin(it) for it in ([origins] if isinstance(origins, str) else origins)}
         if wrong := [it for it in self._origins if "://" not in it]:

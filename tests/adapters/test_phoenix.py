@@ -327,6 +327,11 @@ def test_invalid_options_are_refused(options):
         PresenceApp(authorize, **options)
 
 
+def test_a_blocking_client_is_refused(disco):
+    with pytest.raises(InvalidRequest, match="disco: must be an AsyncDisco"):
+        PresenceApp(authorize, disco=disco)
+
+
 async def test_the_subprotocol_of_an_auth_token_is_selected(app):
     offered = ["phoenix", "base64url.bearer.phx.Pz8+Pw"]
     async with connected(app, subprotocols=offered) as one, connected(app) as other:
