@@ -92,6 +92,7 @@ class Peers:
             caught_up=self._caught_up,
             accepted=transport.accepted,
             host_answered=self._host_answered,
+            round_trips=self._connect_round_trips,
         )
         self.known = KnownPeers(
             driver=driver,
@@ -319,6 +320,11 @@ class Peers:
 
     def _host_answered(self, endpoint: str) -> bool:
         return self.known.host_answered(endpoint)
+
+    def _connect_round_trips(self) -> dict[str, float]:
+        """A former peer is dialled before it has a link, and a new link has no round trip yet."""
+        links = self._transport.connect_round_trips()
+        return self.known.round_trips | {at: seconds for at, seconds in links.items() if seconds}
 
     def _on_admitted(self, host: str) -> None:
         self._key_refusals.admitted(host)
