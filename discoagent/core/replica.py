@@ -532,6 +532,10 @@ class Replica:
         """Return the peers whose changes are being fetched, with values that progress changes."""
         return self._sync.positions()
 
+    def goal(self, node: str) -> int:
+        """Return the highest clock that was announced for a peer in `missing`."""
+        return self._sync.goal(node)
+
     def servers(self) -> dict[str, str]:
         """Return the endpoints of the peers whose answers the sync awaits, with the node names."""
         peers = self._members.peers

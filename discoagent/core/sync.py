@@ -140,6 +140,10 @@ class Sync:
                 found[name] = missing.replica.incarnation, clock, scanned, missing.arrivals
         return found
 
+    def goal(self, node: str) -> int:
+        """Return the highest clock that was announced for a chain in `positions`."""
+        return self._missing[node].goal
+
     def servers(self) -> set[str]:
         """Return the peers whose answers are awaited."""
         return {request.server for request in self._requests.values()}

@@ -110,7 +110,12 @@ class Peers:
             spawn=self._lifecycle.spawn,
             changed=self._lifecycle.end,
         )
-        self.stalls = Stalls(self._replica, now=driver.now, measure=transport.traffic)
+        self.stalls = Stalls(
+            self._replica,
+            now=driver.now,
+            measure=transport.traffic,
+            is_ready=lambda: context.readiness.ready,
+        )
         self._replication = ReplicationWait(loop=context.loop, driver=driver)
         self._cluster_keys = ClusterKeys(
             driver=driver, keyring=self._keyring, privileges=context.privileges, use=self._use_keys

@@ -6,6 +6,8 @@ a peer that asks for the same changes again while the kernel repeats the answer 
 
 Overload and packet loss can stall a sync, too, but they also delay heartbeats or lose some. So the
 MTU is named only if the small packets pass well. Nothing here changes a state or causes an event.
+
+Changes that do arrive, but late, are the subject of `lags.py`.
 """
 
 from collections import deque
@@ -14,6 +16,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
+from discoagent.agent.peers.lags import Lags
 from discoagent.core.member_reports import Contact
 from discoagent.core.messages import SyncRequest
 from discoagent.core.peer import NEVER
@@ -70,14 +73,20 @@ class Stalls:
         *,
         now: Callable[[], float],
         measure: Callable[[Collection[str]], Mapping[str, Traffic]],
+        is_ready: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`measure` returns the traffic with some endpoints since its last call, if it is known."""
+        """`measure` returns the traffic with some endpoints since its last call, if it is known.
+
+        Lags count once the agent `is_ready`. Before that, `Transfers` explains a slow sync.
+        """
         self._replica = replica
         self._now = now
         self._measure = measure
+        self._is_ready = is_ready
         self._stalls: dict[_Key, _Stall] = {}
         self._slowdown = max(replica.timing.heartbeat_interval, 1.0)
         self._stall_seconds = STALL_SECONDS * self._slowdown
+        self._lags = Lags(replica, now, self._stall_seconds)
         self._checked_at = self._measure_at = NEVER
         self._large_lost = Troubles("path", is_problem=True, lasts=UNTIL_ENDED, now=now)
         self._disturbed = Troubles("path", lasts=UNTIL_ENDED, now=now)
@@ -85,6 +94,10 @@ class Stalls:
     def behind_bad_path(self) -> set[str]:
         """Return the peers whose path is reported to drop large packets."""
         return {key.node for key, stall in self._stalls.items() if stall.blames_mtu}
+
+    def lags_behind(self, node: str) -> bool:
+        """Return whether this peer's changes are reported to arrive late."""
+        return self._lags.is_reported(node)
 
     def asked(self, node: str, request: SyncRequest) -> None:
         """Note a peer's request for this node's changes."""
@@ -111,6 +124,8 @@ class Stalls:
         now, missing = self._now(), self._replica.missing()
         paused = now - self._checked_at > self._replica.timing.suspect_after + CALM_TICK
         self._checked_at = now
+        if self._is_ready():
+            self._lags.check(missing, now, paused=paused)
         if not (missing or self._stalls):
             return
         self._follow_syncs(missing, now)
@@ -127,6 +142,7 @@ class Stalls:
         """Withdraw the reports."""
         self._large_lost.clear()
         self._disturbed.clear()
+        self._lags.close()
 
     def _follow_syncs(self, missing: Mapping[str, tuple[int, ...]], now: float) -> None:
         """End the stalls of syncs that have moved, and begin one for each sync that has none."""
