@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 
 from discoagent.agent.findings import Finding, State
 from discoagent.agent.log.states import OVERLOAD_REMEDY
-from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
+from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts, resend_seconds
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.endpoints import is_localhost_name, is_loopback, parse
 from discoagent.store.recall import READ_REMEDY, UNREAD_EFFECT
@@ -19,6 +19,12 @@ DISK_FREE_MIN = 16 * 1024 * 1024
 FILES_BASE, FILES_PER_PEER = 256, 8  # five at rest, and three more while it is dialled
 AGE_SHOWN = 30.0  # seconds after which the finding of a trouble says when it last occurred
 SKEW_MAX = 30.0  # seconds between the wall clocks of two hosts, which date their events
+ROUND_TRIP_MAX = 1.4  # seconds; beyond it, agents may fail to join or to return
+CHECK_LINK = (
+    "check whether other traffic fills the link between the two hosts: see `discoctl manual "
+    "'runbooks#a-slow-link'`"
+)
+CHECK_AGENT = "check whether it hangs or is overloaded: run `systemctl status discoagent` there"
 OVERLOAD_FIRST = (
     "the overload of this agent can cause that: run `discoctl doctor` again a minute after its end"
 )
@@ -112,6 +118,15 @@ def _advertise(facts: Facts) -> Finding:
             f"{_names(facts.reported_down_by)} considered this node down within the last minute, "
             "because this agent is or was overloaded",
             OVERLOAD_REMEDY,
+        )
+    far = {peer.node for peer in facts.peers if peer.is_far and _connects_to_us(facts, peer)}
+    if facts.reported_down_by and far.issuperset(facts.reported_down_by):
+        return Finding(
+            "advertise",
+            State.WARNING,
+            f"{_names(facts.reported_down_by)} considered this node down within the last minute, "
+            "but can reach it now, over a slow link",
+            CHECK_LINK,
         )
     if facts.reported_down_by:
         return Finding(
@@ -316,7 +331,12 @@ def _names(found: Sequence[str]) -> str:
 
 def _reaches_us(facts: Facts, peer: PeerFacts) -> bool:
     """Return whether the peer has lately received messages from this agent."""
-    return peer.hears_us is not None and peer.hears_us <= facts.suspect_after
+    limit = facts.suspect_after + resend_seconds(peer.round_trip)
+    return peer.hears_us is not None and peer.hears_us <= limit
+
+
+def _connects_to_us(facts: Facts, peer: PeerFacts) -> bool:
+    return _reaches_us(facts, peer) and not peer.missed_at
 
 
 def _peers(facts: Facts) -> Iterator[Finding]:
@@ -325,11 +345,21 @@ def _peers(facts: Facts) -> Iterator[Finding]:
         # On a bad path an answer may wait behind a large packet; the finding `path` has the cause.
         if peer.has_bad_path:
             continue
-        found = list(_faults(facts, peer))
-        yield from found
-        if not found:
-            text = f"connections to and from {peer.endpoint} work"
-            yield Finding(f"peer {peer.node}", State.OK, text)
+        subject = f"peer {peer.node}"
+        for found in list(_faults(facts, peer)) or [_working(peer)]:
+            if peer.is_far and found.subject == subject:
+                yield found._replace(
+                    text=f"{found.text}; the round trip takes {peer.round_trip:.1f} s"
+                )
+            else:
+                yield found
+
+
+def _working(peer: PeerFacts) -> Finding:
+    subject, text = f"peer {peer.node}", f"connections to and from {peer.endpoint} work"
+    if (peer.round_trip or 0.0) > ROUND_TRIP_MAX:
+        return Finding(subject, State.WARNING, f"{text}, but slowly", CHECK_LINK)
+    return Finding(subject, State.OK, text)
 
 
 def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
@@ -352,32 +382,63 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
             f"forget {peer.node}`, or wait until it is forgotten automatically",
         )
         return
-    unreached = peer.router if peer.router is not DialOutcome.OPEN else peer.publisher
-    if unreached is not DialOutcome.OPEN:
-        port = "its port" if peer.router is not DialOutcome.OPEN else "the port after its port"
+    fault = _closed_port(facts, peer) or _no_answer(facts, peer) or _no_way_back(facts, peer)
+    if fault := fault or _lost_dial(facts, peer):
+        yield fault
+    if _shares_our_host(facts, peer):
         yield Finding(
-            subject,
+            "second agent",
             State.PROBLEM,
-            f"{OUTCOMES[unreached]} at {port} ({peer.endpoint}), as seen from this host",
-            _unless_overloaded(
-                facts,
-                "open both ports in the firewalls between the two hosts; check that its agent is "
-                "running, and its `advertise` address",
-            ),
+            f"{peer.node} at {peer.endpoint} also runs on this host: its registrations are divided "
+            "among two nodes",
+            "stop one of them (`systemctl stop`), because a host needs only one agent",
         )
-    elif not peer.answered:
-        yield Finding(
-            subject,
-            State.PROBLEM,
-            f"{peer.endpoint} accepts connections, but its agent does not answer",
-            _unless_overloaded(
-                facts,
-                "check whether it hangs or is overloaded: run `systemctl status discoagent` there",
-            ),
+
+
+def _closed_port(facts: Facts, peer: PeerFacts) -> Finding | None:
+    """Report a port whose dial has failed, unless the existing connection shows that it works."""
+    runs = peer.answered or peer.heartbeats_arrive
+    for port, outcome, answers in (
+        ("its port", peer.router, peer.router_answers),
+        ("the port after its port", peer.publisher, peer.heartbeats_arrive),
+    ):
+        if outcome is DialOutcome.OPEN or (outcome is DialOutcome.SILENT and answers):
+            continue
+        if outcome is DialOutcome.MUTE and runs and (answers or peer.is_far):
+            continue  # the greeting was late or lost
+        advice = (
+            "open both ports in the firewalls between the two hosts; check that its agent is "
+            "running, and its `advertise` address"
         )
-    elif not _reaches_us(facts, peer):
+        if outcome is DialOutcome.MUTE:
+            advice = f"{CHECK_AGENT}; check its `advertise` address"
+        elif answers:
+            advice = "check that its agent is running, and what rejects new connections to it"
+        text = f"{OUTCOMES[outcome]} at {port} ({peer.endpoint}), as seen from this host"
+        return Finding(f"peer {peer.node}", State.PROBLEM, text, _unless_overloaded(facts, advice))
+    return None
+
+
+def _no_answer(facts: Facts, peer: PeerFacts) -> Finding | None:
+    if peer.answered:
+        return None
+    subject = f"peer {peer.node}"
+    if not peer.heartbeats_arrive:
+        text = f"{peer.endpoint} accepts connections, but its agent does not answer"
+        return Finding(subject, State.PROBLEM, text, _unless_overloaded(facts, CHECK_AGENT))
+    return Finding(
+        subject,
+        State.WARNING if peer.is_far else State.PROBLEM,
+        f"the heartbeats of {peer.endpoint} arrive, but its agent does not answer in time",
+        _unless_overloaded(facts, CHECK_LINK),
+    )
+
+
+def _no_way_back(facts: Facts, peer: PeerFacts) -> Finding | None:
+    subject = f"peer {peer.node}"
+    if not _reaches_us(facts, peer):
         ago = "" if peer.hears_us is None else f" for {peer.hears_us:.0f} s"
-        yield Finding(
+        return Finding(
             subject,
             State.PROBLEM,
             f"it can be reached, but has received nothing from this agent{ago}: it tries to "
@@ -386,8 +447,8 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
                 facts, "open that port and the next one of this host for it, or correct `advertise`"
             ),
         )
-    elif peer.missed_at:
-        yield Finding(
+    if peer.missed_at:
+        return Finding(
             subject,
             # On loopback its connections look like those of other agents.
             State.WARNING if is_loopback(parse(peer.endpoint).host) else State.PROBLEM,
@@ -397,14 +458,22 @@ def _faults(facts: Facts, peer: PeerFacts) -> Iterator[Finding]:
                 facts, "open both ports of this host for it in the firewalls between the two hosts"
             ),
         )
-    if _shares_our_host(facts, peer):
-        yield Finding(
-            "second agent",
-            State.PROBLEM,
-            f"{peer.node} at {peer.endpoint} also runs on this host: its registrations are divided "
-            "among two nodes",
-            "stop one of them (`systemctl stop`), because a host needs only one agent",
-        )
+    return None
+
+
+def _lost_dial(facts: Facts, peer: PeerFacts) -> Finding | None:
+    """Report a failed dial of a port that works. A full queue drops new connections, too."""
+    if peer.router is DialOutcome.OPEN and peer.publisher is DialOutcome.OPEN:
+        return None
+    subject = f"peer {peer.node}"
+    text = f"the existing connections to {peer.endpoint} work, but a new one timed out"
+    if peer.is_far:
+        return Finding(subject, State.WARNING, text, _unless_overloaded(facts, CHECK_LINK))
+    advice = (
+        "if that recurs, find what drops new connections, such as packet loss or a changed packet "
+        "filter: the agents could not reconnect after a restart"
+    )
+    return Finding(subject, State.PROBLEM, text, _unless_overloaded(facts, advice))
 
 
 def _shares_our_host(facts: Facts, peer: PeerFacts) -> bool:

@@ -13,7 +13,13 @@ from discoagent.agent.context import Context
 from discoagent.agent.findings import Finding
 from discoagent.agent.operator.diagnosis import diagnose
 from discoagent.agent.operator.doors import examine_doors
-from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
+from discoagent.agent.operator.facts import (
+    FAR_ROUND_TRIP,
+    Facts,
+    PeerFacts,
+    StateFacts,
+    resend_seconds,
+)
 from discoagent.agent.operator.forgotten_drains import examine_drains
 from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.local_addresses import examine_addresses
@@ -34,6 +40,7 @@ from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.wire.codec import wall_clock
 
 ANSWER_SECONDS = 1.5
+LATE_ANSWER_SECONDS = 7.5  # for a peer whose heartbeats arrive: its link may be far or full
 PEERS_MAX = 64  # maximum number of examined peers
 DIALS_AT_ONCE = 32
 
@@ -44,6 +51,12 @@ class _Answer(NamedTuple):
     node: str
     hears_us: float | None
     skew: float | None
+    seconds: float
+
+
+class _Dial(NamedTuple):
+    outcome: DialOutcome
+    seconds: float
 
 
 class Doctor:
@@ -64,6 +77,7 @@ class Doctor:
         self._privileges = context.privileges
         self._driver = context.driver
         self._replica = context.driver.replica
+        self._transport = context.transport
         self._status = status
         self._now = context.driver.now
         self._store = context.store
@@ -83,7 +97,7 @@ class Doctor:
             wall = wall_clock(effect.extensions)
             middle = self._driver.wall_ms() - (self._now() - at) * 500
             skew = None if wall is None else (wall - middle) / 1000
-            waiting.set_result(_Answer(effect.node, effect.age, skew))
+            waiting.set_result(_Answer(effect.node, effect.age, skew, self._now() - at))
 
     async def examine(self) -> list[Finding]:
         """Collect all facts; return the findings."""
@@ -95,9 +109,14 @@ class Doctor:
         # First, or these connections would look like those of a peer at an unknown address.
         advertised, publisher = await _both_ports(self._replica.endpoint, limit)
         alive = [view.endpoint for view in views if view.state is NodeState.ALIVE]
+        round_trips = self._transport.round_trips(view.endpoint for view in views)
+        examined = (
+            self._peer(view, round_trips.get(view.endpoint), limit)
+            for view in peers_to_examine(views)
+        )
         looking = asyncio.ensure_future(_look_at(self._store))
         peers, missed, doors, gateways, restart, refused = await asyncio.gather(
-            asyncio.gather(*(self._peer(view, limit) for view in peers_to_examine(views))),
+            asyncio.gather(*examined),
             never_connected(alive, parse(str(status["bind"]))),
             examine_doors(own, self._doors),
             self._datacenters.examine(),
@@ -114,8 +133,8 @@ class Doctor:
                 bind=str(status["bind"]),
                 advertise=self._replica.endpoint,
                 reported_down_by=tuple(status["reported_down_by"]),
-                advertised=advertised,
-                publisher=publisher,
+                advertised=advertised.outcome,
+                publisher=publisher.outcome,
                 ready=bool(status["ready"]),
                 alone=bool(status["alone"]),
                 isolated=bool(status["isolated"]),
@@ -142,40 +161,81 @@ class Doctor:
         addresses = await examine_addresses(self._replica.endpoint, self._replica.own)
         return [*found, *drains, *addresses, *refused, *restart, *gateways, *doors]
 
-    async def _peer(self, view: MemberView, limit: asyncio.Semaphore) -> PeerFacts:
-        answer, (router, publisher) = await asyncio.gather(
-            self._ask(view.endpoint), _both_ports(view.endpoint, limit)
-        )
-        if answer is not None and answer.node != view.replica.node:
+    async def _peer(
+        self, view: MemberView, average: float | None, limit: asyncio.Semaphore
+    ) -> PeerFacts:
+        """Probe a peer and dial its ports. `average` is the kernel's estimate of the round trip."""
+        node, began = view.replica.node, self._now()
+        waiting: asyncio.Future[_Answer] = asyncio.get_running_loop().create_future()
+        number = self._driver.probe(view.endpoint)
+        self._asked[number] = (began, waiting)
+        try:
+            router, publisher = dials = await _both_ports(view.endpoint, limit)
+            round_trip = _round_trip(dials, None, average)
+            answer = await _within(waiting, began + ANSWER_SECONDS - self._now())
+            if answer is None and self._heartbeats_arrive(node, round_trip):
+                answer = await _within(waiting, began + LATE_ANSWER_SECONDS - self._now())
+        finally:
+            self._asked.pop(number, None)
+        if answer is not None and answer.node != node:
             answer = None  # another node has its address now
+        round_trip = _round_trip(dials, answer, average)
+        # A probe that waits behind changes gets no answer, but their packets are acknowledged.
+        router_answers = answer is not None or (
+            router.outcome is not DialOutcome.OPEN
+            and self._transport.acknowledged_within(view.endpoint, self._now() - began)
+        )
         return PeerFacts(
-            node=view.replica.node,
+            node=node,
             endpoint=view.endpoint,
             state=view.state,
             heard=view.heard,
-            router=router,
-            publisher=publisher,
+            router=router.outcome,
+            publisher=publisher.outcome,
             answered=answer is not None,
             hears_us=answer.hears_us if answer else None,
             skew=answer.skew if answer else None,
             boot=view.record.boot if view.record else "",
             version=view.record.version if view.record else "",
             quarantined=view.quarantined,
-            has_bad_path=view.replica.node in self._peers.stalls.behind_bad_path(),
+            has_bad_path=node in self._peers.stalls.behind_bad_path(),
+            round_trip=round_trip,
+            router_answers=router_answers,
+            heartbeats_arrive=self._heartbeats_arrive(node, round_trip),
         )
 
-    async def _ask(self, endpoint: str) -> _Answer | None:
-        loop = asyncio.get_running_loop()
-        waiting: asyncio.Future[_Answer] = loop.create_future()
-        number = self._driver.probe(endpoint)
-        self._asked[number] = (self._now(), waiting)
-        try:
-            async with pause_aware_timeout(loop.time() + ANSWER_SECONDS):
-                return await waiting
-        except TimeoutError:
-            return None
-        finally:
-            self._asked.pop(number, None)
+    def _heartbeats_arrive(self, node: str, round_trip: float | None) -> bool:
+        contact = self._replica.contact(node)
+        limit = self._replica.timing.suspect_after + resend_seconds(round_trip)
+        if self._peers.stalls.lags_behind(node):  # its changes crowd out some of its heartbeats
+            limit += LATE_ANSWER_SECONDS
+        return contact is not None and contact.silence <= limit
+
+
+async def _within(waiting: asyncio.Future[_Answer], seconds: float) -> _Answer | None:
+    """Return the answer, or None after so many seconds. It can then be awaited again."""
+    try:
+        async with pause_aware_timeout(asyncio.get_running_loop().time() + max(seconds, 0.0)):
+            return await asyncio.shield(waiting)
+    except TimeoutError:
+        return None
+
+
+def _round_trip(
+    dials: Sequence[_Dial], answer: _Answer | None, average: float | None
+) -> float | None:
+    """Return the best estimate of the present round trip; None if nothing has measured it.
+
+    Lost packets and busy agents only add time, so the shortest measurement counts. A dial takes two
+    round trips. The kernel's average is slow to follow a queue that fills, so it counts only if it
+    is long and no dial has succeeded.
+    """
+    measured = [it.seconds / 2 for it in dials if it.outcome is DialOutcome.OPEN]
+    if not measured and average is not None and average > FAR_ROUND_TRIP:
+        measured.append(average)
+    if answer is not None:
+        measured.append(answer.seconds)
+    return min(measured, default=None)
 
 
 def peers_to_examine(views: Sequence[MemberView]) -> list[MemberView]:
@@ -196,13 +256,15 @@ def peers_to_examine(views: Sequence[MemberView]) -> list[MemberView]:
     return [view for view in views if view.replica in chosen]
 
 
-async def _both_ports(text: str, limit: asyncio.Semaphore) -> tuple[DialOutcome, DialOutcome]:
+async def _both_ports(text: str, limit: asyncio.Semaphore) -> tuple[_Dial, _Dial]:
     """Connect to the two ports of the agent at an endpoint: the ROUTER and the PUB."""
-    endpoint = parse(text)
+    endpoint, loop = parse(text), asyncio.get_running_loop()
 
-    async def dialled(each: Endpoint) -> DialOutcome:
+    async def dialled(each: Endpoint) -> _Dial:
         async with limit:
-            return await dial(str(each))
+            began = loop.time()
+            outcome = await dial(str(each))
+            return _Dial(outcome, loop.time() - began)
 
     return await asyncio.gather(
         dialled(endpoint), dialled(Endpoint(endpoint.host, endpoint.port + 1))

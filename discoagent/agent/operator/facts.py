@@ -7,6 +7,14 @@ from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
 from discoagent.system.troubles import Trouble
 
+FAR_ROUND_TRIP = 0.5  # seconds; a peer with a longer one is far
+RESEND_ROUND_TRIPS = 3  # by which TCP may delay a message if a full queue drops its packet
+
+
+def resend_seconds(round_trip: float | None) -> float:
+    """Return how much later than usual a message of a far peer may arrive; 0 for a near one."""
+    return RESEND_ROUND_TRIPS * round_trip if round_trip and round_trip > FAR_ROUND_TRIP else 0.0
+
 
 class PeerFacts(NamedTuple):
     """The facts about one peer. Times are in seconds, None without an answer.
@@ -17,6 +25,9 @@ class PeerFacts(NamedTuple):
     - `boot`: the boot of its host; `version`: that of its agent. Both are empty if unknown.
     - `quarantined`: why its changes are ignored, if they are.
     - `has_bad_path`: a trouble reports that the path to it drops large packets.
+    - `round_trip`: to its host and back.
+    - `router_answers`: our existing connection to its port has just had an answer.
+    - `heartbeats_arrive`: over our existing connection to the next port, so its agent runs.
     """
 
     node: str
@@ -33,6 +44,14 @@ class PeerFacts(NamedTuple):
     version: str = ""
     quarantined: str = ""
     has_bad_path: bool = False
+    round_trip: float | None = None
+    router_answers: bool = False
+    heartbeats_arrive: bool = False
+
+    @property
+    def is_far(self) -> bool:
+        """True if its round trip is long enough to explain late and lost answers."""
+        return (self.round_trip or 0.0) > FAR_ROUND_TRIP
 
 
 class StateFacts(NamedTuple):

@@ -289,3 +289,58 @@ def test_another_program_on_the_port_of_a_door(
             return [it.state for it in await examine_doors("a", lambda: [there])]
 
     assert asyncio.run(found()) == states
+
+
+FAR = B._replace(round_trip=1.2, router_answers=True, heartbeats_arrive=True)
+MUTE = DialOutcome.MUTE
+
+
+def about(peer: PeerFacts):
+    (found,) = (it for it in diagnose(HEALTHY._replace(peers=(peer,))) if it.subject == "peer b")
+    return found
+
+
+@pytest.mark.parametrize(
+    ("changes", "state"),
+    [
+        ({}, State.OK),
+        ({"hears_us": 4.0}, State.OK),
+        ({"round_trip": 2.0}, State.WARNING),
+        ({"router": SILENT, "publisher": SILENT}, State.WARNING),
+        ({"router": MUTE, "publisher": MUTE}, State.WARNING),
+        ({"router": SILENT, "answered": False, "hears_us": None}, State.WARNING),
+    ],
+)
+def test_the_round_trip_of_a_far_peer_is_named_instead_of_its_ports(changes, state) -> None:
+    far = FAR._replace(**changes)
+    found = about(far)
+    assert found.state is state
+    assert found.text.endswith(f"the round trip takes {far.round_trip} s")
+    assert not [word for word in ("port", "firewall", "hangs") if word in found.advice]
+
+
+@pytest.mark.parametrize(
+    ("changes", "advice"),
+    [
+        ({"router": SILENT, "answered": False, "router_answers": False}, "open both ports in"),
+        ({"publisher": SILENT, "heartbeats_arrive": False}, "open both ports in"),
+        ({"missed_at": (7801,)}, "open both ports of this host"),
+        ({"router": MUTE, "answered": False, "heartbeats_arrive": False}, "check whether it hangs"),
+        ({"router": REFUSED}, "check that its agent is running"),
+        ({"router": SILENT, "round_trip": 0.01}, "if that recurs, find what drops new"),
+    ],
+)
+def test_a_long_round_trip_or_an_existing_connection_hides_no_fault(changes, advice) -> None:
+    found = about(FAR._replace(**changes))
+    assert (found.state, found.advice[: len(advice)]) == (State.PROBLEM, advice)
+
+
+def test_a_short_round_trip_is_not_named() -> None:
+    assert about(FAR._replace(round_trip=0.5)) == about(B)
+
+
+@pytest.mark.parametrize(("reporters", "blames_port"), [(("b",), False), (("b", "c"), True)])
+def test_a_far_peer_that_considered_this_node_down_and_reaches_it_now(reporters, blames_port):
+    facts = HEALTHY._replace(peers=(FAR,), reported_down_by=reporters)
+    (found,) = (it for it in diagnose(facts) if it.state is not State.OK)
+    assert (found.subject, "open that port" in found.advice) == ("advertise", blames_port)
