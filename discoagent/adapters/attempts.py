@@ -12,6 +12,7 @@ from typing import NamedTuple, NoReturn, Self
 from discoagent.adapters.balancer import Balancer, Call, Outcome
 from discoagent.client import choice
 from discoagent.client.answers import Choices, Listing
+from discoagent.core.limits import NAME_BYTES_MAX
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance
 from discoagent.model.instance import Instance
 from discoagent.portability import after_fork_in_child
@@ -19,6 +20,7 @@ from discoagent.system.troubles import Troubles
 
 SUFFIX = ".service.disco.internal"
 KEY_HEADER = "X-Disco-Key"
+CACHED_HOST_MAX = 512  # characters
 INSTANCES_MAX = 3  # that one request tries
 IDEMPOTENT = frozenset({"GET", "HEAD", "OPTIONS", "PUT", "DELETE"})
 LOCAL_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.EADDRNOTAVAIL})
@@ -53,19 +55,29 @@ class ServiceHost(NamedTuple):
         """Return the service that it means among these, and its tag if it has one."""
         for name in self.names:
             if spelled := [it for it in services if it.lower() == name]:
-                tag = self.names[0].removesuffix(name)[:-1]
+                tag = self.host.removesuffix(name + SUFFIX)[:-1]
                 return max(spelled), (tag,) if tag else ()  # lower case sorts last
         return None
 
 
-@lru_cache(maxsize=1_024)
 def service_host(host: str) -> ServiceHost | None:
     """Return the host of a URL as that of a service; None if it is any other."""
+    return _service_host(host) if len(host) > CACHED_HOST_MAX else _cached_service_host(host)
+
+
+def _service_host(host: str) -> ServiceHost | None:
     host = host.lower().removesuffix(".")
     if not host.endswith(SUFFIX):
         return None
-    labels = host.removesuffix(SUFFIX).split(".")
-    return ServiceHost(host, tuple(".".join(labels[start:]) for start in range(len(labels))))
+    # A URL may come from anyone, and all suffixes of a long host would exhaust the memory.
+    labels = host.removesuffix(SUFFIX)[-NAME_BYTES_MAX - 1 :].split(".")
+    names = [".".join(labels[start:]) for start in range(len(labels))]
+    if len(names) > 1 and len(names[0]) > NAME_BYTES_MAX:  # else the agent's refusal names the rule
+        del names[0]
+    return ServiceHost(host, tuple(names))
+
+
+_cached_service_host = lru_cache(maxsize=1_024)(_service_host)
 
 
 def _has_local_cause(error: BaseException) -> bool:

@@ -217,10 +217,10 @@ class _Pools(Generic[T]):
             stream=request.stream,
             extensions=request.extensions,
         )
-        if url.scheme == "http":
+        if url.scheme in ("http", "ws"):
             return self._pool(_PLAIN, proxy=None, uds=None), routed
         name = ""
-        if url.scheme == "https":
+        if url.scheme in ("https", "wss"):
             if not TAKES_TLS_NAMES and self._context().check_hostname:
                 raise DiscoError(
                     f"httpx {httpx.__version__} cannot verify the name of a service, "

@@ -213,10 +213,10 @@ class _Pools(Generic[T]):
             stream=request.stream,
             extensions=request.extensions,
         )
-        if url.scheme == "http":
+        if url.scheme in ("http", "ws"):
             return self._pool(_PLAIN, proxy=None, uds=None), routed
         name = ""
-        if url.scheme == "https":
+        if url.scheme in ("https", "wss"):
             name = request.extensions.get("sni_hostname") or host.host
             routed.extensions["sni_hostname"] = name
             pools = self._here()

@@ -1,7 +1,9 @@
 """Calls by name through each adapter, with a real agent and real servers."""
 
 import asyncio
+import base64
 import gc
+import hashlib
 import io
 import itertools
 import multiprocessing
@@ -13,6 +15,7 @@ import ssl
 import subprocess
 import sys
 import threading
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, aclosing, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -21,6 +24,7 @@ from socketserver import TCPServer, ThreadingMixIn
 from types import SimpleNamespace
 
 import httpx
+import httpx2
 import pytest
 import requests
 
@@ -39,6 +43,7 @@ from tests.adapters.callers import (
     CALLERS,
     NO_ANSWER,
     NO_CONNECTION,
+    with_async_httpx,
     with_httpx,
     with_requests,
 )
@@ -48,6 +53,8 @@ from tests.tools import httpx2_adapter
 from tests.waiting import wait_until
 
 PEM = str(Path(__file__).with_name("api.pem"))  # a key, and a self-signed certificate for API
+ADDRESS_PEM = str(Path(__file__).with_name("address.pem"))  # the same for 127.0.0.1 alone
+WEBSOCKET_GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"  # RFC 6455
 SECURE = API.replace("http", "https")
 
 
@@ -73,12 +80,27 @@ class Handler(BaseHTTPRequestHandler):
         if does in ("hang", "hold", "break"):
             self.close_connection = True
             return
+        if key := self.headers.get("Sec-WebSocket-Key"):
+            self.greet_by_websocket(key)
+            return
         self.server.work()
         self.send_response(302 if self.path == "/moved" else does)
         self.send_header("Location", "/there")
         self.send_header("Set-Cookie", "basket=7")
         self.send_header("Content-Length", "0")
         self.end_headers()
+
+    def greet_by_websocket(self, key):
+        digest = hashlib.sha1(f"{key}{WEBSOCKET_GUID}".encode()).digest()
+        self.send_response(101)
+        self.send_header("Upgrade", "websocket")
+        self.send_header("Connection", "Upgrade")
+        self.send_header("Sec-WebSocket-Accept", base64.b64encode(digest).decode())
+        self.end_headers()
+        self.rfile.read(1)  # the client's first frame
+        self.wfile.write(b"\x81\x05hello")
+        self.rfile.read(7)  # the rest of it, and the start of its close frame
+        self.close_connection = True
 
     do_GET = do_HEAD = do_OPTIONS = do_PUT = do_DELETE = do_POST = do_PATCH = answer  # noqa: N815
 
@@ -104,7 +126,7 @@ class Server(ThreadingMixIn, HTTPServer):
         self.work, self.released = lambda: None, threading.Event()
         if tls:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.load_cert_chain(PEM)
+            context.load_cert_chain(PEM if tls is True else tls)
             context.sni_callback = lambda _, name, __: self.names.append(name)
             self.socket = context.wrap_socket(self.socket, server_side=True)
 
@@ -355,6 +377,58 @@ def test_tls_verifies_each_name_also_with_an_open_connection(call, serve, monkey
     assert server.names[0] == "api.service.disco.internal"
     assert len(server.seen) == 2
     assert not pools or server.seen[0].peer == server.seen[1].peer
+
+
+@pytest.mark.parametrize("scheme", ["ws", "wss"])
+def test_a_websocket_of_httpx2_reaches_a_service(serve, scheme):
+    serve(tls=scheme == "wss")
+    transport = ADAPTERS[httpx2].Transport(verify=ssl.create_default_context(cafile=PEM))
+
+    with (
+        httpx2.Client(transport=transport) as client,
+        client.websocket(API.replace("http", scheme)) as websocket,
+    ):
+        websocket.send_text("x")
+        assert websocket.receive_text() == "hello"
+
+
+@pytest.mark.parametrize("connect", [with_httpx, with_async_httpx])
+def test_wss_verifies_the_name_and_not_the_address(library, serve, connect):
+    serve(tls=True)
+    by_address = serve(service="other", tls=ADDRESS_PEM)
+
+    with connect(authority=PEM, library=library) as call:
+        assert call("GET", API.replace("http", "wss")).status_code == 200
+    with (
+        connect(authority=ADDRESS_PEM, library=library) as call,
+        pytest.raises(library.ConnectError, match="Hostname mismatch"),
+    ):
+        call("GET", "wss://other.service.disco.internal")
+    assert by_address.seen == []
+
+
+def test_a_very_long_host_name_fails_with_little_memory(call):
+    cached = attempts._cached_service_host.cache_info().currsize
+    tracemalloc.start()
+    try:
+        with pytest.raises(NO_CONNECTION, match="no usable instance"):
+            call("GET", f"http://{'a.' * 30_000}service.disco.internal/")
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+    assert peak < 20 * 2**20  # all its suffixes would take 900 MB
+    assert attempts._cached_service_host.cache_info().currsize == cached
+
+
+@pytest.mark.parametrize("tag", ["v2", ".".join(["t" * 60] * 10)], ids=["short", "long"])
+def test_the_longest_name_works_with_a_tag(call, serve, tag):
+    name = ".".join(["n" * 42] * 3)
+    _, tagged = serve(service=name), serve(service=name, tags=[tag])
+
+    for _ in range(5):
+        call("GET", f"http://{tag}.{name}.service.disco.internal/")
+    assert len(tagged.seen) == 5
 
 
 @pytest.mark.parametrize("kind", ["Transport", "AsyncTransport"])
