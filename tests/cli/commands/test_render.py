@@ -299,6 +299,30 @@ def test_an_edited_template_is_read_again(disco: Disco, out: Path) -> None:
         wait_until(lambda: out.read_text() == "# edited\n10.0.0.1:80\n")
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{% from 'common.j2' import webs %}{{ webs | map('hostport') | join }}",
+        "{% import 'common.j2' as common %}{{ common.listed() }}",
+    ],
+    ids=["from", "as"],
+)
+def test_a_service_in_an_imported_template_is_followed(own_disco, out, text):
+    template(out).write_text(text)
+    out.with_name("common.j2").write_text(
+        "{% set webs = service('web') %}"
+        "{% macro listed() %}{{ webs | map('hostport') | join }}{% endmacro %}"
+    )
+    web = own_disco.register("web", port=80, address="10.0.0.1")
+    with rendering(out, "--allow-empty", "1h") as process:
+        web.update(port=81)
+        wait_until(lambda: out.read_text() == "10.0.0.1:81")
+        web.close()
+
+        wait_until(lambda: remark(process) == f"discoctl: {out} {KEEPS} web")
+        assert out.read_text() == "10.0.0.1:81"
+
+
 def test_a_first_text_names_the_services_without_instances(
     disco: Disco, ask: Ask, out: Path
 ) -> None:

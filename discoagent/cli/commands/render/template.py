@@ -164,6 +164,7 @@ class Template:
         while True:
             self.used, self._read, self._used_as = {}, {}, {}
             self.used_members = self.used_names = self.used_services = False
+            self._forget_imports()
             try:
                 text = self._environment.get_template(self._path.name).render()
             except Exception as error:  # an empty service may be the cause, as in service("db")[0]
@@ -172,6 +173,14 @@ class Template:
             else:
                 if not self._keep_emptied(grace):
                     return text
+
+    def _forget_imports(self) -> None:
+        """jinja2 evaluates an imported template only once, and would keep its old instances.
+
+        Clearing the cache instead would recompile each template, and repeat the loader's warnings.
+        """
+        for template in (self._environment.cache or {}).values():
+            template._module = None  # noqa: SLF001 - jinja2 has no public way
 
     def _keep_emptied(self, grace: GracePeriods) -> bool:
         """Substitute the last instances of further empty services; return whether there are any."""
