@@ -136,7 +136,10 @@ groups:
           runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-alone
 
       - alert: DiscoagentAgentOverloaded
-        expr: last_over_time(discoagent_overloaded[2m]) == 1
+        # An agent that sheds changes keeps its event loop responsive, so only the counter shows it.
+        expr: >
+          last_over_time(discoagent_overloaded[2m]) == 1
+          or sum without (what) (increase(discoagent_mesh_total{what="router.backlog"}[2m])) > 0
         for: 5m
         labels:
           severity: warning

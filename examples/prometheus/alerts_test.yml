@@ -196,6 +196,25 @@ tests:
               summary: The agent at a gets too little CPU time.
               runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-overloaded-host
 
+  - name: an agent keeps shedding changes, and others shed one burst or count something else
+    interval: 30s
+    input_series:
+      - series: discoagent_mesh_total{job="discoagent-agents", instance="a", what="router.backlog"}
+        values: 10+100x14
+      - series: discoagent_mesh_total{job="discoagent-agents", instance="b", what="router.backlog"}
+        values: 10 500 900x12
+      - series: discoagent_mesh_total{job="discoagent-agents", instance="c", what="router.identity"}
+        values: 10+100x14
+    alert_rule_test:
+      - { alertname: DiscoagentAgentOverloaded, eval_time: 4m }
+      - alertname: DiscoagentAgentOverloaded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: discoagent-agents, instance: a, severity: warning }
+            exp_annotations:
+              summary: The agent at a gets too little CPU time.
+              runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-overloaded-host
+
   - name: an agent cannot write its state
     interval: 1m
     input_series:
