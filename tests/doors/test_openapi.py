@@ -152,6 +152,11 @@ def test_the_parameters_and_fields_are_those_of_the_door(host):
     assert {*SCHEMAS["Broadcast"]["properties"]} == {*broadcasts.MESSAGE_FIELDS}
 
 
+def test_a_meta_declares_its_further_fields():
+    """A validator allows them by default, but a generator of types leaves them out."""
+    assert SCHEMAS["Meta"]["additionalProperties"] is True
+
+
 @pytest.mark.doors
 def test_a_validator_accepts_the_document():
     validators = pytest.importorskip("openapi_spec_validator")
