@@ -326,14 +326,28 @@ class Subcommand(BaseCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Split off CMD before any word of it is taken for an option of ours."""
         if not self.takes_command:
-            return super().parse_args(ctx, args)
+            return self._parse_options(ctx, args)
         at = args.index("--") if "--" in args else None
-        rest = super().parse_args(ctx, args[:at])
+        rest = self._parse_options(ctx, args[:at])
         ctx.params["command"] = command = None if at is None else tuple(args[at + 1 :])
         optional = at is None and self.takes_command.startswith("[")
         if not (command or optional or ctx.resilient_parsing):
             missing = click.Argument(["command"], metavar="CMD")
             raise click.MissingParameter(ctx=ctx, param=missing)
+        return rest
+
+    def _parse_options(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse as click does, and report each option whose earlier value it silently drops."""
+        words = list(args)  # the parser consumes its list
+        rest = super().parse_args(ctx, args)
+        if not ctx.resilient_parsing:
+            *_, given = self.make_parser(ctx).parse_args(words)
+            for it in self.params:
+                has_one_value = isinstance(it, click.Option) and not (it.multiple or it.is_flag)
+                if has_one_value and it not in self.shared and given.count(it) > 1:
+                    name = max(it.opts, key=len)
+                    text = f"{name} is given more than once: only the last value counts"
+                    output.info(text, quiet=ctx.ensure_object(GlobalOptions).quiet)
         return rest
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[Any]:

@@ -237,6 +237,7 @@ def wait(
     from discoagent.api import rules
     from discoagent.client import calls
     from discoagent.client.choice import enough
+    from discoagent.client.wanted import wanted_text
 
     if gone and count is not None:
         usage("--gone and --count exclude each other: give one of them", "gone")
@@ -244,12 +245,15 @@ def wait(
         node = rules.name(node, "node")
     printer = options.printer()
     met = enough(count or 1, gone=gone)
-    with options.disco(waits=True) as disco:
-        if dc is None:
-            present = wait_until(options, disco, service, met, node=node)
-        else:
-            asked = calls.instances([service], node=node, all=True, dc=dc)
-            present = wait_remote(options, disco, service, met, asked=asked)
+    try:
+        with options.disco(waits=True) as disco:
+            if dc is None:
+                present = wait_until(options, disco, service, met, node=node)
+            else:
+                asked = calls.instances([service], node=node, all=True, dc=dc)
+                present = wait_remote(options, disco, service, met, asked=asked)
+    except TimeoutExpired as error:
+        raise TimeoutExpired(f"{error}{wanted_text(count or 1, gone=gone)}") from error
     if options.format is not None:
         printer.many([it for it in present if it.usable], INSTANCES)
     return 0

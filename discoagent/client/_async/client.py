@@ -421,9 +421,10 @@ class AsyncDisco(
             db, *_ = await disco.wait("db", timeout="30s")
         """
         from discoagent.client.choice import WatchedInstances, enough
+        from discoagent.client.wanted import wanted_text
 
         seconds = None if timeout is None else calls.timeout_seconds(timeout)
-        met = enough(count, gone=gone)
+        met, wanted = enough(count, gone=gone), wanted_text(count, gone=gone)
         if dc is not None:
             from discoagent.client._async.polling import poll_until
 
@@ -431,7 +432,7 @@ class AsyncDisco(
             try:
                 present = await poll_until(self._pool, asked, met, seconds=seconds)
             except TimeoutExpired as error:
-                raise TimeoutExpired(f"{service}: {error.message}") from error
+                raise TimeoutExpired(f"{service}: {error.message}{wanted}") from error
             return [it for it in present if it.usable]
         found = WatchedInstances()
         try:
@@ -443,7 +444,7 @@ class AsyncDisco(
                     self._pool.check()  # only `close` ends the watch
         except TimeoutExpired as error:
             counted = f"{len(found.usable())} usable instances, {len(found.all())} in all"
-            raise TimeoutExpired(f"{service} has {counted}; {error.message}") from error
+            raise TimeoutExpired(f"{service} has {counted}; {error.message}{wanted}") from error
         return found.usable()
 
     async def list(

@@ -417,9 +417,10 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             db, *_ = disco.wait("db", timeout="30s")
         """
         from discoagent.client.choice import WatchedInstances, enough
+        from discoagent.client.wanted import wanted_text
 
         seconds = None if timeout is None else calls.timeout_seconds(timeout)
-        met = enough(count, gone=gone)
+        met, wanted = enough(count, gone=gone), wanted_text(count, gone=gone)
         if dc is not None:
             from discoagent.client._sync.polling import poll_until
 
@@ -427,7 +428,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             try:
                 present = poll_until(self._pool, asked, met, seconds=seconds)
             except TimeoutExpired as error:
-                raise TimeoutExpired(f"{service}: {error.message}") from error
+                raise TimeoutExpired(f"{service}: {error.message}{wanted}") from error
             return [it for it in present if it.usable]
         found = WatchedInstances()
         try:
@@ -439,7 +440,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
                     self._pool.check()  # only `close` ends the watch
         except TimeoutExpired as error:
             counted = f"{len(found.usable())} usable instances, {len(found.all())} in all"
-            raise TimeoutExpired(f"{service} has {counted}; {error.message}") from error
+            raise TimeoutExpired(f"{service} has {counted}; {error.message}{wanted}") from error
         return found.usable()
 
     def list(

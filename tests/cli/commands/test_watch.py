@@ -14,6 +14,7 @@ import pytest
 from discoagent.api.token import TEXT_CHARACTERS
 from discoagent.cli.commands.watch import Backlog, Hook, TokenFile
 from discoagent.client import Disco
+from discoagent.errors import TimeoutExpired
 from discoagent.model.check import Check
 from tests.cli.agents import Agent, Pair
 from tests.cli.ctl import ANSWER_SECONDS, Ask, line, remark, started
@@ -147,6 +148,30 @@ def test_wait(a: Agent, disco: Disco, ask: Ask) -> None:
         out, _ = wait.communicate(timeout=ANSWER_SECONDS)
     assert wait.returncode == 0
     assert [json.loads(each)["id"] for each in out.splitlines()] == ["w1", "w2"]
+
+
+def test_a_timeout_names_what_was_wanted(disco: Disco, ask: Ask) -> None:
+    """Otherwise `1 of 1 instances are usable` reads as a success."""
+    disco.register("web", id="w1", static=True)
+
+    for option, wanted in (("--count=3", "3 usable instances"), ("--gone", "all to be gone")):
+        ran = ask("wait", "web", option, "--timeout", "200ms")
+        assert ran.code == 124
+        assert ran.err.endswith(f", while waiting for {wanted}\n")
+    with pytest.raises(TimeoutExpired, match=r"while waiting for 3 usable instances$"):
+        disco.wait("web", 3, timeout=0.2)
+
+
+def test_a_repeated_option_is_reported(disco: Disco, ask: Ask) -> None:
+    disco.register("web", id="w1", tags=["x", "y"], static=True)
+    remark = "discoctl: --node is given more than once: only the last value counts\n"
+
+    assert ask("wait", "web", "--node", "b", "--node=a") == (0, "", remark)
+    assert ask("wait", "web", "--node", "b", "--node", "a", "-q") == (0, "", "")
+    assert "--filter is given" in ask("list", "-f", 'id == "a"', "--filter", 'id == "w1"').err
+    for words in (("--tag", "x", "--tag", "y"), ("-o", "json", "-o", "name"), ("--all", "--all")):
+        assert ask("list", *words).err == ""
+    assert "more than once" not in ask("watch", "web", "--count=0", "--", "true", "--count=1").err
 
 
 def test_wait_gone(a: Agent, disco: Disco, ask: Ask) -> None:

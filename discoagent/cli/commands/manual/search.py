@@ -20,6 +20,10 @@ _SYNONYMS = {
     r"\bencryption\b": "encrypt",
     r"\bremove (a )?(node|host)\b": "retire host",
     r"\badd (a )?(node|host)\b": "joining",
+    r"\bload.?balancers?\b": "load balancing",
+    r"\b(multiple|several) workers\b": "application server",
+    r"\bleader.election\b": "what it is not",
+    r"\bmock(s|ing)?\b": "test application",
     r"^how (to|do i) ": "",
 }
 
