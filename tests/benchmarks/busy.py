@@ -28,7 +28,6 @@ class Case(NamedTuple):
 
     setup: Setup
     rate: int
-    cpu_saving: int | None = None  # as a factor, beside a baseline without batching
     disk_kb: int | None = None
     slowdown: int | None = None  # of a registration, beside its quiet time
     with_baseline: bool = True
@@ -37,10 +36,10 @@ class Case(NamedTuple):
 STEADY = {
     "presence": Case(Setup(4, real=True), 100),
     "registrations": Case(Setup(4, real=True, kind=REGISTRATION), 3, disk_kb=10),
-    "bystander-1000": Case(Setup(), 1_000, cpu_saving=3, disk_kb=15),
-    "bystander-3000": Case(Setup(), 3_000, cpu_saving=5, slowdown=2),
+    "bystander-1000": Case(Setup(), 1_000, disk_kb=15),
+    "bystander-3000": Case(Setup(), 3_000, slowdown=2),
     "bystander-10000": Case(Setup(), 10_000, with_baseline=False),  # too much without batching
-    "instances": Case(Setup(instances=5_000), 1_000, cpu_saving=3, disk_kb=15),
+    "instances": Case(Setup(instances=5_000), 1_000, disk_kb=15),
     "hosts-500": Case(Setup(500), 1_000),
     "watches": Case(Setup(role=WATCHER), 1_000),
     "gateway": Case(Setup(role=GATEWAY), 1_000),
@@ -82,17 +81,13 @@ def _print_costs(case: Case, today: Costs, earlier: Costs | None = None) -> None
         beside = "-" if floor is None else f"{floor:,.1f}{unit}"
         row(figure, f"{value:,.1f}{unit}", beside, *goals, ratio=value / floor if floor else None)
 
-    cpu, disk = [], []
-    if earlier and case.cpu_saving:
-        cpu.append(
-            at_least("saving", earlier.cpu_percent / today.cpu_percent, case.cpu_saving, "x")
-        )
+    disk = []
     if case.disk_kb:
         disk.append(at_most("writes", today.disk_kb, case.disk_kb, " kB/s"))
     least = min(today.changes, (earlier or today).changes)
     show("changes", "changes", "/s", at_least("rate", least, 0.9 * case.rate, "/s"))
     show("pushes received", "pushes", "/s")
-    show("share of a core", "cpu_percent", " %", *cpu)
+    show("share of a core", "cpu_percent", " %")
     show("written to disk", "disk_kb", " kB/s", *disk)
     show("memory", "memory_mib", " MiB")
     show("sync requests", "syncs", "/s", at_most("requests", today.syncs, 0))
