@@ -20,7 +20,9 @@ all pages. The HTTP API also has an [OpenAPI document](openapi.json).
 
 def files():
     """Return the text of each generated file by its name."""
-    settings = f"# Every setting of the agent and the doors\n\n```toml\n{configuration()}```\n"
+    settings = (
+        f"# Settings: every key of the agent and the doors\n\n```toml\n{configuration()}```\n"
+    )
     pages = {CONFIGURATION: settings, OUTPUTS: outputs_page.page()}
     return {
         **{f"{page}.md": text for page, text in pages.items()},

@@ -13,7 +13,8 @@ def page() -> str:
     Fields of a value within another one have its name in front: `nodes.state`.
     """
     begin = (
-        "# JSON outputs\n\nAll commands that print data do it in JSON with `-o json`, and one "
+        "# JSON outputs: the fields of each command\n\n"
+        "All commands that print data do it in JSON with `-o json`, and one "
         "value a line with `-o jsonl`. Later versions only add fields. `discoctl schema COMMAND` "
         "prints the JSON schema of an output, for programs."
     )

@@ -47,6 +47,7 @@ _RENAMED = {
     "http#when-presence-metas-and-sockets-end": (
         "presence-reference#when-presence-metas-and-sockets-end"
     ),
+    "limits#presence-in-a-busy-cluster": "presence-reference#busy-clusters",
     "limits#presence-over-websockets": "presence-reference#websocket-limits",
     "presence#browsers": "presence#sign-in",
     "presence#if-you-know-phoenix": "presence-reference#if-you-know-phoenix",
