@@ -100,7 +100,7 @@ class Supervisor:
                 _log.warning("%s", warning)
             store = self._open_store(directory)
             try:
-                self._keyring.load_node_key()
+                self._keyring.load_node_key(is_foreign=store.recall.began_foreign)
                 peers = last_present(store.recalled.peers)
                 address = OwnAddress(
                     lambda: self.config,

@@ -50,6 +50,7 @@ class Recall:
         self._identity = identity
         self._known = {0}  # the incarnations whose entries this process has; 0 precedes the first
         self.may_find = False  # there may be a state that the start has not read
+        self.began_foreign = False  # the start could not set the files of another name aside
         self.unreadable: str | None = None  # the file that has it, and the cause
         self.found: Recalled | None = None  # that state, until an incarnation begins with it
 
@@ -63,6 +64,7 @@ class Recall:
         read, db, error = self._open_or_read(files)
         is_ours = read.identity == self._identity
         self.may_find = error is not None and (self.unreadable is not None or not is_ours)
+        self.began_foreign = error is not None and read.identity is not None and not is_ours
         if is_ours:
             return self._recalled(files, read), db, error
         is_foreign = read.identity is not None and read.identity.cluster != self._identity.cluster

@@ -71,8 +71,8 @@ _log = logging.getLogger("discoagent")
 class Store(Reading):
     """The store of one agent, for all its incarnations in this process.
 
-    Call its methods in the thread of the event loop, except for `await_event` and
-    those of `Reading`.
+    Call its methods in the thread of the event loop, except for `await_event`, `owns_directory`
+    and those of `Reading`.
     """
 
     def __init__(
@@ -334,6 +334,13 @@ class Store(Reading):
         self._ledger = self._next_ledger = None
 
     # ---- in a reader's thread
+
+    def owns_directory(self) -> bool:
+        """Return whether the directory's files are those of this node name. Waits for the disk.
+
+        That is known only once the database is open, which sets those of another name aside.
+        """
+        return self._files is not None and not self.away and self._files.in_place()
 
     def await_event(self, number: int) -> None:
         """Wait until an event that was handed over is written, unless the disk stalls."""

@@ -48,6 +48,9 @@ class Keyring:
         self._insecure = True  # peers without a key have access
         self._accepted = False  # by a peer, so all hosts have the key
         self._is_unstored = False  # a change of the ring is in force, but its write has failed
+        self._is_welcomed = False  # by a peer, which has thereby bound our name to the node key
+        self._is_alone = False
+        self._owns_directory: Callable[[], bool] = lambda: False
         self.on_change: Callable[[Keys], None] = lambda _: None
         self._file = self.read_file(config)
         if stored.is_foreign(self._name, self._file):  # the new cluster would take over these keys
@@ -55,16 +58,45 @@ class Keyring:
         self.ring, self._chosen, self._first_of_file, self._stored_name = stored
         self.use_file(self._file, insecure=config.insecure)
 
-    def load_node_key(self, *, at_start: bool = True) -> None:
+    def load_node_key(self, *, at_start: bool = True, is_foreign: bool = False) -> None:
         """Read or make the node key, if there is a cluster key.
 
         Call it after the store is opened, which sets the key of another node name aside. Installed
         keys that were stored under no name of a cluster, or a former one, get the present name.
+        `is_foreign`: the store could not set the files of another name aside yet.
         """
         if self._file:
-            self.keys = self.keys._replace(node=self._storage.node_key(at_start=at_start))
+            node = self._storage.node_key(at_start=at_start, is_foreign=is_foreign)
+            self.keys, self._is_welcomed = self.keys._replace(node=node), False
             if self.ring != EMPTY_RING and self._stored_name != self._name:
                 self._write(self.ring, self._chosen)
+
+    def begin(self, owns_directory: Callable[[], bool], *, is_alone: bool) -> None:
+        """Begin an incarnation. `is_alone`: it has neither a seed nor a former peer.
+
+        `owns_directory` returns whether the state directory belongs to this node name.
+        """
+        self._owns_directory, self._is_alone = owns_directory, is_alone
+
+    def welcomed(self) -> None:
+        """Process that a peer has accepted the node key in use."""
+        if not self._is_welcomed:
+            self._is_welcomed = True
+            self._store_node_key()
+
+    def verify_node_key(self) -> None:
+        """Store the node key if it is missing: a store that reopens may have other files."""
+        if self._file and self._directory is not None:
+            self._storage.may_lack_node_key = True
+            self._store_node_key()
+
+    def _store_node_key(self) -> None:
+        """Until a Welcome, peers are bound to the stored key, so a restart must return to it."""
+        if self._storage.may_lack_node_key:
+            may_replace = self._is_welcomed or self._is_alone
+            self._storage.store_node_key(
+                self.keys.node, self._owns_directory, may_replace=may_replace
+            )
 
     def read_file(self, config: Config) -> tuple[ClusterKey, ...]:
         """Return the keys of the key file, and change nothing. Raises as the constructor."""
@@ -150,10 +182,11 @@ class Keyring:
         self._update()
 
     def retry_storage(self) -> None:
-        """Read the installed keys if the start could not, and store a change whose write failed.
+        """Read the installed keys if the start could not, and store the keys that are not stored.
 
         Raises what a start would: Refused if no key is left, and LaterReleaseError.
         """
+        self._store_node_key()
         if self._storage.is_unread:
             stored = self._storage.read_ring_again()
             if stored is None:
@@ -165,7 +198,7 @@ class Keyring:
 
     def close(self, seconds: float) -> None:
         """Retry a failed write for the last time; wait about `seconds` at most for the disk."""
-        if not self._is_unstored:
+        if not (self._is_unstored or self._storage.may_lack_node_key):
             return
         self.on_change = lambda _: None  # the sockets are closed
         deadline = time.monotonic() + seconds

@@ -8,7 +8,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,7 +20,7 @@ from discoagent.mesh.curve import NodeKey
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.store.files import NODE_KEY
 from discoagent.store.recall import READ_REMEDY
-from discoagent.store.versions import LaterReleaseError
+from discoagent.store.versions import LaterReleaseError, refuse_later_format
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError
 from discoagent.system.stall_guard import StallError, StallGuard
@@ -63,6 +63,7 @@ class KeyStorage:
         self._faults = Troubles("key", lasts=UNTIL_ENDED)
         self._written: StoredRing | None = None  # also if the write has ended late
         self.is_unread = False  # the ring may be there, but this process has not read it
+        self.may_lack_node_key = False  # its file is not known to have the key in use
 
     def read_ring(self) -> StoredRing:
         """Return the stored ring, however long that takes; an empty one if it `is_unread`.
@@ -124,13 +125,7 @@ class KeyStorage:
             "first_of_file": stored.first_of_file,
             "cluster": stored.cluster,
         }
-        new = path.with_suffix(".new")
-        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-        with os.fdopen(safe_paths.open_file(new, flags), "w") as file:
-            json.dump(fields, file)
-            durable.sync_file(file)
-        new.replace(path)
-        durable.sync_directory(path.parent)
+        _replace(path, json.dumps(fields).encode())
         self._written = stored
 
     def wait_until_idle(self, deadline: float) -> None:
@@ -139,53 +134,115 @@ class KeyStorage:
         self._guard.later(idle.set)
         idle.wait(deadline - time.monotonic())
 
-    def node_key(self, *, at_start: bool) -> NodeKey:
+    def node_key(self, *, at_start: bool, is_foreign: bool = False) -> NodeKey:
         """Return the key pair of this node, which is made at the first start under its name.
 
-        Only a start waits for the disk without a limit.
+        Only a start waits for the disk without a limit. `is_foreign`: the file still belongs to
+        another node name.
         """
         new = NodeKey.new()
         if self._directory is None:
             return new
-        work = partial(self._read_or_store, self._directory / NODE_KEY, new)
+        path = self._directory / NODE_KEY
+        self.may_lack_node_key = True
+        if is_foreign:
+            self._report_temporary(f"{path} belongs to another node name", _MAKE_WRITABLE)
+            return new
+        work = partial(self._read_or_store, path, new)
         try:
             return work() if at_start else self._guard.call(work)
-        except StallError as error:
-            self._report_temporary(self._directory / NODE_KEY, error)
+        except OSError as error:
+            self._report_unread(path, error)
             return new
 
     def _read_or_store(self, path: Path, new: NodeKey) -> NodeKey:
-        try:
-            with os.fdopen(safe_paths.open_file(path, os.O_RDONLY), "rb") as file:
-                secret = file.read(KEY_BYTES + 1)
-        except (*_ABSENT, ExposedError):
-            secret = b""
-        except OSError as error:
-            self._report_temporary(path, error)
+        if (stored := _read_node_key(path)) is None:
+            if path.exists() and path.stat().st_size:
+                _log.warning("%s is broken: this node gets a new key", path)
+            self._write_node_key(path, new)
             return new
-        if len(secret) == KEY_BYTES:
-            return NodeKey(secret)
-        if secret:
-            _log.warning("%s is broken: this node gets a new key", path)
-        try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-            with os.fdopen(safe_paths.open_file(path, flags), "wb") as file:
-                file.write(new.secret)
-                durable.sync_file(file)
-            durable.sync_directory(path.parent)
-        except OSError as error:
-            text = f"cannot store the node key in {path} ({error}): the agent gets another node key"
-            self._faults.report(NODE_KEY, f"{text} at its next start", _MAKE_WRITABLE)
-        return new
+        self._has_node_key(path)
+        return stored
 
-    def _report_temporary(self, path: Path, error: OSError) -> None:
-        self._faults.report(
-            NODE_KEY,
-            f"{path} could not be read ({error.strerror}): until it ends, the agent has a "
-            "temporary node key, which its peers refuse until they have set it down",
-            "make the file readable for the agent's user; the next start then changes the key "
-            "again, so drain this node before it",
+    def store_node_key(
+        self, key: NodeKey, is_ours: Callable[[], bool], *, may_replace: bool
+    ) -> None:
+        """Store the key in use, unless the file has it. Waits at most `STALL_SECONDS`.
+
+        `is_ours` returns whether the directory belongs to this node name, and may wait for the
+        disk. `may_replace`: no peer is expected to insist on another key in the file.
+        """
+        assert self._directory is not None
+        path = self._directory / NODE_KEY
+
+        def store() -> None:
+            if not is_ours():
+                return
+            stored = _read_node_key(path)
+            if stored == key:
+                self._has_node_key(path)
+            elif stored is None or may_replace:
+                self._write_node_key(path, key)
+            else:
+                cause = f"{path} keeps the former key until a peer has accepted the one in use"
+                self._report_temporary(cause, "wait, or restart the agent to use the former key")
+
+        try:
+            self._guard.call(store)
+        except StallError:
+            pass  # the call goes on and reports its outcome; the store reports the disk
+        except OSError as error:
+            self._report_unread(path, error)
+        except LaterReleaseError:
+            self._report_temporary(f"a later release wrote {path}", "install that release again")
+
+    def _write_node_key(self, path: Path, key: NodeKey) -> None:
+        try:
+            _replace(path, key.secret)
+        except OSError as error:
+            text = f"cannot store the node key in {path} ({error}): until that works, a restart"
+            self._faults.report(NODE_KEY, f"{text} changes the key", _MAKE_WRITABLE)
+        else:
+            self._has_node_key(path)
+
+    def _has_node_key(self, path: Path) -> None:
+        self.may_lack_node_key = False
+        self._faults.end(NODE_KEY, f"{path} has the node key in use")
+
+    def _report_unread(self, path: Path, error: OSError) -> None:
+        self._report_temporary(
+            f"{path} cannot be read ({error.strerror})",
+            "make the file readable for the agent's user; the agent retries by itself",
         )
+
+    def _report_temporary(self, cause: str, remedy: str) -> None:
+        effect = "the agent has a temporary node key, which peers refuse until they set it down"
+        self._faults.report(NODE_KEY, f"{cause}: {effect}", remedy)
+
+
+def _replace(path: Path, data: bytes) -> None:
+    """Write a file durably; a failure leaves its former content. Raises OSError."""
+    new = path.with_name(f"{path.name}.new")
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+    with os.fdopen(safe_paths.open_file(new, flags), "wb") as file:
+        file.write(data)
+        durable.sync_file(file)
+    new.replace(path)
+    durable.sync_directory(path.parent)
+
+
+def _read_node_key(path: Path) -> NodeKey | None:
+    """Return the key in a file; None if that is missing or damaged.
+
+    Raises OSError if it cannot be read, and LaterReleaseError.
+    """
+    try:
+        with os.fdopen(safe_paths.open_file(path, os.O_RDONLY), "rb") as file:
+            secret = file.read(KEY_BYTES + 1)
+    except _ABSENT:
+        return None
+    refuse_later_format(path, secret)
+    return NodeKey(secret) if len(secret) == KEY_BYTES else None
 
 
 def _remedy(error: OSError) -> str:

@@ -144,6 +144,7 @@ class Peers:
         driver.on(Greeted, self.known.greeted)
         driver.log.takes_refusal = self.known.takes_hello_refusal
         driver.on(HelloRefused, self._discovery.refused)
+        driver.on(HelloRefused, self._on_hello_refused)
         driver.on(SeenBy, self._replication.answered)
         driver.on(StateChanged, self.known.changed)
         driver.on(StateChanged, lambda _: self._discovery.peers_changed())
@@ -310,6 +311,10 @@ class Peers:
     def _on_nonsense(self, socket: str, peer: str, error: WireError) -> None:
         self._driver.log.nonsense(socket, peer, error)
         self.stalls.rejected(peer)
+
+    def _on_hello_refused(self, effect: HelloRefused) -> None:
+        if not effect.by_us:
+            self.stalls.rejected(effect.endpoint)
 
     def _on_key_refused(self, refusal: KeyRefusal) -> None:
         if not self._lifecycle.ended.done():

@@ -113,7 +113,7 @@ class Stalls:
             self._stalls[key] = _Stall(position, self._now())
 
     def rejected(self, endpoint: str) -> None:
-        """Note an invalid answer. It has arrived, so the path is not why the sync stalls."""
+        """Note a refusal or an invalid answer. It has arrived, so the path is not at fault."""
         for key in list(self._stalls):
             contact = self._replica.contact(key.node)
             if contact is not None and contact.endpoint == endpoint:

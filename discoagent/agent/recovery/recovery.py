@@ -44,6 +44,11 @@ class Recovery:
             before=self._registry.instances.settle,
         )
         self._driver.on(Greeted, self._settling.greeted)
+        self._driver.on(Greeted, lambda _: self._keyring.welcomed())
+        has_peers = context.config.seeds or context.config.sources or self._former.peers
+        self._keyring.begin(self._store.owns_directory, is_alone=not has_peers)
+        if self._store.needs_rewrite:  # it may have returned during the wait for the network
+            self._keyring.verify_node_key()
         registry.local_state.interim = interim
         if interim is not None:
             self._driver.publish_to(self._note_in_interim)
@@ -104,6 +109,7 @@ class Recovery:
         self._registry.local_state.interim = None  # no state is left to be found
         self._events.rewrite()
         self._driver.store_returned()
+        self._keyring.verify_node_key()
 
     def check_disk(self) -> None:
         """Report a stalled disk, and retry the key files that could not be read or written."""

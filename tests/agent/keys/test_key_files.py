@@ -43,7 +43,7 @@ def test_key_files_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         ("cluster.key", key.read_bytes()),
         (tmp_path.name, ["cluster.key"]),
         (tmp_path.name, ["cluster.key", "state"]),
-        ("node.key", keyring.keys.node.secret),
+        ("node.key.new", keyring.keys.node.secret),
         ("state", ["node.key"]),
         ("keyring.new", (state / "keyring").read_bytes()),
         ("state", ["keyring", "node.key"]),

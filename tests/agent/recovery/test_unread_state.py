@@ -355,7 +355,7 @@ def test_installed_keys_return_and_a_removed_one_ends(host, name):
     for action, key in (("install", NEW.word), ("use", NEW.fingerprint)):
         host.ask("change-keys", action=action, key=key)
     host.ask("change-keys", action="remove", key=OLD.fingerprint)
-    files = {it: it.read_bytes() for it in (host.state / "keyring", host.state / "node.key")}
+    ring = (host.state / "keyring").read_bytes()
 
     with host.unreadable(name):
         assert "keyring cannot be read" in str(host.agent.findings())
@@ -364,11 +364,12 @@ def test_installed_keys_return_and_a_removed_one_ends(host, name):
     host.agent.logged("keyring has been read")
     if name == ".":
         host.await_state()
+        host.agent.logged("node.key has the node key in use")
 
     (node,) = host.ask("keys")["nodes"]
     assert (node["use"], node["installed"]) == (NEW.fingerprint, [NEW.fingerprint])
-    assert {it: it.read_bytes() for it in files} == files
-    assert ("temporary node key" in str(host.agent.findings())) == (name == ".")
+    assert (host.state / "keyring").read_bytes() == ring
+    assert "node key" not in str(host.agent.findings())
 
 
 def test_a_node_key_that_can_only_be_read_is_used(host):
