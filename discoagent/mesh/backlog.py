@@ -5,6 +5,9 @@ lasts. Instead, the pushes of a connection that is seconds behind are dropped un
 then pulls their net change at the agent's own pace.
 
 The ROUTER serves its connections in turn, so a quiet peer does not fall behind beside a busy one.
+
+Messages that are still queued when their connection ends count for the next connection with that
+descriptor. They are dropped if that one is behind, and it seems to have so many bytes less waiting.
 """
 
 from collections.abc import Callable, Mapping

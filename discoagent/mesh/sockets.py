@@ -430,12 +430,12 @@ class Drain:
             self._next = None
         rest = True
         try:
-            rest = self._share()
+            rest = self.share()
         finally:  # even after an exception the remaining messages must be read
             if rest:
                 self.arm()
 
-    def _share(self) -> bool:
+    def share(self) -> bool:
         """Process messages up to the limit of one turn; return whether there may be more."""
         until = self._loop.time() + self._seconds
         while not self._closed:
@@ -481,6 +481,11 @@ class Monitor:
     def behind(self) -> bool:
         """True if events wait to be reported."""
         return self._drain.arm_if_readable()
+
+    def catch_up(self) -> bool:
+        """Report the waiting events now, for one turn at most; return whether none is left."""
+        self._drain.share()
+        return not self.behind
 
     def close(self) -> None:
         """Stop. Call it before closing the monitored socket.

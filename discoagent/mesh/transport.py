@@ -117,6 +117,7 @@ class Transport:
     - `frames`: the message has several frames.
     - `misplaced`: this socket does not carry that kind of message.
     - `identity`: the message names another sender than the one that made the connection.
+    - `replaced`: the message was queued on a connection without a key that its peer has replaced.
     - `entry`: the message has an invalid entry.
     - `endpoint`: an address is malformed.
     - `unfinished`: the peer sent more than a message may have, and did not end the message.
@@ -154,6 +155,8 @@ class Transport:
         self._unbroken: Counter[str] = Counter()
         self._askers: dict[bytes, TcpConnection] = {}  # by routing id
         self._asking: dict[int, bytes] = {}  # the routing ids by descriptor
+        self._ended: set[int] = set()  # descriptors, since the ROUTER was last empty
+        self._doubtful: set[bytes] = set()  # askers whose connection may be that of another peer
         self._unread = UnreadAnswers()
         self._routes: OrderedDict[ReplicaId, tuple[bytes, str]] = OrderedDict()
         self._publishers: Publishers = defaultdict(dict)
@@ -214,7 +217,8 @@ class Transport:
         self._subscriptions = Monitor(
             self._context, self._subscriber, events, self._on_subscription, SUBSCRIPTIONS_TURN
         )
-        self._readers = [self._subscriptions, self._router_drain, self._monitor_router()]
+        self._router_monitor = self._monitor_router()
+        self._readers = [self._subscriptions, self._router_drain, self._router_monitor]
         self._publisher.start()
         self._listen()
 
@@ -523,20 +527,33 @@ class Transport:
     def _supersede(self, name: bytes, frame: zmq.Frame) -> None:
         """Close the former connection of a peer that has a new one.
 
-        The ROUTER has moved the queue to the new connection. If more data arrived on the former
-        one, libzmq would never read or close it.
+        The ROUTER has given the name to the new connection, and renamed the former one with its
+        queue. If more data arrived on the former one, libzmq would never read or close it.
         """
-        if self._asking.get(descriptor_of(frame)) == name:  # the usual case
-            return
+        if self._asking.get(descriptor_of(frame)) == name and name not in self._doubtful:
+            return  # the usual case
         connection, former = TcpConnection.of(frame), self._askers.pop(name, None)
-        if former is not None and former != connection:
+        if former is not None and former != connection and name not in self._doubtful:
             former.end()
+        self._doubtful.discard(name)
         if len(self._askers) >= ASKERS_MAX:
-            oldest = self._askers.pop(next(iter(self._askers)))
-            self._asking.pop(oldest.descriptor, None)
+            oldest = next(iter(self._askers))
+            self._doubtful.discard(oldest)
+            self._asking.pop(self._askers.pop(oldest).descriptor, None)
         if connection is not None:
             self._askers[name] = connection
+            if self._may_be_reused(connection.descriptor):
+                self._doubtful.add(name)
             self._asking[connection.descriptor] = name
+
+    def _may_be_reused(self, descriptor: int) -> bool:
+        """Return whether queued messages with this descriptor may be of an earlier connection.
+
+        libzmq reports the end of a connection before it closes the descriptor.
+        """
+        if descriptor not in self._ended and not self._router_monitor.catch_up():
+            return True
+        return descriptor in self._ended
 
     def _take_answer(self, endpoint: str, dealer: "zmq.Socket[bytes]") -> None:
         frame = self._first(dealer, endpoint)
@@ -556,6 +573,7 @@ class Transport:
         self._unfinished.emptied(name)
         if name == "router":
             self._backlog.emptied()
+            self._ended.clear()
 
     def _deliver(
         self,
@@ -623,6 +641,8 @@ class Transport:
         """
         if self._keys.secure:  # messages that arrived before the first key was used
             raise WireError("identity", "the connection was made without a key")
+        if sender is not None and name.startswith(b"\0"):  # a name that libzmq has made up
+            raise WireError("replaced", f"{sender} has a newer connection")
         if sender is None or not name.startswith(routing_id(sender)):
             raise WireError("identity", f"the connection is not that of {sender}")
 
@@ -654,6 +674,8 @@ class Transport:
 
         The limit applies to everything read from a socket since it was last empty. The peer that
         exceeds it has sent most of that, because a ROUTER and a SUB read from all peers in turn.
+        If that peer has hung up, a later connection with its descriptor is reset instead: to spare
+        reused descriptors would let a flood on one of them go on.
         """
         self._unbroken[name] += units
         if self._unbroken[name] > FLOOD_MAX:
@@ -717,6 +739,8 @@ class Transport:
 
     def _refuse(self, role: str, peer: str, error: WireError) -> None:
         self._count(role, error.reason)
+        if error.reason == "replaced":  # no fault of the peer, and the sync repairs the loss
+            return
         if peer in self.nonsense or len(self.nonsense) < PEERS_COUNTED_MAX:
             self.nonsense[peer] += 1
         self._on_nonsense(role, peer, error)
@@ -733,6 +757,8 @@ class Transport:
                 self._connections.accepted("router", value)
             elif event & LINK_DOWN:
                 self._asking.pop(value, None)  # the next connection may have this descriptor
+                self._ended.add(value)
+                self._router_drain.arm()  # to notice that none of its messages is left
                 host = self._connections.ended("router", value)
                 if refusal := refused_inbound(host, failure, self._keys.cluster[0]):
                     self._on_refused(refusal)
