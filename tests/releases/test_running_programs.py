@@ -4,6 +4,7 @@ Their lazy imports then run new modules against the old ones that are already lo
 assertion on `pending` fails after a release, use the feature that imports the reported module.
 """
 
+import asyncio
 import os
 import shutil
 import signal
@@ -11,14 +12,22 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
+import dns.message
+import dns.query
 import pytest
 
 from discoagent import Check, Disco
+from discoagent.aio import AsyncDisco
+from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import NO_DOORS, Raw, own_loopback
 from tests.doors.beside_consul.systems import own_network
+from tests.doors.presence_socket import connected
 from tests.doors.tls_door import TlsDoor
+from tests.doors.xds.ads import Ads
+from tests.phoenix.sockets import OK
 from tests.processes import Running, command_line
 from tests.releases.installation import Installation
 from tests.releases.known import RELEASES
@@ -211,13 +220,13 @@ def test_the_first_exec_check_ends_with_a_killed_agent(site, installed):
     assert not children(pid, "group_killer.py")
     installed.upgrade()
 
-    def register(service, *command):
+    def register_checked(service, *command):
         check = Check.exec(command, "100ms", "1m").packed()
         host.ask("register", service=service, port=80, checks=[check], lifetime=STATIC)
 
-    register("slow", "sleep", str(2 * DEADLINE))
+    register_checked("slow", "sleep", str(2 * DEADLINE))
     (command,) = wait_until(lambda: children(pid, "sleep"))
-    register("quick", "true")
+    register_checked("quick", "true")
     with Disco(host.socket) as disco:
         assert disco.wait("quick", timeout=DEADLINE)
     (killer,) = children(pid, "group_killer.py")
@@ -266,6 +275,104 @@ def test_the_http_door(site, installed, host):
     # `test_an_application` covers the rest of the client library.
     pending = {it for it in installed.pending(door.process.pid) if not it.startswith("client.")}
     assert pending == {"doors.check_config"}  # only for `--check-config`
+
+
+def start_door(site, installed, host, name):
+    """Return a door of the release, and its port."""
+    flags = ["--socket", host.socket, "--listen", "127.0.0.1:0"]
+    door = start(site, installed.code, [*installed.code.command(f"discoagent-{name}"), *flags])
+    return door, int(door.line(r"^ready listen=\S+:(\d+)$")[1])
+
+
+def register(host, service, port):
+    host.ask("register", service=service, port=port, address="10.0.0.1", lifetime=STATIC)
+
+
+def pending_beyond_the_client(installed, program):
+    """`test_an_application` covers the client library."""
+    pending = installed.pending(program.process.pid)
+    return {it for it in pending if not it.startswith(("client.", "model.", "syscalls"))}
+
+
+def assert_door_stops(installed, door):
+    door.signal(signal.SIGTERM)
+    assert door.code() == 0
+    assert pending_beyond_the_client(installed, door) == {"doors.check_config"}
+
+
+def test_the_dns_door(site, installed, host):
+    door, port = start_door(site, installed, host, "dns")
+    installed.upgrade()
+
+    def ask(name, kind, exchange=dns.query.udp):
+        query = dns.message.make_query(name, kind)
+        response = exchange(query, "127.0.0.1", port=port, timeout=DEADLINE)
+        return [str(it) for records in response.answer for it in records]
+
+    register(host, "db", 5432)
+    assert wait_until(lambda: ask("db.service.consul", "A")) == ["10.0.0.1"]
+    assert " 8080 " in ask("web.service.consul", "SRV", dns.query.tcp)[0]
+    assert ask("a.node.consul", "A")
+    assert ask("consul", "SOA")
+    assert not ask("unknown.service.consul", "A")
+    restart_without_state(host)
+    register(host, "mail", 25)
+    wait_until(lambda: ask("mail.service.consul", "A"))
+
+    assert_door_stops(installed, door)
+
+
+def test_the_xds_door(site, installed, host):
+    door, port = start_door(site, installed, host, "xds")
+    with Ads(f"127.0.0.1:{port}") as early:
+        early.ask(ENDPOINTS, "db")
+        installed.upgrade()
+
+        register(host, "db", 5432)
+        early.until("db", {"10.0.0.1:5432": 1})
+        with Ads(f"127.0.0.1:{port}") as late:
+            assert list(late.ask(LISTENERS, "web").resources) == ["web"]
+            assert sorted(late.ask(CLUSTERS).resources) == ["db", "web"]
+            assert late.ask(ENDPOINTS, "unknown").endpoints("unknown") == {}
+        restart_without_state(host)
+        register(host, "db", 5433)
+        early.until("db", {"10.0.0.1:5433": 1})
+
+    assert_door_stops(installed, door)
+
+
+@pytest.mark.parametrize("joined", [False, True], ids=["connected", "joined"])
+async def test_a_presence_app(site, installed, host, joined):
+    """What its first socket has done before the upgrade decides which of its modules are old."""
+    for name in ("uvicorn", "websockets"):
+        pytest.importorskip(name, reason=f"missing: {name}")
+    script = str(Path(__file__).with_name("presence_application.py"))
+    server = start(site, installed.code, [sys.executable, script, host.socket])
+    address = SimpleNamespace(port=int(server.line(r"^port (\d+)$")[1]))
+
+    async with connected(address) as alice:
+        await alice.beat()
+        if not joined:
+            installed.upgrade()
+        await alice.join("room", name="alice", away=False)
+        if joined:
+            installed.upgrade()
+
+        async with connected(address) as bob:
+            await bob.join("room", name="bob")
+            await alice.sees("room", {"alice": [{"away": False}], "bob": [{}]})
+            assert await bob.ask("room", "say", {"text": "hello"}) == OK
+            assert await alice.message() == ("say", {"text": "hello"})
+            await asyncio.to_thread(host.stop)
+            await asyncio.to_thread(host.start, TODAY)
+        await alice.sees("room", {"alice": [{"away": False}]})
+        async with AsyncDisco(host.socket, timeout=DEADLINE) as disco:
+            await disco.track("room", "carol", {})
+            await alice.sees("room", {"alice": [{"away": False}], "carol": [{}]})
+
+    assert "adapters.phoenix" in installed.old(server.process.pid)
+    assert ("client.listening" in installed.new(server.process.pid)) != joined
+    assert not pending_beyond_the_client(installed, server)
 
 
 @pytest.mark.parametrize(
