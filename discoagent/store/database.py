@@ -20,6 +20,7 @@ and ignore the table of *tallies*, which has the share of instances in each chun
 cluster an agent thins its events before it stores them, and *backfills* the latest when it stops.
 """
 
+import os
 import sqlite3
 import threading
 import time
@@ -118,6 +119,23 @@ CREATE TABLE IF NOT EXISTS tallies (
     life INTEGER, first INTEGER, instances INTEGER, bytes INTEGER, thinned INTEGER,
     PRIMARY KEY (life, first)) WITHOUT ROWID
 """
+# A calm cluster has a row for each event, so the rows within each `:span` numbers are listed as one
+# chunk, unless they have a gap. GROUP BY would sort them in a temporary file. The result is a
+# single text, because each row of a result waits for Python's lock.
+_LIST_CHUNKS = """
+WITH RECURSIVE starts (start) AS (
+    SELECT min(first) FROM events WHERE life = :life UNION
+    SELECT (SELECT min(first) FROM events WHERE life = :life AND first >= start + :span)
+    FROM starts)
+SELECT group_concat(coalesce(
+    (SELECT CASE WHEN total(last - first + 1) = max(last) - min(first) + 1
+        THEN min(first) || ' ' || max(last) || ' ' || min(earliest) || ' ' || max(latest) END
+        FROM events WHERE life = :life AND first >= start AND first < start + :span),
+    (SELECT group_concat(
+        quote(first) || ' ' || quote(last) || ' ' || quote(earliest) || ' ' || quote(latest), ' ')
+        FROM events WHERE life = :life AND first >= start AND first < start + :span)), ' ')
+FROM starts
+"""
 
 
 @contextmanager
@@ -135,7 +153,11 @@ def breaks() -> Iterator[None]:
 
 
 def _connect_read_only(path: Path) -> sqlite3.Connection:
-    """Connect without changing any file. The first statement must set exclusive locking."""
+    """Connect without changing any stored data. The first statement must set exclusive locking.
+
+    SQLite may delete its log if that has no valid commit.
+    """
+    path = Path(os.path.realpath(path))  # the log lies beside the target of a link
     # Recent commits may be in SQLite's log alone, which an ordinary connection merges into the file
     # when it closes. One that only reads needs no index file if it is exclusive and takes no locks.
     wal = path.with_name(f"{path.name}-wal")
@@ -144,7 +166,7 @@ def _connect_read_only(path: Path) -> sqlite3.Connection:
 
 
 def check_header(path: Path) -> None:
-    """Raise LaterReleaseError if the file has a later version, without changing any file.
+    """Raise LaterReleaseError if the file has a later version, without changing stored data.
 
     Raises BrokenStoreError or sqlite3.Error if it cannot be read.
     """
@@ -226,30 +248,33 @@ class Log:
         unchanged. With a `needle`, only chunks that contain these bytes are read.
         """
         with breaks():
+            # `last` is not in the key, so only the lower bound on `first` avoids a scan.
             rows = self._db.execute(
-                "SELECT last, events, checksum FROM events WHERE life = ? AND last > ? "
-                "AND first <= ? AND (? = x'' OR instr(events, ?)) ORDER BY first LIMIT ?",
-                (life, number, 2**62 if upto is None else upto, needle, needle, CHUNKS_READ),
+                "SELECT last, events, checksum FROM events WHERE life = :life AND last > :number "
+                "AND first BETWEEN (SELECT coalesce(max(first), :number) FROM events "
+                "WHERE life = :life AND first <= :number) AND :upto "
+                "AND (:needle = x'' OR instr(events, :needle)) ORDER BY first LIMIT :limit",
+                {
+                    "life": life,
+                    "number": number,
+                    "upto": 2**62 if upto is None else upto,
+                    "needle": needle,
+                    "limit": CHUNKS_READ,
+                },
             ).fetchall()
-        found: list[LoggedEvent] = []
-        reached = number
-        for last, packed, checksum in rows:
-            if not isinstance(last, int) or last <= number:
-                raise BrokenStoreError("events have a wrong number")
-            found += _events(packed, checksum)
-            reached = last
-        return [event for event in found if event.number > number], reached
+        if not all(isinstance(last, int) and last > number for last, _, _ in rows):
+            raise BrokenStoreError("events have a wrong number")
+        found = _events(row[1:] for row in rows)
+        return [event for event in found if event.number > number], rows[-1][0] if rows else number
 
     def stored_logs(self) -> dict[int, StoredLog]:
-        """Return the contents of the log by incarnation."""
+        """Return the contents of the log by incarnation. Small adjoining chunks count as one."""
         stored_logs: dict[int, StoredLog] = {}
         with breaks():
-            for life, *chunk in self._db.execute(
-                "SELECT life, first, last, earliest, latest FROM events ORDER BY life, first"
-            ):
-                stored_logs.setdefault(life, StoredLog([], [])).chunks.extend(
-                    _typed(Chunk, [chunk])
-                )
+            for (life,) in self._db.execute("SELECT DISTINCT life FROM events").fetchall():
+                asked = {"life": life, "span": EVENTS_TOGETHER}
+                (fields,) = self._db.execute(_LIST_CHUNKS, asked).fetchone()
+                stored_logs[life] = StoredLog(_chunks(fields or ""), [])
             for life, number in self._db.execute(
                 "SELECT life, number FROM checkpoints ORDER BY life, number"
             ):
@@ -397,16 +422,30 @@ class Log:
         self._db.execute("DELETE FROM events WHERE life = ? AND first = ?", key)
         self._db.execute("DELETE FROM tallies WHERE life = ? AND first = ?", key)
         try:
-            return _events(*row) if row else []
+            return _events([row]) if row else []
         except BrokenStoreError:
             return []
 
 
-def _events(packed: Any, checksum: Any) -> list[LoggedEvent]:
-    if not isinstance(packed, bytes) or crc32(packed) != checksum:
-        raise BrokenStoreError("events have a wrong checksum")
+def _chunks(fields: str) -> list[Chunk]:
+    """Return the chunks whose fields follow each other in a text, in order."""
+    width = len(Chunk._fields)
     try:
-        return list(unpack_events(packed))
+        values = [int(it) for it in fields.split()]
+        return sorted(Chunk(*values[at : at + width]) for at in range(0, len(values), width))
+    except (TypeError, ValueError):
+        raise BrokenStoreError("a row has a wrong type") from None
+
+
+def _events(chunks: Iterable[Sequence[Any]]) -> list[LoggedEvent]:
+    """Return the events of chunks, which are given as packed events and their checksum."""
+    parts = []
+    for packed, checksum in chunks:
+        if not isinstance(packed, bytes) or crc32(packed) != checksum:
+            raise BrokenStoreError("events have a wrong checksum")
+        parts.append(packed)
+    try:
+        return list(unpack_events(b"".join(parts)))  # an unpacker costs more than an event
     except Exception as error:  # malformed data raises many types
         raise BrokenStoreError("events are malformed") from error
 
@@ -422,6 +461,7 @@ class Database:
         """
         self.path = path
         self.life = 0
+        self.is_closed = False
         self._rows = 0  # in the table of entries
         if read_only:
             self._db = _connect_read_only(path)
@@ -469,6 +509,7 @@ class Database:
 
     def close(self) -> None:
         """Merge SQLite's log into the file, and close it."""
+        self.is_closed = True
         try:
             self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         finally:
@@ -718,8 +759,10 @@ class Reading:
             if self.stalled_for:
                 return nothing
         try:
+            if self._db is None or self._db.is_closed:  # a query's thread may outlast the store
+                return nothing
             with self._waiting_for_disk():
-                return nothing if self._db is None else read(self._db)
+                return read(self._db)
         except (BrokenStoreError, sqlite3.Error) as error:
             assert self._db is not None
             text = f"{self._db.path}: cannot read the event log: {error}"

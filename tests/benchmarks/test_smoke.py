@@ -29,6 +29,7 @@ from tests.benchmarks import (
     lifetimes,
     memory,
     mesh,
+    old_log,
     overload,
     peers,
     pipelined,
@@ -153,6 +154,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
             "when the queues have aged",
             "peers alive, until ready",
         ],
+    ),
+    "old_log": (
+        partial(old_log.main, sizes=(20,), rounds=1, settle=0, release=False),
+        ["21 rows", "why db", "history of all", "growth"],
     ),
     "scrape": (
         partial(scrape.main, services=3, each=2, rounds=1, samples=2),

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import tempfile
 
 import pytest
@@ -10,7 +11,7 @@ from discoagent.errors import Refused
 from discoagent.store import files
 from discoagent.store.files import FILE_NAME, StateDirectory, check_directory
 from discoagent.system import safe_paths
-from tests.store.stores import begun, opened, row
+from tests.store.stores import PATIENCE, begun, opened, row
 
 
 @pytest.fixture
@@ -74,3 +75,21 @@ def test_a_state_is_read_without_a_temporary_directory(tmp_path, monkeypatch, ro
 
     assert (store.recalled.entries, store.recall.unreadable) == (rows, None)
     assert "Read-only" in store.error
+
+
+def test_a_linked_database_is_read_with_the_log_beside_its_target(tmp_path):
+    """The store does not write through a link, but reads through it."""
+    running, killed, state = (tmp_path / it for it in ("running", "killed", "state"))
+    store = begun(running, row("a"))
+    assert store.flush(PATIENCE)
+    shutil.copytree(running, killed)
+    store.close()
+    state.mkdir(mode=0o700)
+    (state / FILE_NAME).symlink_to(killed / FILE_NAME)
+    before = {it: it.read_bytes() for it in killed.iterdir()}
+
+    store = opened(state)
+    store.close()
+
+    assert store.recalled.entries == [row("a")]
+    assert {it: it.read_bytes() for it in killed.iterdir()} == before

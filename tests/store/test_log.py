@@ -137,3 +137,15 @@ def test_without_a_file_there_is_nothing() -> None:
     assert list(store.logged(1, 0)) == []
     assert store.checkpoint(1, 1) is None
     store.close()
+
+
+def test_a_query_that_outlasts_the_store_does_not_blame_the_disk(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its thread goes on when the agent stops."""
+    store = begun(tmp_path)
+    append(store, 1, 10, 7)
+    store.close()
+
+    assert list(store.logged(1, 0)) == []
+    assert caplog.text == ""

@@ -54,9 +54,12 @@ def test_small_thinned_chunks_are_merged_without_loss(tmp_path, monkeypatch, per
             store.append_events(events[first : first + 10], metas=False)
             store.append_events(events[first + 10 : first + 20], metas=False)
             assert store.flush(PATIENCE)
-        stored, chunks = store.events_after(1, 0, metas=False), store.stored_logs()[1].chunks
+        stored = store.events_after(1, 0, metas=False)
+        (rows,) = store._read(
+            lambda db: db._db.execute("SELECT count(*) FROM events").fetchone(), ()
+        )
         assert thinned(stored) == thinned(events)
-        assert sum(it.of_meta for it in stored) <= len(chunks) < 60
+        assert sum(it.of_meta for it in stored) <= rows < 60
         assert store.events_after(1, 0, metas=True) is None
 
 

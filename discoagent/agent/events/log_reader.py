@@ -4,9 +4,9 @@ It runs in a thread of its own. The event loop provides `CurrentState`: the curr
 events in memory. Earlier events are on disk.
 
 A *state* is the set of visible entries at one moment. It is computed from another state and the
-events between the two, in either direction: from the current entries for this incarnation, and from
-a checkpoint for earlier ones. Times are by this agent's clock. If the clock was set back, so that a
-time occurred twice, the later one counts.
+events between the two, in either direction: from a checkpoint nearby, or from the current entries.
+Times are by this agent's clock. If the clock was set back, so that a time occurred twice, the later
+one counts.
 
 Changes while the agent was not running were not observed. A later incarnation finds the
 differences: they become events with the cause `unknown`, dated to the beginning of its log.
@@ -23,6 +23,8 @@ from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import UNKNOWN, Entry, Kind
 from discoagent.store.database import DAY_MS, Chunk, Reading, StoredLog
 from discoagent.store.rows import LoggedEvent, StoredIncarnation, unpack_checkpoint
+
+CHECKPOINT_COST = 1_000  # events that take about as long to read as a checkpoint
 
 State = dict[Name, Entry]
 
@@ -101,7 +103,7 @@ class Coverage:
         """`current` is given for the current incarnation only."""
         self.life = life
         self.current = current
-        self.chunks = stored.chunks
+        self.chunks, self._checkpoints = stored
         tail = current.tail if current else ()
         if current is not None:
             self.anchor: int | None = life.number
@@ -130,6 +132,14 @@ class Coverage:
     def known(self) -> bool:
         """True if the state is known for any moment of this incarnation."""
         return self.anchor is not None and bool(self.life.begun_ms)
+
+    def checkpoint_near(self, number: int) -> int | None:
+        """Return the nearest checkpoint to an event, if it is much nearer than the anchor."""
+        assert self.anchor is not None
+        usable = (it for it in self._checkpoints if self.low <= it <= self.high)
+        nearest = min(usable, key=lambda it: abs(it - number), default=self.anchor)
+        saved = abs(self.anchor - number) - abs(nearest - number)
+        return nearest if saved > CHECKPOINT_COST else None
 
     def before(self, ms: int) -> int:
         """Return the number of the last event on disk that was observed before this time."""
@@ -201,25 +211,26 @@ class LogReader:
 
     def _state(self, span: Coverage, number: int, wanted: Wanted) -> State:
         """Return the state after an event of an incarnation."""
-        assert span.anchor is not None
-        state = {
-            (node, entry.key): entry
-            for node, entry in self._anchored(span)
-            if wanted.fits(node, entry)
-        }
-        if number >= span.anchor:
-            for each in self._events(span, span.anchor, number, wanted):
+        origin, shown = self._known_state(span, number)
+        state = {(node, entry.key): entry for node, entry in shown if wanted.fits(node, entry)}
+        if number >= origin:
+            for each in self._events(span, origin, number, wanted):
                 _apply(state, each.event)
         else:
-            for each in reversed(list(self._events(span, number, span.anchor, wanted))):
+            for each in reversed(list(self._events(span, number, origin, wanted))):
                 _undo(state, each.event)
         return state
 
-    def _anchored(self, span: Coverage) -> Iterable[tuple[str, Entry]]:
+    def _known_state(self, span: Coverage, number: int) -> tuple[int, Iterable[tuple[str, Entry]]]:
+        """Return the number of an event near this one, and the entries after it."""
+        assert span.anchor is not None
+        life, near = span.life.incarnation, span.checkpoint_near(number)
+        if near is not None and (packed := self._store.checkpoint(life, near)) is not None:
+            return near, unpack_checkpoint(packed)
         if span.current is not None:
-            return span.current.shown
-        packed = self._store.checkpoint(span.life.incarnation, span.anchor or 0)
-        return () if packed is None else unpack_checkpoint(packed)
+            return span.anchor, span.current.shown
+        packed = self._store.checkpoint(life, span.anchor)
+        return span.anchor, () if packed is None else unpack_checkpoint(packed)
 
     def _events(
         self, span: Coverage, after: int, upto: int, wanted: Wanted

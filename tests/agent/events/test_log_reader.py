@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from discoagent.agent.events import log_reader
 from discoagent.agent.events import log_store as past_module
 from discoagent.agent.events.log_reader import (
     CurrentState,
@@ -330,6 +331,30 @@ def test_checkpoints_come_with_the_events(world: World, monkeypatch: pytest.Monk
     assert world.pasts["a"]._checkpointing is None
 
 
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_a_past_state_is_computed_from_the_nearest_checkpoint(
+    world: World, monkeypatch: pytest.MonkeyPatch, is_readable: bool
+) -> None:
+    monkeypatch.setattr(log_reader, "CHECKPOINT_COST", 0)
+    moments = []
+    for version in range(12):
+        world.put("b", entry("1", b"v%d" % version))
+        if version % 4 == 0:
+            world.checkpoint("a")
+        moments.append((world.pasts["a"]._wall_ms(), shown(world, "a")))
+        world.now += 1
+    assert world.stores["a"].flush(5.0)
+    if not is_readable:
+        monkeypatch.setattr(world.stores["a"], "checkpoint", lambda *_: None)
+    read = []
+    monkeypatch.setattr(log_reader, "_concerns", lambda event, _: read.append(event) or True)
+
+    for ms, expected in moments:
+        read.clear()
+        assert state(record(world, "a").at(ms, ALL)) == expected
+        assert len(read) <= (2 if is_readable else len(moments))
+
+
 def random_story(seed: int, steps: int, directory: Path) -> None:
     """Random changes and restarts: each moment is answered as it was, or as uncertain."""
     rng = random.Random(seed)
@@ -374,7 +399,9 @@ def random_story(seed: int, steps: int, directory: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", [*range(4), *map(in_soak, range(4, 12))])
-def test_a_random_story(tmp_path: Path, seed: int) -> None:
+def test_a_random_story(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed % 2:
+        monkeypatch.setattr(log_reader, "CHECKPOINT_COST", 0)
     random_story(seed, 80, tmp_path)
 
 
