@@ -146,7 +146,8 @@ class Session:
     def _version(self, type_url: str, nonce: str) -> str:
         if type_url != ENDPOINTS:
             return nonce
-        return versions.version(nonce, self._endpoints.sent.keys(), self._remote | self.inherited)
+        names, remote = self._endpoints.sent.keys(), self._remote | self.inherited
+        return versions.version(nonce, names, remote, all_clusters=self._clusters.wants_all)
 
     def _due_listeners(self) -> list[bytes] | None:
         """Return all named listeners, because a client deletes those that a response lacks."""

@@ -6,6 +6,8 @@ empty those lists. If two digests collide, one list too many waits for the peers
 
 Envoy stores the version once for each cluster, and most services of a large fleet are remote. Then
 the version lists the other names instead, by checksums, because a collision would empty a list.
+That form takes a name that was never sent for a remote one. So it is only for a client that asks
+for all clusters, and thus learns its names from the door; gRPC adds names while it is disconnected.
 """
 
 from collections.abc import Iterable
@@ -20,10 +22,13 @@ _ALL_EXCEPT = "except"
 _SAVED_DIGESTS_MIN = 20  # a door of 0.8.0 cannot read that form, so use it only where it pays
 
 
-def version(nonce: str, names: AbstractSet[str], remote_names: AbstractSet[str]) -> str:
+def version(
+    nonce: str, names: AbstractSet[str], remote_names: AbstractSet[str], *, all_clusters: bool
+) -> str:
     """Return the version of a response to a client that subscribes to these names."""
     others = names - remote_names
-    if len(remote_names) - 2 * len(others) >= _SAVED_DIGESTS_MIN:  # a checksum is twice as long
+    saved_digests = len(remote_names) - 2 * len(others)  # a checksum is twice as long
+    if all_clusters and saved_digests >= _SAVED_DIGESTS_MIN:
         return ".".join((nonce, _ALL_EXCEPT, *map(_checksum, others)))
     return ".".join((nonce, *set(map(_digest, remote_names))))
 

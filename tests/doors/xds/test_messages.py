@@ -35,7 +35,7 @@ def test_a_version_tells_the_remote_names_and_does_not_grow_with_them():
     for size in (0, 1, 25, 26, 2_000):
         remote = {f"far-{it}" for it in range(size)}
         names = remote | {"web", "db", "cache"}
-        version = versions.version("7", names, remote)
+        version = versions.version("7", names, remote, all_clusters=True)
         assert versions.remote_among(names, version) == remote
         assert len(version) < 110
 

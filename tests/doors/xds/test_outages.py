@@ -130,3 +130,24 @@ def test_a_new_door_beside_a_lone_agent_empties_no_list_with_remote_endpoints():
         cluster.start("c")
         assert list(envoy.receive().resources) == ["mixed"]
         assert envoy.receive().endpoints("far") == {}
+
+
+def test_a_grpc_client_with_many_remote_names_gets_the_empty_list_of_a_new_name():
+    """It has added the name while it was disconnected, and would wait 15 s for it."""
+    names = [f"far-{it}" for it in range(25)]
+    never_complete = {"retention.CATCH_UP_SECONDS": 10 * DEADLINE}
+    with Cluster("a", "b") as cluster, XdsDoor(cluster["a"].socket, patches=never_complete) as door:
+        for name in names:
+            register(cluster["b"], name, 1)
+        with door.client() as grpc:
+            grpc.subscribe(ENDPOINTS, *names)
+            version = grpc.until(names[-1], at_ports(1)).version
+
+        with door.client() as grpc:
+            response = grpc.ask(ENDPOINTS, *names, "new", version=version)
+        with door.client() as envoy:
+            envoy.ask(CLUSTERS)
+            short_version = envoy.ask(ENDPOINTS, *names).version
+
+    assert response.endpoints("new") == {}
+    assert len(short_version) < len(names)
