@@ -211,7 +211,8 @@ class FailureDetector:
         if outcome is not DialOutcome.SILENT:
             peer.unreachable = NEVER
         elif peer.unreachable == NEVER:
-            peer.unreachable = now - CONNECT_TIMEOUT
+            is_long = peer.state is NodeState.RESTARTING and began != NEVER
+            peer.unreachable = min(now - CONNECT_TIMEOUT, began if is_long else now)
         if peer.accepts and peer.dialled > peer.sign and self._members.timing.restart_grace:
             peer.accepted = peer.dialled
         # The time of a refusal is unknown if the dial took too long, or if we paused meanwhile. And
@@ -227,7 +228,9 @@ class FailureDetector:
         if peer.dialled < peer.sign:  # failures in a former silence prove nothing now
             peer.unreachable = NEVER
         peer.dialling = peer.dialled = now
-        return [Dial(peer.endpoint)]
+        # The host of a restarting peer has `down_after` from its last answer, so there is time.
+        is_long = peer.state is NodeState.RESTARTING
+        return [Dial(peer.endpoint, LONG_CONNECT_TIMEOUT if is_long else CONNECT_TIMEOUT)]
 
     # ---- time
 

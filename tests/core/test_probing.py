@@ -70,8 +70,9 @@ class TestDials:
         """Each dial takes a place in its accept queue."""
         refuses(detector, 11.6, MUTE)
 
-        assert Dial("b:1") not in detector.tick(11.6 + ACCEPTED_DIAL_INTERVAL - 0.1)
-        assert Dial("b:1") in detector.tick(11.6 + ACCEPTED_DIAL_INTERVAL)
+        dial = Dial("b:1", LONG_CONNECT_TIMEOUT)
+        assert dial not in detector.tick(11.6 + ACCEPTED_DIAL_INTERVAL - 0.1)
+        assert dial in detector.tick(11.6 + ACCEPTED_DIAL_INTERVAL)
 
     def test_a_silent_peer_with_reported_beats_is_connected_again(
         self, detector: FailureDetector, b: Peer

@@ -147,7 +147,9 @@ def refuses(
     detector: FailureDetector, at: float, outcome: DialOutcome = DialOutcome.REFUSED
 ) -> list[Effect]:
     """Let b be dialled, and the dial show this."""
-    assert detector.link_down("b:1", at) == [Dial("b:1")]
+    (dial,) = detector.link_down("b:1", at)
+    assert isinstance(dial, Dial)
+    assert dial.endpoint == "b:1"
     back, effects = detector.dialled("b:1", outcome, at)
     assert not back
     return effects

@@ -1,5 +1,7 @@
 """Far and narrow links: random worlds, the return after a cut, and a key rotation."""
 
+from dataclasses import replace
+
 import pytest
 
 from discoagent.sim import Profile, World
@@ -34,6 +36,30 @@ def test_a_peer_returns_once(round_trip, names):
     for observer, instance in (("a", "b@b"), ("b", "a@a")):
         causes = [cause for _, it, cause in told(world, observer) if it == instance]
         assert causes == ["registered", "node-down", "node-returned"]
+
+
+def test_a_restart_while_a_queue_fills_causes_no_event():
+    """The port refuses in time at first. Then each answer takes over a second."""
+    world = far_cluster(0.6)
+    world.stop("b")
+    no_event_within(world, 2)
+    world.network.profile = replace(world.profile, latency=(0.6, 0.6))
+    no_event_within(world, 6)
+    world.start("b")
+    world.run(20)
+
+    assert [cause for _, it, cause in told(world, "a") if it == "b@b"] == ["registered"]
+
+
+@pytest.mark.parametrize("after", [1.0, 2.2])
+def test_a_host_that_dies_during_a_restart_is_hidden_in_time(after):
+    world = far_cluster(0.002)
+    world.stop("b")
+    world.run(after)
+    world.power_off("b")
+    world.run(world.profile.timing.down_after + 0.5)
+
+    assert world.shown("a") == ["web/a@a"]
 
 
 def end_connections(world):
