@@ -18,17 +18,18 @@ from discoagent.core.membership import member_entry
 from discoagent.core.messages import (
     Delta,
     DeltaMessage,
-    Digest,
     Farewell,
     Hello,
     MemberReport,
     Message,
+    PackedTell,
     Parting,
     RefusalKind,
     Standing,
     Welcome,
 )
 from discoagent.core.removal import forget_request
+from discoagent.mesh.transport import RATE_UNIT_BYTES
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.insider import WIRE, Insider
@@ -283,10 +284,12 @@ def test_a_node_that_sends_too_fast(victims: Victims) -> None:
     """Its messages are dropped before they are decoded, and those of `b` arrive."""
     with Insider(victims.a, KEY, "spammer") as x:
         x.join()
+        # It counts as several messages. Small ones stay within the rate if the agent reads slowly.
+        large = PackedTell(bytes(19 * RATE_UNIT_BYTES))
 
         def dropped() -> bool:
-            for _ in range(500):  # more than its burst
-                x.send(Digest(1, ()))
+            for _ in range(50):  # more than its burst
+                x.send(large)
             return "mesh.router.rate" in victims.at_a.ask("status")["counters"]
 
         wait_until(dropped)
