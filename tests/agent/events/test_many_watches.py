@@ -46,7 +46,13 @@ def test_resuming_does_not_cost_watches_times_unrelated_events(world, monkeypatc
         world.checkpoint("a")
     unpacked = []
     unpack = database._events
-    monkeypatch.setattr(database, "_events", lambda *row: unpacked.append(1) or unpack(*row))
+
+    def counted(chunks):
+        chunks = list(chunks)
+        unpacked.extend(chunks)
+        return unpack(chunks)
+
+    monkeypatch.setattr(database, "_events", counted)
 
     world.go_on(watchers[-1], "a")
     first = len(unpacked)
