@@ -137,6 +137,7 @@ def test_a_template_from_any_editor(ask: Ask, out: Path, saved: bytes) -> None:
         ("a\nlisten\xa080;".encode(), 0, "part.j2:2: has U+00A0 (no-break space)"),
         (b"a\n\n{{ nothing }}", 1, "part.j2:3: 'nothing' is undefined"),
         (b"a\n\n{% if %}", 1, "part.j2:3: Expected an expression"),
+        (b"{% include '../x.j2' %}", 1, "part.j2:1: ../x.j2 is outside the template's directory"),
     ],
 )
 @pytest.mark.usefixtures("disco")

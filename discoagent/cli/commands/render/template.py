@@ -42,7 +42,11 @@ class Loader(jinja2.BaseLoader):
         template: str,
     ) -> tuple[str, str, Callable[[], bool]]:
         """Return the text, the path, and a function that tells whether the file is unchanged."""
-        path = self._directory.joinpath(*jinja2.loaders.split_template_path(template))
+        try:
+            path = self._directory.joinpath(*jinja2.loaders.split_template_path(template))
+        except jinja2.TemplateNotFound:
+            text = f"{template} is outside the template's directory"
+            raise jinja2.TemplateNotFound(template, text) from None
         if not path.is_file():
             raise jinja2.TemplateNotFound(template, f"there is no file {path}")
         version = _version(path)
