@@ -27,8 +27,24 @@ KINDS = {
 }
 PAGES = {name: kind for kind, names in KINDS.items() for name in names}
 # Users may still have links with the anchor of a former heading.
+_FORMER_TITLES = (
+    "agent-reference#the-agent-settings-addresses-stored-state-and-failures",
+    "agent.toml#every-setting-of-the-agent-and-the-doors",
+    "compatibility#upgrade-rollback-and-compatibility-between-releases",
+    "compatibility#upgrading-going-back-and-what-a-release-promises",
+    "containers#register-containers-of-docker-or-podman",
+    "containers-reference#look-up-the-labels-rules-and-metrics-for-containers",
+    "datacenters-reference#look-up-the-rules-for-gateways-and-what-a-fault-does",
+    "http#the-http-api",
+    "limits#limits-and-guarantees",
+    "local-api#the-local-api",
+    "protocol#the-protocol",
+    "reference#causes-filters-metrics-and-python-names",
+    "render-reference#look-up-the-templates-and-rules-of-discoctl-render",
+    "xds#xds-reference",
+)
 _RENAMED = {
-    "compatibility#upgrading-going-back-and-what-a-release-promises": "compatibility",
+    **{it: it.partition("#")[0] for it in _FORMER_TITLES},
     "concepts#nodes-which-hosts-are-there": "concepts#nodes-failure-detection",
     "consul#go-back-to-consul": "consul#roll-back-to-consul",
     "consul#in-step-2-copy-each-change": "consul#in-step-2-mirror-writes",
@@ -37,7 +53,6 @@ _RENAMED = {
         "consul#in-step-4-switch-ports-and-remove-nginx"
     ),
     "consul#the-way-back-with-nginx": "consul#roll-back-with-nginx",
-    "containers#register-containers-of-docker-or-podman": "containers",
     "containers#what-was-not-run": "containers-reference#test-coverage",
     "datacenters#ask-another-datacenter": "datacenters#query-another-datacenter",
     "kubernetes#what-was-not-run": "kubernetes#test-coverage",
