@@ -25,6 +25,10 @@ CHECK_LINK = (
     "'runbooks#a-slow-link'`"
 )
 CHECK_AGENT = "check whether it hangs or is overloaded: run `systemctl status discoagent` there"
+CHECK_LINK_THEN_AGENT = (
+    "a full link can hold up all messages for seconds, so run `discoctl doctor` again; if this "
+    "lasts, run `systemctl status discoagent` there"
+)
 OVERLOAD_FIRST = (
     "the overload of this agent can cause that: run `discoctl doctor` again a minute after its end"
 )
@@ -425,7 +429,8 @@ def _no_answer(facts: Facts, peer: PeerFacts) -> Finding | None:
     subject = f"peer {peer.node}"
     if not peer.heartbeats_arrive:
         text = f"{peer.endpoint} accepts connections, but its agent does not answer"
-        return Finding(subject, State.PROBLEM, text, _unless_overloaded(facts, CHECK_AGENT))
+        advice = CHECK_LINK_THEN_AGENT if peer.is_far else CHECK_AGENT
+        return Finding(subject, State.PROBLEM, text, _unless_overloaded(facts, advice))
     return Finding(
         subject,
         State.WARNING if peer.is_far else State.PROBLEM,

@@ -139,6 +139,7 @@ def test_a_healthy_agent() -> None:
         ),
         (peer(publisher=SILENT), "peer b", "at the port after its port", "open both ports"),
         (peer(answered=False), "peer b", "does not answer", "hangs"),
+        (peer(answered=False, round_trip=1.5), "peer b", "does not answer", "a full link"),
         (peer(hears_us=None), "peer b", "has received nothing from this agent", "advertise"),
         (
             peer(hears_us=30.0),
