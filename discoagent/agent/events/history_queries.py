@@ -247,7 +247,7 @@ def _of_one(record: LogReader, target: Target, me: str) -> tuple[History, list[M
         text = _ambiguity(target, [last[it] for it in order])
         raise type(error)(text, kind=error.kind, field=error.field) from None
     if name is None:
-        raise NoInstance(f"{target}: no instance has, or had, this name", field="id")
+        raise NoInstance(f"{target}: the event log has no instance of this name", field="id")
     others = [_match(last[it]) for it in order if it != name]
     return History([it for it in history.events if _name_of(it) == name], history.begins_ms), others
 

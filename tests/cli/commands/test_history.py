@@ -114,7 +114,7 @@ def test_an_unknown_id(there: str, ask: Ask) -> None:
     history, why = ask("history", "nope"), ask("why", "nope")
 
     assert (history.code, history.err) == (
-        *(1, "discoctl: nope: no instance has, or had, this name\n"),
+        *(1, "discoctl: nope: the event log has no instance of this name\n"),
     )
     assert why.code == 1
     assert "neither a node nor an instance" in why.err
