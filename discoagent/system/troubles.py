@@ -147,6 +147,11 @@ class Troubles:
         """Forget all troubles, when the part that reports them closes."""
         self._records.clear()
 
+    def is_current(self, key: Hashable) -> bool:
+        """Return whether the trouble with this key is current."""
+        record = self._records.get(key)
+        return record is not None and self._is_current(record, self._now())
+
     def current(self) -> list[Trouble]:
         """Return the latest current troubles, and one more that counts the others."""
         now, subject = self._now(), self._subject or ""

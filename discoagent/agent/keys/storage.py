@@ -185,7 +185,7 @@ class KeyStorage:
                 self._write_node_key(path, key)
             else:
                 cause = f"{path} keeps the former key until a peer has accepted the one in use"
-                self._report_temporary(cause, "wait, or restart the agent to use the former key")
+                self._report_temporary(cause, "restart the agent now, to use the former key")
 
         try:
             self._guard.call(store)

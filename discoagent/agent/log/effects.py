@@ -52,7 +52,8 @@ REMEDIES = {
 _IF_UNKNOWN = "; if that host is unknown, block it in the firewall"
 _SUBJECTS = {RefusalKind.CLUSTER: "cluster", RefusalKind.WIRE: "version"}  # the others: "name"
 _NODE_KEY_REMEDY = (
-    "see which agent uses the name; if the node was reinstalled, run `discoctl forget NODE`"
+    "otherwise check that its `node.key` is readable and intact, and that no other agent uses the "
+    "name"
 )
 _NONSENSE_REMEDY = (
     "if an agent runs there, upgrade the older of the two; otherwise block that host in the "
@@ -113,6 +114,14 @@ class EffectLog:
             lambda key: (key.peer if isinstance(key, KeyRefusal) else key) == peer
         )
 
+    def name_accepted(self, endpoint: str) -> None:
+        """End our refusal of the name or node key at an endpoint whose node is alive now."""
+        self._refusals["name", False].end(endpoint)
+
+    def is_name_refused_by(self, endpoint: str) -> bool:
+        """Return whether the agent at an endpoint refuses this node's name or key."""
+        return self._refusals["name", True].is_current(endpoint)
+
     def use_seeds(self, before: set[str], after: set[str]) -> None:
         """End the refusals by the addresses that `join` no longer leads to."""
         self._unwanted = (self._unwanted | before) - after
@@ -156,8 +165,7 @@ class EffectLog:
             return
         who = "refused" if effect.by_us else "refused by"
         remedy = _NODE_KEY_REMEDY if effect.kind is RefusalKind.NODE_KEY else REMEDIES[subject]
-        # Only an agent of this cluster gets as far as a dispute about a name.
-        troubles = self._refusals[subject, subject == "name" or not effect.by_us]
+        troubles = self._refusals[subject, not effect.by_us]
         troubles.report(effect.endpoint, f"{who} {node}: {effect.text}", remedy, peer=node)
 
     def _greeted(self, effect: Greeted) -> None:

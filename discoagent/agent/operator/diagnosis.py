@@ -427,6 +427,9 @@ def _no_answer(facts: Facts, peer: PeerFacts) -> Finding | None:
     if peer.answered:
         return None
     subject = f"peer {peer.node}"
+    if peer.refuses_us:
+        text = f"{peer.endpoint} does not answer, because it refuses this node"
+        return Finding(subject, State.PROBLEM, text, "see the finding `name`")
     if not peer.heartbeats_arrive:
         text = f"{peer.endpoint} accepts connections, but its agent does not answer"
         advice = CHECK_LINK_THEN_AGENT if peer.is_far else CHECK_AGENT

@@ -169,11 +169,12 @@ class Doctor:
         waiting: asyncio.Future[_Answer] = asyncio.get_running_loop().create_future()
         number = self._driver.probe(view.endpoint)
         self._asked[number] = (began, waiting)
+        refuses_us = self._driver.log.is_name_refused_by(view.endpoint)
         try:
             router, publisher = dials = await _both_ports(view.endpoint, limit)
             round_trip = _round_trip(dials, None, average)
             answer = await _within(waiting, began + ANSWER_SECONDS - self._now())
-            if answer is None and self._heartbeats_arrive(node, round_trip):
+            if answer is None and not refuses_us and self._heartbeats_arrive(node, round_trip):
                 answer = await _within(waiting, began + LATE_ANSWER_SECONDS - self._now())
         finally:
             self._asked.pop(number, None)
@@ -202,6 +203,7 @@ class Doctor:
             round_trip=round_trip,
             router_answers=router_answers,
             heartbeats_arrive=self._heartbeats_arrive(node, round_trip),
+            refuses_us=refuses_us,
         )
 
     def _heartbeats_arrive(self, node: str, round_trip: float | None) -> bool:

@@ -28,6 +28,7 @@ class PeerFacts(NamedTuple):
     - `round_trip`: to its host and back.
     - `router_answers`: our existing connection to its port has just had an answer.
     - `heartbeats_arrive`: over our existing connection to the next port, so its agent runs.
+    - `refuses_us`: it has refused this node's name or key.
     """
 
     node: str
@@ -47,6 +48,7 @@ class PeerFacts(NamedTuple):
     round_trip: float | None = None
     router_answers: bool = False
     heartbeats_arrive: bool = False
+    refuses_us: bool = False
 
     @property
     def is_far(self) -> bool:

@@ -8,7 +8,14 @@ from typing import Any, NamedTuple
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.log.effects import REMEDIES
-from discoagent.core.effects import DialOutcome, Disconnect, Greeted, HelloRefused, StateChanged
+from discoagent.core.effects import (
+    DialOutcome,
+    Disconnect,
+    Greeted,
+    HelloRefused,
+    NodeState,
+    StateChanged,
+)
 from discoagent.core.former_peers import FormerPeers
 from discoagent.core.messages import RefusalKind
 from discoagent.endpoints import parse, resolve
@@ -65,6 +72,9 @@ class KnownPeers:
     def changed(self, change: StateChanged) -> None:
         """Process a change of a node's state."""
         self._table.changed(change)
+        peer = self._driver.replica.peer(change.replica.node)
+        if peer is not None and peer.state is NodeState.ALIVE:
+            self._driver.log.name_accepted(peer.endpoint)
 
     def tick(self) -> None:
         """Store, dial and report what is due."""

@@ -149,6 +149,16 @@ def test_the_key_of_another_name_is_neither_used_nor_overwritten(
     assert started("y")[1] == key_y
 
 
+def test_doctor_names_the_refusal_on_both_hosts_until_it_has_ended(cluster: Cluster) -> None:
+    refused(cluster).chmod(0o600)
+    at_a, at_b = ({it[0]: it[3] for it in cluster[node].findings()} for node in "ab")
+    assert at_b["peer a"] == "see the finding `name`"
+    assert "`node.key`" in at_a["name"]
+
+    assert_silent_restart(cluster, key_of("b", cluster["a"]))
+    assert [it for it in cluster["a"].findings() if it[0] == "name"] == []
+
+
 def test_a_refusal_is_no_stall(cluster: Cluster) -> None:
     a, b = start(cluster, "a"), start(cluster, "b")
     wait_until(lambda: key_of("b", a))
