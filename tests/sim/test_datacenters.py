@@ -90,6 +90,27 @@ def test_a_gateway_without_its_mesh_removes_nothing() -> None:
     assert told(watch) == []
 
 
+def test_an_instance_that_only_a_failing_gateway_has() -> None:
+    """Rules 4 and 5: it is hidden with that gateway, and returns once the other has it steady.
+
+    A paused gateway in east delays the removal until the healthy one in west has the instance.
+    """
+    world, east, west, watch = two()
+    west.cut_off("g1", 3.5)
+    west.register("g1", "web", "w3")
+    world.run(0.2)
+    cut(world, 20, "west/g1")
+    world.run(2.3)
+    east.pause("g1", 8)
+    world.until(lambda: "web/w3@g1" in west.shown("g2"), within=3)
+    assert "web/w3@g1" in watch.shown
+    world.until(lambda: len(watch.events) == 3, within=RECOVERY)
+    world.settle()
+
+    added = "+ web/w3@g1 registered"
+    assert told(watch) == [added, "- web/w3@g1 unknown", added]
+
+
 def test_the_clients_of_a_gateway_outlive_its_wan() -> None:
     """They are served by the other gateway, too."""
     world, east, west, _ = two()

@@ -84,6 +84,7 @@ class Agent(Host):
         self.wan: list[Link] = []  # to it and from it
         self.sent: Counter[str] = Counter()  # its asks, and the changes in its answers
         self.troubled_until = NEVER  # by a lag, by its mesh, or by isolation
+        self.received: dict[int, float] = {}  # when its replica first had each registration
         self.dropped: dict[int, float] = {}  # when its replica last removed each registration
         self.missed: dict[str, float] = {}  # when each gateway was last not present for it
         self._profile = profile
@@ -210,7 +211,9 @@ class Agent(Host):
         if events and self.federation is not None:
             self._monitor.emitted(self, events)
             for event in events:
-                if event.entry is None and event.before is not None:
+                if event.entry is not None:
+                    self.received.setdefault(serial_of(event.entry), self.world.now)
+                elif event.before is not None:
                     self.dropped[serial_of(event.before)] = self.world.now
             self.federation.follow(events, self.clock())
             self._flush_soon()

@@ -24,6 +24,7 @@ LAST_PAGE = 30.0  # for one whose pages keep arriving
 CHANGE_WITHIN = 2.0
 DEATH_WITHIN = 10.0
 PASSED_ON_WITHIN = 10.0  # a removal by the owner's mesh, beside a faulty gateway
+RECEIVED_LATE = 0.5  # after another gateway: only a fault of the mesh delays an entry that long
 
 
 def failure(check: Callable[..., Any], where: object, detail: str) -> CheckFailed:
@@ -221,7 +222,8 @@ def served_views_are_fresh(agent: Agent, view: View) -> None:
 def running_instances_stay(agent: Agent, watch: Watch, site: Site, event: EntryEvent) -> None:
     """While one gateway on each side is healthy, no running instance is removed.
 
-    But its own mesh may have removed it, as that gateway has seen; or it is no longer exported.
+    But that gateway may have lacked it lately, because its mesh removed it or delivered it late;
+    or it is no longer exported.
     """
     entry = event.before
     assert entry is not None
@@ -229,11 +231,19 @@ def running_instances_stay(agent: Agent, watch: Watch, site: Site, event: EntryE
         return
     lately = site.now - PASSED_ON_WITHIN
     if site.reloaded_at < lately and not any(
-        gateway.dropped.get(serial_of(entry), -inf) >= lately
+        _last_lacked(site, gateway, serial_of(entry)) >= lately
         or entry.key not in gateway.observer.shown.get(event.node, ())
         for gateway in filter(is_healthy, site.gateways)
     ):
         raise failure(running_instances_stay, agent, f"{watch}: {event_in_words(event)}")
+
+
+def _last_lacked(site: Site, gateway: Agent, serial: int) -> float:
+    """Return when a gateway last removed a registration, or received it well after another did."""
+    received = gateway.received.get(serial, -inf)
+    first = min(it.received.get(serial, inf) for it in site.gateways)
+    is_late = received - first > RECEIVED_LATE
+    return max(gateway.dropped.get(serial, -inf), received if is_late else -inf)
 
 
 def changes_arrive_in_time(agent: Agent, watch: Watch, site: Site) -> None:
