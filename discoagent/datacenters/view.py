@@ -288,6 +288,8 @@ class View(MergedTable):
         awaited = self._terms.answering if first else self._counted
         patience = limits.GATHER_FIRST if first else limits.GATHER_AGAIN
         self._gathers_until = min(self._gathers_until, now + patience)
+        if not first and self.hidden_at is None:  # a longer wait would hide the whole view
+            self._gathers_until = min(self._gathers_until, self.date + self._terms.hide_after)
         if first and now < self._gathers_until + limits.WATCH_WAIT_MAX:
             # A gateway that has lost its mesh has the least to send, so it finishes first.
             most = max(self._readings[source].steps for source in fresh)

@@ -371,6 +371,22 @@ def test_a_stale_view_waits_for_the_slower_source() -> None:
     assert told(watch) == []
 
 
+@pytest.mark.parametrize("early", [0.3, 0.6])
+def test_waiting_for_the_slower_source_hides_no_view(early: float) -> None:
+    """Rule 9: one gateway answers again just before `hide_after`, and the other stays silent."""
+    world, _, _, watch = two(hide_after=8)
+    assert watch.view is not None
+    cut(world, 20, "east/g2")
+    cut(world, 3, "east/g1")
+    world.run(2)
+    for link in world.links_of("east/g1"):
+        link.clog(watch.view.date + 8 - early - world.now)
+    world.run(8)
+
+    assert told(watch) == []
+    assert is_fresh(world, watch)
+
+
 def test_sources_that_fall_silent_together_end_together() -> None:
     """Rule 9: the last answer before the cut is from the gateway that has lost its mesh."""
     world, _, west, watch = two()
