@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import permutations
 
+from discoagent.datacenters.limits import FAR_ROUND_TRIP
 from discoagent.sim.checks import BACK_OFF_MAX, agreement
 from discoagent.sim.datacenters import checks
 from discoagent.sim.datacenters.agent import Agent
@@ -18,6 +19,7 @@ HEALS_WITHIN = 8.0  # once the faults have ended and each mesh agrees
 SILENT_AFTER = 5.0  # the last states have arrived by then
 SILENCE = 3.0
 ASKS_AT_REST = 1.5  # a second, of each source
+ASKS_AT_REST_FAR = 2.0  # behind a far WAN, gateways also pass on each new date at once
 
 
 class Datacenters(Timeline):
@@ -110,10 +112,11 @@ class Datacenters(Timeline):
         def counts(agent: Agent) -> Counter[str]:
             return agent.sent + Counter(events=sum(len(it.events) for it in agent.watches))
 
+        rate = ASKS_AT_REST_FAR if 2 * max(self.wan.latency) > FAR_ROUND_TRIP else ASKS_AT_REST
         before = list(map(counts, self.agents))
         self.run(SILENCE)
         for agent, former in zip(self.agents, before, strict=True):
             new = counts(agent) - former
             sources = len(self.wan.gateways) + sum(it.reader.host is agent for it in agent.wan)
-            if new["events"] or new["changes"] or new["asks"] > ASKS_AT_REST * SILENCE * sources:
+            if new["events"] or new["changes"] or new["asks"] > rate * SILENCE * sources:
                 raise CheckFailed("silence", str(agent), f"{dict(new)} in {SILENCE} s")
