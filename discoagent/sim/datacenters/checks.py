@@ -77,11 +77,22 @@ class Checks:
                 self._transferred[agent.datacenter, watch.key] = site.now
             # A view's own dates and changes wait for its pages, which take several round trips.
             transferred = self._transferred.get((agent.datacenter, watch.key), -inf)
-            if is_served(agent, site) and site.now > max(due, transferred + CHANGE_WITHIN):
+            is_due = site.now > max(due, transferred + CHANGE_WITHIN)
+            if is_due and is_served(agent, site) and not self._is_returning(agent, watch.view):
                 served_views_are_fresh(agent, watch.view)
                 changes_arrive_in_time(agent, watch, site)
             else:
                 watch.behind.clear()
+
+    def _is_returning(self, agent: Agent, view: View) -> bool:
+        """Over a far WAN, the steady date that a hidden view needs can arrive after `RECOVERY`."""
+        profile = self._profile
+        within = profile.mesh.timing.suspect_after + profile.stale_after
+        return (
+            profile.is_far
+            and view.hidden_at is not None
+            and agent.clock() < view.hidden_at + within
+        )
 
     def _is_in_transfer(self, agent: Agent, key: ViewKey) -> bool:
         hosts = self._sites[agent.datacenter].gateways

@@ -60,6 +60,11 @@ class WanProfile:
         """The names of all datacenters."""
         return sorted({name for pair in self.reads for name in pair})
 
+    @property
+    def is_far(self) -> bool:
+        """True if the protocol treats the WAN as a far link."""
+        return 2 * max(self.latency) > limits.FAR_ROUND_TRIP
+
     def applied(self) -> AbstractContextManager[None]:
         """Return a context in which the protocol has the limits of this profile."""
         small = {"PAGE_BYTES": 300, "LOG_MIN": 2, "LOG_MAX": 24, "TRANSFERS_MAX": 1}

@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import permutations
 
-from discoagent.datacenters.limits import FAR_ROUND_TRIP
 from discoagent.sim.checks import BACK_OFF_MAX, agreement
 from discoagent.sim.datacenters import checks
 from discoagent.sim.datacenters.agent import Agent
@@ -112,7 +111,7 @@ class Datacenters(Timeline):
         def counts(agent: Agent) -> Counter[str]:
             return agent.sent + Counter(events=sum(len(it.events) for it in agent.watches))
 
-        rate = ASKS_AT_REST_FAR if 2 * max(self.wan.latency) > FAR_ROUND_TRIP else ASKS_AT_REST
+        rate = ASKS_AT_REST_FAR if self.wan.is_far else ASKS_AT_REST
         before = list(map(counts, self.agents))
         self.run(SILENCE)
         for agent, former in zip(self.agents, before, strict=True):
