@@ -183,9 +183,9 @@ def _changed(disco: "Disco", action: str, key: str, *, force: bool) -> "KeyChang
         found = disco.change_keys(action, key, force=force)
         if not found["lagging"]:
             return found
-        if (overdue := time.monotonic() - until) > 0:
-            rtts = [it.rtt_ms or 0 for it in disco.members() if it.node in found["lagging"]]
-            rtt_ms = min(max([rtt_ms, *rtts]), RTT_MS_MAX)  # a reconnecting node has none
-            if overdue > RECONNECT_ROUND_TRIPS * rtt_ms / 1000:
-                return found
+        # Sample on every attempt: a node has no round trip between two connections.
+        rtts = [it.rtt_ms or 0 for it in disco.members() if it.node in found["lagging"]]
+        rtt_ms = min(max([rtt_ms, *rtts]), RTT_MS_MAX)
+        if time.monotonic() - until > RECONNECT_ROUND_TRIPS * rtt_ms / 1000:
+            return found
         time.sleep(LOOK_AGAIN)
