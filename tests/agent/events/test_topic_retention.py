@@ -81,7 +81,10 @@ def test_a_kill_of_a_busy_agent_loses_no_meta_and_shows_no_removal(cluster):
         agent = restart(cluster, "a", signal.SIGKILL)
 
         assert users(agent, "room") == set(CROWD)
-        assert watch_topic(agent, token=token)[0] == ["reset"] + ["added"] * len(CROWD)
+        kinds, _ = watch_topic(agent, token=token)
+        # If the kill precedes the first commit of thinned events, the log ends with unthinned ones.
+        logged = ["added"] * kinds.index("reset")
+        assert kinds == [*logged, "reset"] + ["added"] * len(CROWD)
         events = [next(watch) for _ in CROWD]
         assert {(it.kind, it.key) for it in events} == {("added", key) for key in CROWD}
         join_all(agent, ["the-last"])
