@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 from string import Template
 from typing import Any
@@ -142,7 +143,10 @@ class Client:
             case _:
                 path, _, body = rest.partition(" ")
                 with _writing[port]:
-                    return [str(ask(port, f"/v1/{path}", verb, body.encode()).status)]
+                    answer = ask(port, f"/v1/{path}", verb, body.encode())
+                if answer.status >= HTTPStatus.INTERNAL_SERVER_ERROR:  # shown if the test fails
+                    print(f"{verb} {path}: {answer.status} {answer.body!r}")
+                return [str(answer.status)]
         return []
 
     def _get(self, port: int, path: str, shown: str = "") -> list[str]:
@@ -232,11 +236,16 @@ def differences(system: System, case: Case, *, ours: bool) -> list[str]:
 
 
 def run(cases: Sequence[Case], each: Callable[[Case], Any]) -> dict[str, Any]:
-    """Return the result of each case by its title. They run at once, then those marked `alone`."""
+    """Return the result of each case by its title. Those marked `alone` run first, in turn.
+
+    A change of the node updates each of its instances. With those of all other cases, it can exceed
+    the door's timeout on a busy machine.
+    """
+    results = {it.title: each(it) for it in cases if it.alone}
     together = [it for it in cases if not it.alone]
     with ThreadPoolExecutor(len(together)) as threads:
-        results = dict(zip((it.title for it in together), threads.map(each, together), strict=True))
-    return results | {it.title: each(it) for it in cases if it.alone}
+        results |= zip((it.title for it in together), threads.map(each, together), strict=True)
+    return results
 
 
 def _record(system: System, case: Case) -> None:
