@@ -12,6 +12,7 @@ from discoagent.agent.join import listing
 from discoagent.agent.join.listing import read_addresses
 from discoagent.config.join import CommandEntry
 from discoagent.errors import shorten
+from tests.agent.busy import sync
 from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.agent.health.test_exec_check import processes_with
 from tests.cli.ctl import ctl
@@ -82,10 +83,12 @@ def test_a_host_that_comes_later_is_found_and_then_the_command_rests(directory):
             wait_until(lambda: members(b) == {"a", "b"} and not b.status()["alone"])
             joined = runs(directory)
             assert b.findings() == []
-            with start_agent(directory, "c", join=[a.bind]):  # takes many pauses
+            with start_agent(directory, "c", join=[a.bind]) as c:  # takes many pauses
+                sync(c)  # only a connected peer gets the farewell
                 assert runs(directory) <= joined + 1
-                ctl("--socket", a.socket, "leave")
-                ctl("--socket", str(directory / "c.sock"), "leave")
+                for leaving in (a, c):
+                    ctl("--socket", leaving.socket, "leave")
+                    assert leaving.wait() == 0  # a kill could discard the farewell
             wait_until(lambda: runs(directory) > joined + 2)
         assert warnings(b) == []
 
