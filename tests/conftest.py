@@ -118,14 +118,15 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
     Else three for each core, because a test waits for real processes two thirds of its time; in the
     lab one more than cores, where a host waits longer, but then needs all of a core. Two for each
-    core with real programs, which keep several processes busy: more workers starve their agents.
+    core in the slow tests, which keep several processes busy: more workers starve their agents.
     """
     cores = os.cpu_count() or 1
     if _measures(config) or any("::" in it for it in config.args):
         return 0
     if _selects(config, "lab"):
         return min(cores + 1, LAB_WORKERS_MAX)
-    return min((2 if _selects(config, "doors") else 3) * cores, WORKERS_MAX)
+    is_busy = _selects(config, "doors") or _selects(config, "thorough")
+    return min((2 if is_busy else 3) * cores, WORKERS_MAX)
 
 
 def _measures(config: pytest.Config) -> bool:
