@@ -7,7 +7,6 @@ import gc
 import importlib
 import inspect
 import os
-import re
 import signal
 import sys
 
@@ -62,7 +61,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     """Compile the package as an installer does, so that many processes need not do it; and let
     agents start by fork, unless figures are measured.
     """
-    if not {"lab", "doors"} & set(re.findall(r"(?<!not )\b\w+", session.config.option.markexpr)):
+    if not (_selects(session.config, "lab") or _selects(session.config, "doors")):
         os.environ["RES_OPTIONS"] = "attempts:0"  # `doctor` would ask this host's name server
     preloaded.in_use = not _measures(session.config)
     if not hasattr(session.config, "workerinput"):  # once, and not by each worker
