@@ -37,6 +37,7 @@ RELEASES = (  # oldest first
     Release("49214c7f", "0.7.0"),
     Release("cf6f58fb", "0.8.0"),
     Release("4d4864e4", "0.9.0"),
+    Release("e2365be0", "0.10.0"),
 )
 # For tests of what came with 0.3.0, such as ids of checks and the health of a node.
 UP_TO_0_2 = RELEASES[:3]
