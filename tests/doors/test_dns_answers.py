@@ -11,11 +11,12 @@ import pytest
 
 from discoagent.doors.dns import zone as module
 from discoagent.doors.dns.question import EDNS_BYTES, UDP_BYTES
-from discoagent.doors.dns.responder import QUERY_BYTES_MAX, Responder
+from discoagent.doors.dns.responder import Responder
 from discoagent.model.instance import (
     Member,
     ServiceEvent,
 )
+from tests.doors.dns_queries import mutated
 from tests.doors.dns_zones import SERIAL, FedZone, asked, instance, responder, summary, zone_of
 
 
@@ -312,30 +313,12 @@ def test_the_ends_of_a_name_exist(datacenter: str | None) -> None:
                 assert zone.find(labels[at:]) is not None, (labels, at)
 
 
-def mutated(queries: list[bytes], luck: random.Random) -> bytes:
-    """Return a query with some bytes changed, cut off or added."""
-    packet = bytearray(luck.choice(queries))
-    for _ in range(luck.choice((0, 1, 1, 2, 5, 20))):
-        packet[luck.randrange(len(packet))] = luck.choice((0, 1, 0xC0, 0xFF, luck.randrange(256)))
-    if luck.random() < 0.3:
-        del packet[luck.randrange(len(packet) + 1) :]
-    if luck.random() < 0.2:
-        packet += luck.randbytes(luck.choice((1, 11, 40, QUERY_BYTES_MAX)))
-    return bytes(packet)
-
-
 def check_mutated(door: Responder, number: int, seed: int) -> None:
     """Ask malformed queries: each answer is one, to this query, and not too long."""
     luck = random.Random(seed)
-    queries = [
-        dns.message.make_query(name, kind, use_edns=edns, payload=4096).to_wire()
-        for name in ("web.service.consul", "v2.web.service.dc1.consul", "a.b.instance.consul")
-        for kind in ("A", "SRV", "TXT", "ANY")
-        for edns in (False, 0)
-    ]
     answered = 0
     for _ in range(number):
-        query = mutated(queries, luck)
+        query = mutated(luck)
         wire = door.answer(query)
         if len(query) < 12 or query[2] & 0x80:
             assert wire is None, query
@@ -343,7 +326,7 @@ def check_mutated(door: Responder, number: int, seed: int) -> None:
         assert wire is not None, query
         assert wire[:2] == query[:2]
         assert wire[2] & 0x80
-        assert len(wire) <= (EDNS_BYTES if b"\0\0\x29" in query else UDP_BYTES), query
+        assert len(wire) <= (EDNS_BYTES if b"\0\x29" in query else UDP_BYTES), query
         dns.message.from_wire(wire)
         answered += wire[3] & 0xF == 0
     assert answered > number / 50  # some of them reached the zone

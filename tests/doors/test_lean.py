@@ -70,7 +70,7 @@ def test_a_door_with_tls_loads_only_what_tls_needs(agent, tmp_path):
         assert set(mapped(door)) <= {"/_ssl.", "/libcrypto."}
 
 
-def test_the_dns_door_loads_the_whole_parser_for_an_unusual_query(agent, monkeypatch):
+def test_the_dns_door_imports_no_parser_for_an_edns_option(agent, monkeypatch):
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")  # it logs each import
     with DnsDoor(agent.socket, module=DNS) as door:
         usual = door.ready().ask("web.service", "SRV")
@@ -79,8 +79,10 @@ def test_the_dns_door_loads_the_whole_parser_for_an_unusual_query(agent, monkeyp
         unusual = dns.query.udp(query, "127.0.0.1", port=door.port, timeout=DEADLINE)
         assert len(usual.answer[0]) == 5
         assert unusual.answer == usual.answer
-        assert door.line(r"\| +dns[.]message$", after=door.lines.index(door.line("^ready ").string))
         assert mapped(door) == []
+        door.stop()
+    imported = {it.rpartition("|")[2].strip() for it in door.lines}
+    assert imported & {"dns.rcode", "dns.message", "dns.edns"} == {"dns.rcode"}
 
 
 def test_a_python_without_hashes_of_its_own_keeps_openssl():

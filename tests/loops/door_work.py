@@ -149,7 +149,7 @@ def _exchange(port, data):
 
 
 def unusual_query():
-    """Return a query that needs the whole parser, and its modules for a type of record."""
+    """Return a query with an EDNS option and a further additional record."""
     options = [dns.edns.ECSOption("192.0.2.0", 24)]
     query = dns.message.make_query("plain.service.consul", "A", use_edns=0, options=options)
     query.additional.append(dns.rrset.from_text("a.", 0, "IN", "NAPTR", '1 1 "" "" "" b.'))

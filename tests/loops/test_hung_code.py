@@ -123,7 +123,7 @@ def test_the_doors_go_on(monkeypatch):
         host.raw.register("alias", port=1, address="localhost", lifetime=["static"])
         for question in door_work.QUESTIONS:
             names.ask(*question)
-        assert not has_unusual_answer(names)
+        assert has_unusual_answer(names)
         host.agent.stop()
         host.start_agent(FRESH)
         host.raw.register("late", port=1, lifetime=["static"])
@@ -134,5 +134,4 @@ def test_the_doors_go_on(monkeypatch):
 
         host.flag.unlink()
         wait_until(lambda: host.raw.list("early"))
-        wait_until(lambda: has_unusual_answer(names))
         wait_until(lambda: door_work.status_of(web, "POST", "/v1/broadcast") == 204)

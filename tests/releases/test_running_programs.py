@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
+import dns.edns
 import dns.message
 import dns.query
 import pytest
@@ -304,8 +305,8 @@ def test_the_dns_door(site, installed, host):
     door, port = start_door(site, installed, host, "dns")
     installed.upgrade()
 
-    def ask(name, kind, exchange=dns.query.udp):
-        query = dns.message.make_query(name, kind)
+    def ask(name, kind, exchange=dns.query.udp, options=None):
+        query = dns.message.make_query(name, kind, options=options)
         response = exchange(query, "127.0.0.1", port=port, timeout=DEADLINE)
         return [str(it) for records in response.answer for it in records]
 
@@ -313,6 +314,8 @@ def test_the_dns_door(site, installed, host):
     assert wait_until(lambda: ask("db.service.consul", "A")) == ["10.0.0.1"]
     assert " 8080 " in ask("web.service.consul", "SRV", dns.query.tcp)[0]
     assert ask("a.node.consul", "A")
+    subnet = dns.edns.ECSOption("192.0.2.0", 24)  # 0.10.0 answers FORMERR while it loads a parser
+    assert wait_until(lambda: ask("db.service.consul", "A", options=[subnet])) == ["10.0.0.1"]
     assert ask("consul", "SOA")
     assert not ask("unknown.service.consul", "A")
     restart_without_state(host)

@@ -1,17 +1,13 @@
 """The question of a query (RFC 1035, 6891)."""
 
 import struct
-from collections.abc import Callable
-from functools import cache, lru_cache
-from typing import Any, NamedTuple
+from functools import lru_cache
+from typing import NamedTuple
 
-from dns.exception import DNSException
 from dns.opcode import Opcode
 from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
-
-from discoagent.system.late_reads import guarded
 
 UDP_BYTES = 512  # of an answer to a client without EDNS
 EDNS_BYTES = 1_232  # longer ones may arrive in fragments, or not at all (DNS Flag Day 2020)
@@ -20,8 +16,10 @@ OPCODE = 0x7800
 _HEADER = struct.Struct(">HHHHH")  # without the id
 _KIND = struct.Struct(">HH")
 _OPT = struct.Struct(">BHHIH")  # its owner is the root
-_LABEL_BYTES_MAX, _NAME_BYTES_MAX = 63, 255
-_COOKIE = b"\0\12\0\10"  # begins the option with the 8 bytes of a client (RFC 7873)
+_RECORD = struct.Struct(">HHIH")  # after the owner
+_OPTION = struct.Struct(">HH")  # code and length
+_ID_BYTES, _LABEL_BYTES_MAX, _NAME_BYTES_MAX = 2, 63, 255
+_POINTER = 0xC0  # the two high bits of a compression pointer
 _DNSSEC_OK = 0x8000
 
 
@@ -48,22 +46,24 @@ class _Parts(NamedTuple):
     edns: tuple[int, int] | None
 
 
+class _MalformedError(Exception):
+    """The query gets FORMERR."""
+
+
 MALFORMED = Question(Rcode.FORMERR)
 
 
 @lru_cache(maxsize=512)
 def parse(query: bytes) -> Question:
-    """Parse a query without its id. Clients repeat the same few queries, so they are cached.
-
-    Raises StalledReadError if an unusual query needs a parser whose disk is stalled.
-    """
+    """Parse a query without its id. Clients repeat the same few queries, so they are cached."""
     flags, questions, answers, authorities, more = _HEADER.unpack_from(query)
     if flags & OPCODE != Opcode.QUERY:
         return Question(Rcode.NOTIMP)
     if questions != 1 or answers or authorities:
         return MALFORMED
-    parts = _usual(query, more) or _any(query)
-    if parts is None:
+    try:
+        parts = _read(bytes(_ID_BYTES) + query, more)  # pointers count from the id
+    except (_MalformedError, IndexError, struct.error):  # the last two: it ends too early
         return MALFORMED
     kind, rdclass = _KIND.unpack(parts.wire[-_KIND.size :])
     rcode = Rcode.NOERROR if rdclass in (RdataClass.IN, RdataClass.ANY) else Rcode.REFUSED
@@ -78,46 +78,62 @@ def parse(query: bytes) -> Question:
     return Question(rcode, labels, kind, parts.wire, limit, opt)
 
 
-def _usual(query: bytes, more: int) -> _Parts | None:
-    """Read a query as nearly all clients send it, else return None. dnspython is far slower."""
-    labels, at = [], _HEADER.size
-    while at < len(query) and 0 < (size := query[at]) <= _LABEL_BYTES_MAX:
-        labels.append(query[at + 1 : at + 1 + size])
+def _read(message: bytes, additional: int) -> _Parts:
+    """Read the question and the OPT record, and skip all options and other additional records.
+
+    dnspython's parser is far slower, takes megabytes, and imports modules while it parses.
+    """
+    labels, name, at = _name(message, _ID_BYTES + _HEADER.size)
+    wire, edns = name + message[at : at + _KIND.size], None
+    at += _KIND.size
+    for _ in range(additional):
+        owner = at
+        _, at, target = _labels(message, owner)
+        kind, offered, flags, size = _RECORD.unpack_from(message, at)
+        at += _RECORD.size + size
+        if kind == RdataType.TSIG or (target is not None and target >= owner):
+            raise _MalformedError
+        if kind == RdataType.OPT:
+            if edns is not None or _name(message, owner)[0]:
+                raise _MalformedError
+            _check_option_lengths(message, at - size, at)
+            edns = offered, flags
+    if at != len(message):
+        raise _MalformedError
+    return _Parts(labels, wire, edns)
+
+
+def _name(message: bytes, start: int) -> tuple[list[bytes], bytes, int]:
+    """Return the labels of a name, its uncompressed bytes, and the offset after it."""
+    labels, end, target = _labels(message, start)
+    wire = message[start:end]
+    while target is not None:
+        if target >= start:  # pointers must lead backwards, which rules out loops
+            raise _MalformedError
+        start = target
+        more, stop, target = _labels(message, start)
+        labels += more
+        wire = wire[:-2] + message[start:stop]
+    if len(wire) > _NAME_BYTES_MAX:
+        raise _MalformedError
+    return labels, wire, end
+
+
+def _labels(message: bytes, at: int) -> tuple[list[bytes], int, int | None]:
+    """Read up to the root or a pointer; return the labels, the next offset, and any target."""
+    labels = []
+    while 0 < (size := message[at]) <= _LABEL_BYTES_MAX:
+        labels.append(message[at + 1 : at + 1 + size])
         at += 1 + size
-    end = at + 1 + _KIND.size
-    if end > len(query) or query[at] or at - _HEADER.size >= _NAME_BYTES_MAX:
-        return None
-    wire, rest = query[_HEADER.size : end], query[end:]
-    if not more and not rest:
-        return _Parts(labels, wire, None)
-    if more != 1 or len(rest) < _OPT.size:
-        return None
-    owner, kind, offered, flags, size = _OPT.unpack_from(rest)
-    options = rest[_OPT.size :]
-    known = not options or options[:-8] == _COOKIE
-    valid = known and (owner, kind, size) == (0, RdataType.OPT, len(options))
-    return _Parts(labels, wire, (offered, flags)) if valid else None
+    if not size:
+        return labels, at + 1, None
+    if size < _POINTER:
+        raise _MalformedError
+    return labels, at + 2, (size - _POINTER) << 8 | message[at + 1]
 
 
-def _any(query: bytes) -> _Parts | None:
-    """Read any query; None if it is malformed."""
-    try:
-        message = _whole_parser()(b"\0\0" + query)
-    except DNSException:
-        return None
-    asked = message.question[0]
-    wire = (asked.name.to_wire() or b"") + _KIND.pack(asked.rdtype, asked.rdclass)
-    edns = (message.payload, message.ednsflags) if message.edns >= 0 else None
-    return _Parts(list(asked.name.labels[:-1]), wire, edns)
-
-
-@cache
-def _whole_parser() -> Callable[[bytes], Any]:
-    """Load dnspython's parser, which takes megabytes, and looks for other packages on the disk."""
-
-    def load() -> Callable[[bytes], Any]:
-        from dns.message import from_wire
-
-        return from_wire
-
-    return guarded("dnspython's parser", load)
+def _check_option_lengths(message: bytes, at: int, end: int) -> None:
+    while at < end:
+        at += _OPTION.size + _OPTION.unpack_from(message, at)[1]
+    if at != end:
+        raise _MalformedError

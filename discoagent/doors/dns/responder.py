@@ -35,7 +35,6 @@ from discoagent.doors.dns.question import EDNS_BYTES, MALFORMED, OPCODE, Questio
 from discoagent.doors.dns.reverse import Reverse, address_of
 from discoagent.doors.dns.targets import NodeTargets
 from discoagent.doors.dns.zone import Zone
-from discoagent.system.late_reads import StalledReadError
 
 QUERY_BYTES_MAX = 1_232
 LOOPBACK_BYTES = 65_507  # the longest datagram; loopback needs no fragments
@@ -169,10 +168,7 @@ class Responder:
         cached = None if tcp or not allowed or serial is None else self._cache.get(key)
         if cached is not None:
             return query[:2] + cached
-        try:
-            question = parse(query[2:]) if len(query) <= QUERY_BYTES_MAX else MALFORMED
-        except StalledReadError:  # after FORMERR a resolver asks in a plainer form
-            question = MALFORMED
+        question = parse(query[2:]) if len(query) <= QUERY_BYTES_MAX else MALFORMED
         if question.limit > (most := LOOPBACK_BYTES if loopback else EDNS_BYTES):
             question = question._replace(limit=most)
         hosts, found = self._look_up(

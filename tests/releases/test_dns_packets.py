@@ -1,0 +1,47 @@
+"""The DNS door gives the answers of 0.10.0, which used dnspython to parse unusual queries."""
+
+import random
+import socket
+from collections import Counter
+
+import dns.message
+import pytest
+from dns.rcode import BADVERS, FORMERR, NOERROR, NOTIMP, NXDOMAIN, REFUSED
+
+from tests.doors.dns_queries import generated, mutated
+from tests.releases.known import RELEASES
+from tests.releases.running import TODAY, Site
+from tests.soak import in_soak
+from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.releases
+
+(V0_10,) = (it for it in RELEASES if it.version == "0.10.0")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("count", [3_000, in_soak(100_000)])
+def test_generated_and_mutated_packets(code_of, count):
+    luck, codes = random.Random(count), Counter()
+    with Site() as site:
+        host = site.host("a").start(TODAY)
+        # A single instance, because the order of several is random.
+        host.ask("register", service="web", port=80, tags=["v2"], lifetime=["static"])
+        doors = [site.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(2)]
+        for door, code in zip(doors, (code_of(V0_10), TODAY), strict=True):
+            door.settimeout(DEADLINE)
+            door.connect(("127.0.0.1", host.door(code, "discoagent-dns")))
+
+        for _ in range(count):
+            packet = luck.choice((generated, mutated))(luck)
+            for door in doors:
+                door.send(packet)
+            if len(packet) < 12 or packet[2] & 0x80:
+                continue  # an answer to it would upset the following comparisons
+            before, now = (dns.message.from_wire(door.recv(65_535)) for door in doors)
+            if before.rcode() != FORMERR:
+                assert now.wire == before.wire, packet
+            codes[before.rcode()] += 1
+
+    assert codes.keys() == {NOERROR, FORMERR, NXDOMAIN, NOTIMP, REFUSED, BADVERS}
+    assert codes[NOERROR] > count / 10
