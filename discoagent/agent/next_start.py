@@ -23,6 +23,7 @@ from discoagent.api.socket_path import candidate_paths
 from discoagent.config.config import Config, ConfigError
 from discoagent.mesh.listeners import bind_error
 from discoagent.store.files import FILE_NAME, LEDGER_NAME, NODE_KEY, check_directory, check_release
+from discoagent.store.sqlite_version import require_sqlite
 from discoagent.system import network, ports
 from discoagent.system.stall_guard import StallError, StallGuard
 from discoagent.system.verdicts import Verdict, split_remedy
@@ -67,6 +68,8 @@ def check_files(config: Config, verdict: Verdict, running: Running | None = None
     """Check the state directory, the key files and the socket's place."""
     with verdict.catching():
         require_pidfds()
+    with verdict.catching():
+        require_sqlite()
     directory: Path | None = None
     # `doctor` examines the directory in use. To open its database would release SQLite's locks.
     if running is None or running.config.state_dir != config.state_dir:

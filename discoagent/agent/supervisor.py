@@ -40,6 +40,7 @@ from discoagent.errors import AgentUnavailable, Conflict, DiscoError
 from discoagent.model.instance import Json
 from discoagent.store.files import StateDirectory, check_release
 from discoagent.store.rows import Identity
+from discoagent.store.sqlite_version import require_sqlite
 from discoagent.store.store import CLOSE_SECONDS, Store
 from discoagent.system import capabilities, late_reads, logs, network
 from discoagent.system.stall_guard import StallError, StallGuard
@@ -435,7 +436,8 @@ def _problem(message: str) -> Json:
 def _prepare_process() -> None:
     """Raise the limit of open files, tune the garbage collector, and protect the capabilities.
 
-    Commands that the agent starts must not inherit its capabilities. Raises Refused without pidfds.
+    Commands that the agent starts must not inherit its capabilities. Raises Refused without pidfds,
+    and InvalidRequest if SQLite is too old.
     """
     capabilities.keep_to_ourselves()
     start_programs_without_the_lock()
@@ -444,6 +446,7 @@ def _prepare_process() -> None:
         with contextlib.suppress(ValueError, OSError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     require_pidfds()
+    require_sqlite()
     gc.collect()
     gc.freeze()
     gc.set_threshold(*COLLECT_AFTER)

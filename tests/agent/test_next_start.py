@@ -206,3 +206,17 @@ def test_doctor_notices_a_new_port_that_another_user_has(directory):
         ((state, text),) = findings(agent, "restart")
 
     assert (state, f"cannot listen on {listen}" in text) == ("problem", True)
+
+
+@pytest.mark.parametrize("flags", [[], ["--check-config"]], ids=["start", "check"])
+def test_an_old_sqlite_is_named_and_the_state_stays_untouched(directory, flags):
+    with start_agent(directory) as agent:
+        agent.stop()
+    stored = {it: it.read_bytes() for it in agent.state.iterdir()}
+
+    program = "tests.agent.programs.old_sqlite"
+    with start_agent(directory, program=program, arguments=flags, ready=False) as old:
+        old.logged("needs SQLite 3.25 or newer, but this Python has 3.24.0")
+        assert old.wait() == 2
+
+    assert {it: it.read_bytes() for it in agent.state.iterdir()} == stored
