@@ -12,7 +12,7 @@ from discoagent import __version__
 from discoagent.agent.context import Context
 from discoagent.agent.findings import Finding
 from discoagent.agent.operator.diagnosis import diagnose
-from discoagent.agent.operator.doors import examine_doors
+from discoagent.agent.operator.doors import examine_doors, serves_units
 from discoagent.agent.operator.facts import (
     FAR_ROUND_TRIP,
     Facts,
@@ -84,6 +84,7 @@ class Doctor:
         self._services = registry.services
         self._maintenance = registry.maintenance
         self._doors = context.config.find_doors
+        self._serves_units = serves_units(context.config)
         self._peers = peers
         self._datacenters = datacenters
         self._next_start = next_start
@@ -118,7 +119,7 @@ class Doctor:
         peers, missed, doors, gateways, restart, refused = await asyncio.gather(
             asyncio.gather(*examined),
             never_connected(alive, parse(str(status["bind"]))),
-            examine_doors(own, self._doors),
+            examine_doors(own, self._doors, with_units=self._serves_units),
             self._datacenters.examine(),
             self._next_start(),
             examine_names(self._privileges, self._replica.own),

@@ -13,9 +13,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from discoagent.agent.findings import Finding, State
-from discoagent.config.config import DoorPlace
+from discoagent.api.socket_path import SYSTEM_DIRECTORY
+from discoagent.config.config import Config, DoorPlace
 from discoagent.endpoints import Endpoint, is_wildcard, parse, resolve
 from discoagent.system.stall_guard import StallError, StallGuard
+from discoagent.system.unit_files import CONFIG_DIRECTORY
 
 DOOR_ANSWER_SECONDS = 1.0
 LOOKUP_SECONDS = 2.0
@@ -61,19 +63,33 @@ class DoorFacts(NamedTuple):
     containers: ContainerFacts | None = None
 
 
-async def examine_doors(node: str, find: Callable[[], Iterable[DoorPlace]]) -> list[Finding]:
-    """Ask each door of this host for the node of this agent, and return the findings."""
+def serves_units(config: Config) -> bool:
+    """Return whether the doors' systemd units belong to this agent.
+
+    They do not if it has its own configuration and its own socket, as in `discoctl dev`.
+    """
+    has_default_socket = config.socket is None or os.path.dirname(config.socket) == SYSTEM_DIRECTORY
+    return has_default_socket or config.services_dir == str(CONFIG_DIRECTORY / "services.d")
+
+
+async def examine_doors(
+    node: str, find: Callable[[], Iterable[DoorPlace]], *, with_units: bool = False
+) -> list[Finding]:
+    """Ask each door of this host for the node of this agent, and return the findings.
+
+    A door is expected to run if it is the agent's child or, `with_units`, if its unit is enabled.
+    """
+
+    def is_expected(place: DoorPlace) -> bool:
+        return place.child or (with_units and os.path.lexists(ENABLED.format(place.name)))
+
     try:
-        places = await _guard.run(lambda: [(it, _expected(it)) for it in find()])
+        places = await _guard.run(lambda: [(it, is_expected(it)) for it in find()])
     except StallError as error:
         text = f"the doors were not examined: their settings have given {error}"
         return [Finding("files", State.WARNING, text, "repair the disk or the mount")]
     found = await asyncio.gather(*(_look_at_door(node, it, expected=on) for it, on in places))
     return [finding for facts in found for finding in diagnose_door(facts)]
-
-
-def _expected(place: DoorPlace) -> bool:
-    return place.child or os.path.lexists(ENABLED.format(place.name))
 
 
 def diagnose_door(facts: DoorFacts) -> list[Finding]:

@@ -7,9 +7,9 @@ import pytest
 
 from discoagent.agent.findings import State
 from discoagent.agent.operator.diagnosis import diagnose
-from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_doors
+from discoagent.agent.operator.doors import DoorFacts, diagnose_door, examine_doors, serves_units
 from discoagent.agent.operator.facts import Facts, PeerFacts, StateFacts
-from discoagent.config.config import DoorPlace
+from discoagent.config.config import Config, DoorPlace
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
 
@@ -345,3 +345,25 @@ def test_a_far_peer_that_considered_this_node_down_and_reaches_it_now(reporters,
     facts = HEALTHY._replace(peers=(FAR,), reported_down_by=reporters)
     (found,) = (it for it in diagnose(facts) if it.state is not State.OK)
     assert (found.subject, "open that port" in found.advice) == ("advertise", blames_port)
+
+
+@pytest.mark.parametrize(
+    ("directory", "socket_path", "states"),
+    [
+        ("/etc/discoagent", "/srv/agent.sock", ["problem"]),
+        ("/srv", None, ["problem"]),
+        ("/srv", "/run/discoagent/agent.sock", ["problem"]),
+        ("/srv", "/srv/agent.sock", []),
+    ],
+)
+async def test_only_the_system_agent_expects_an_enabled_door(
+    tmp_path, monkeypatch, directory, socket_path, states
+):
+    monkeypatch.setattr("discoagent.agent.operator.doors.ENABLED", f"{tmp_path}/{{}}")
+    (tmp_path / "http").touch()
+    config = Config(node="a", socket=socket_path, services_dir=f"{directory}/services.d")
+    places = [DoorPlace("http", "127.0.0.1:1")]
+
+    found = await examine_doors("a", lambda: places, with_units=serves_units(config))
+
+    assert [it.state for it in found] == states
