@@ -6,6 +6,7 @@ variable and no file in /etc is read.
 """
 
 import functools
+import grp
 import os
 import secrets
 import shlex
@@ -106,6 +107,8 @@ class DevAgent:
         argv = [*module_command("discoagent.agent"), "--config", str(self.config)]
         argv += ["--node", self.node, "--cluster", cluster, "--bind", "127.0.0.1:0"]
         argv += ["--state-dir", str(self.state)]
+        # The default group belongs to an installed agent, and this user may not be a member.
+        argv += ["--set", f"socket_group={_own_group()}"]
         argv += ["--socket", self.socket, *(["--join", seed] if seed else []), *flags]
         env = {k: v for k, v in os.environ.items() if not k.startswith("DISCOAGENT_")}
         with self.log.open("wb") as log:
@@ -128,6 +131,13 @@ class DevAgent:
         """Return the last line of its log."""
         lines = self.log.read_text(errors="replace").splitlines() if self.log.exists() else []
         return lines[-1] if lines else "its log is empty"
+
+
+def _own_group() -> str:
+    try:
+        return grp.getgrgid(os.getegid()).gr_name
+    except KeyError:
+        return str(os.getegid())
 
 
 class DevCluster:
