@@ -24,10 +24,10 @@ def names(path: Path, mark: str) -> bool:
     return mark in path.stem or f"mark.{mark}" in path.read_text(encoding="utf-8")
 
 
-def required_mark(expression: str) -> str | None:
-    """Return the mark that each selected test has, for `MARK` and for `MARK and not ...`."""
-    found = re.fullmatch(r"(\w+)( and not \w+)*", expression)
-    return found[1] if found and found[1] in MARKS else None
+def required_marks(expression: str) -> list[str]:
+    """Return marks of which each selected test has one, for `MARK and not ... or MARK ...`."""
+    terms = [re.fullmatch(r"(\w+)( and not \w+)*", it) for it in expression.split(" or ")]
+    return [it[1] for it in terms] if all(it and it[1] in MARKS for it in terms) else []
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -37,14 +37,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    mark = required_mark(config.option.markexpr)
-    if mark and collection_path.match("test_*.py") and not names(collection_path, mark):
-        return True
+    marks = required_marks(config.option.markexpr)
+    if marks and collection_path.match("test_*.py"):
+        return not any(names(collection_path, it) for it in marks) or None
     return None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Stop the default run, which loads all files, for a test that its own run would not find."""
+    """Stop a run that loads all files for a test that its own run would not find."""
     for mark in item.iter_markers():
         if mark.name in MARKS and not names(item.path, mark.name):
             raise pytest.UsageError(

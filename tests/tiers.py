@@ -5,6 +5,8 @@ CPU time or more. Each feature keeps a quick test with real processes, in anothe
 its name below.
 """
 
+import functools
+import re
 from pathlib import Path
 
 import pytest
@@ -12,6 +14,10 @@ import pytest
 from tests.collection import OWN_RUNS
 
 TESTS = Path(__file__).parent
+# Matches a file whose tests all belong to another run, such as `-m lab`.
+OWN_RUN_ONLY = re.compile(
+    rf"^pytestmark = \[?\s*pytest[.]mark[.]({'|'.join(OWN_RUNS)})\b", re.MULTILINE
+)
 # The slow files, each with those of its tests that stay quick.
 DEAR = {
     "adapters/test_balancer.py": ("test_the_length_of_ejections",),
@@ -269,6 +275,7 @@ def is_quick_run(config):
     return config.args_source is pytest.Config.ArgsSource.TESTPATHS and not is_chosen
 
 
+@functools.cache
 def quick_tests_of(path):
     """Return the quick tests of a slow file; None for any other file."""
     return DEAR.get(path.relative_to(TESTS).as_posix()) if path.is_relative_to(TESTS) else None
@@ -276,14 +283,27 @@ def quick_tests_of(path):
 
 def is_left_out(path, config):
     """Does this run have no test of the file, so that it need not be loaded?"""
+    if not path.match("test_*.py"):
+        return False
     quick = quick_tests_of(path)
     if config.option.markexpr == "thorough":
-        return quick is None and path.match("test_*.py")
-    return quick == () and is_quick_run(config)
+        return quick is None
+    return is_quick_run(config) and (
+        quick == () or bool(OWN_RUN_ONLY.search(path.read_text(encoding="utf-8")))
+    )
 
 
 def pytest_ignore_collect(collection_path, config):
     return is_left_out(collection_path, config) or None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pycollect_makeitem(collector, name):
+    """Spare each worker of a quick run the cases that it would only deselect."""
+    if not name.startswith("test_") or not is_quick_run(collector.config):
+        return None
+    quick = quick_tests_of(collector.path)
+    return None if quick is None or any(it.partition("[")[0] == name for it in quick) else []
 
 
 def pytest_itemcollected(item):
