@@ -7,15 +7,16 @@ import gc
 import importlib
 import inspect
 import os
-import signal
 import sys
 
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import environment
 from tests.agent import preloaded
 from tests.agent.users import load_all_modules
 from tests.house.project import ROOT, module_name
+from tests.machines.probes import require_root, usable_cores
 from tests.waiting import run_bounded
 
 pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm", "tests.tiers"]
@@ -43,17 +44,7 @@ if PROFILE == "seeded":
 WORKERS_MAX = 6  # processes that share the tests
 LAB_WORKERS_MAX = 4
 
-# Hundreds of processes start during the tests: none should compile a module again.
-os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
-
-# Users' programs buffer their output; with this, a missing flush would go unnoticed.
-os.environ.pop("PYTHONUNBUFFERED", None)
-
-# A shell has what it runs in the background ignore SIGINT, and so would all that the tests start.
-signal.signal(signal.SIGINT, signal.default_int_handler)
-signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the same under `nohup`
-
 gc.set_threshold(20_000, 10, 100)
 
 
@@ -61,6 +52,7 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     """Compile the package as an installer does, so that many processes need not do it; and let
     agents start by fork, unless figures are measured.
     """
+    environment.normalize(keeps_proxies=any(_selects(session.config, it) for it in ("lab", "soak")))
     if not (_selects(session.config, "lab") or _selects(session.config, "doors")):
         os.environ["RES_OPTIONS"] = "attempts:0"  # `doctor` would ask this host's name server
     preloaded.in_use = not _measures(session.config)
@@ -86,8 +78,8 @@ def pytest_collection(session: pytest.Session) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    if item.get_closest_marker("root") and os.geteuid() != 0:
-        pytest.skip("needs root")
+    for mark in item.iter_markers("root"):
+        require_root(*mark.args)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -119,7 +111,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     lab one more than cores, where a host waits longer, but then needs all of a core. Two for each
     core in the slow tests, which keep several processes busy: more workers starve their agents.
     """
-    cores = os.cpu_count() or 1
+    cores = usable_cores()
     if _measures(config) or any("::" in it for it in config.args):
         return 0
     if _selects(config, "lab"):

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
@@ -18,6 +19,8 @@ from tests.waiting import DEADLINE
 
 INTERNAL_ERROR = 7  # the exit code of our programs
 TRACEBACK = "Traceback (most recent call last)"
+# Without a state directory, `--check-config` opens the database of an installed agent.
+CHECK_CONFIG = ("--check-config", "--set=state_dir=/nonexistent")
 
 _open: set["Running"] = set()
 
@@ -189,7 +192,29 @@ def clean_environment() -> dict[str, str]:
 
 def agent(*flags: str) -> list[str]:
     """Return the command line of an agent."""
-    return [sys.executable, "-m", "discoagent.agent", *flags]
+    return [sys.executable, "-m", "discoagent.agent", *isolated(*flags)]
+
+
+def door_command(name: str, *flags: str) -> list[str]:
+    """Return the command line of a door, such as `dns`."""
+    return [sys.executable, "-m", f"discoagent.doors.{name}", *isolated(*flags)]
+
+
+def isolated(*flags: str) -> list[str]:
+    """Return the flags of an agent or a door so that it does not read /etc/discoagent.
+
+    With the key and the seeds of an installed agent, it would join a real cluster.
+    """
+    has_own = any(str(it).partition("=")[0] == "--config" for it in flags)
+    return [*flags] if has_own else ["--config", os.devnull, *flags]
+
+
+def write_discoctl(directory: Path, prelude: str = "") -> None:
+    """Write a shell script `discoctl` that runs `prelude`, and then this project's command."""
+    directory.mkdir(exist_ok=True)
+    script, python = directory / "discoctl", shlex.quote(sys.executable)
+    script.write_text(f'#!/bin/sh\n{prelude}\nexec {python} -m discoagent.cli "$@"\n')
+    script.chmod(0o755)
 
 
 def command_line(pid: int) -> str:

@@ -48,6 +48,7 @@ from tests.adapters.callers import (
     with_requests,
 )
 from tests.agent.harness import Raw
+from tests.machines.probes import IPV6_LOOPBACK
 from tests.processes import judge_logs
 from tests.tools import httpx2_adapter
 from tests.waiting import wait_until
@@ -194,7 +195,7 @@ def reuse_for(seconds, monkeypatch):
         monkeypatch.setattr(module, "REUSE_SECONDS", seconds)
 
 
-@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize("address", ["127.0.0.1", IPV6_LOOPBACK])
 def test_a_request_arrives_as_it_was_given(call, serve, address):
     server = serve(address=address)
     url = f"{API}:81/a%2Fb?q=%20&q=2"

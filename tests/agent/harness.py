@@ -30,7 +30,7 @@ from discoagent.client.session import error_of
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, Instance, ServiceEvent
 from tests.house.project import ROOT
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.waiting import DEADLINE, wait_until
 
 DAEMON = "discoagent.agent"
@@ -188,7 +188,7 @@ class AgentProcess(Running):
         self.socket = str(directory / f"{node}.sock")
         self.state = directory / f"{node}.state"
         flags = ["--node", node, "--state-dir", str(self.state), "--socket", self.socket]
-        argv = [sys.executable, "-m", program, *flags, *arguments]
+        argv = [sys.executable, "-m", program, *flags, *isolated(*arguments)]
         variables = {"PYTHONPATH": str(tree or ROOT)}
         super().__init__(argv, variables | ({"PYTHONSAFEPATH": "1"} if tree else {}))
 
@@ -273,11 +273,10 @@ def start_agent(
     options = ["--bind", bind, "--cluster", cluster]
     for seed in join:
         options += ["--join", seed]
-    if not {"--config", "--http", "--dns", "--xds"} & {*arguments}:
-        settings = {**NO_DOORS, **(settings or {})}
-    if settings and tree and not (tree / "discoagent/doors/xds").exists():  # an earlier release
+    settings = {**_apart_from_the_host(arguments), **(settings or {})}
+    if tree and not (tree / "discoagent/doors/xds").exists():  # an earlier release
         settings = {key: it for key, it in settings.items() if key != "xds.listen"}
-    for key, value in (settings or {}).items():
+    for key, value in settings.items():
         options += ["--set", f"{key}={value}"]
     agent = AgentProcess(directory, node, [*options, *arguments], program, tree)
     if ready:
@@ -287,6 +286,19 @@ def start_agent(
             agent.kill()
             raise
     return agent
+
+
+def _apart_from_the_host(arguments: Sequence[str]) -> dict[str, str]:
+    """Return settings that avoid an installed agent's doors and group, unless they are given."""
+    given = " ".join(map(str, arguments))
+    if "--config" in arguments and os.path.isfile(
+        file := arguments[arguments.index("--config") + 1]
+    ):
+        given += Path(file).read_text(errors="replace")
+    defaults = NO_DOORS | {"socket_group": "no-such-group"}
+    return {
+        key: it for key, it in defaults.items() if not all(part in given for part in key.split("."))
+    }
 
 
 @contextmanager

@@ -24,7 +24,10 @@ def test_a_door_that_cannot_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
             raise OSError(errno.EMFILE, "Too many open files")
 
         monkeypatch.setattr(subprocess, "Popen", fail)
-        async with DoorStart({"http": "127.0.0.1:0"}, None, ()).running(None), asyncio.timeout(5):
+        async with (
+            DoorStart({"http": "127.0.0.1:0"}, None, ()).running("/nonexistent"),
+            asyncio.timeout(5),
+        ):
             await again.wait()
 
     asyncio.run(story())

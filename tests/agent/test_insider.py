@@ -302,6 +302,8 @@ def test_mute_connections(victims: Victims) -> None:
     host, _, port = victims.a.bind.rpartition(":")
     each = PEER_CONNECTIONS_PER_ADDRESS_MAX // 2
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < 4 * each:
+        pytest.skip(f"missing: a limit of {4 * each} open files")
     with ExitStack() as stack:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # a login's limit is 1,024
         stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))

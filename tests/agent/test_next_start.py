@@ -3,7 +3,6 @@
 `tests/lab/test_service_verdicts.py` has the rights of the units.
 """
 
-import grp
 import os
 import socket
 import sys
@@ -13,9 +12,8 @@ import pytest
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.test_command import ran
+from tests.machines.probes import own_group
 from tests.processes import Running
-
-GROUP = grp.getgrgid(os.getegid()).gr_name
 
 
 @pytest.fixture
@@ -28,7 +26,8 @@ def directory():
 
 
 def configure(directory, text):
-    (directory / "agent.toml").write_text(f'key_file = "key"\n{text}')
+    state = f'state_dir = "{directory}/state"'
+    (directory / "agent.toml").write_text(f'key_file = "key"\n{state}\n{text}')
 
 
 def started(directory):
@@ -67,7 +66,7 @@ def open_state(directory):
 def test_the_check_fails_as_the_start_does(directory, spoil, code):
     """With its message and its exit code."""
     (directory / "run").mkdir(0o755)
-    configure(directory, f'socket = "{directory}/run/socket"\nstate_dir = "{directory}/state"')
+    configure(directory, f'socket = "{directory}/run/socket"')
     spoil(directory)
 
     verdict = checked(directory)
@@ -158,8 +157,8 @@ def test_doctor_judges_the_files_as_they_are_now(directory):
 
 def test_a_key_that_the_group_of_the_socket_may_read_is_a_warning(directory):
     (directory / "key").chmod(0o640)
-    configure(directory, f'socket_group = "{GROUP}"')
-    said = f"{directory}/key may be read by the group {GROUP}"
+    configure(directory, f'socket_group = "{own_group().gr_name}"')
+    said = f"{directory}/key may be read by the group {own_group().gr_name}"
 
     with started(directory) as agent:
         agent.logged(f"warning: {said}")

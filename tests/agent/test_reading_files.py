@@ -7,6 +7,7 @@ from discoagent import Disco
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.test_command import ran
 from tests.config.loading import written
+from tests.processes import CHECK_CONFIG
 
 WEB = '[[service]]\nname = "web"\n'
 
@@ -56,7 +57,7 @@ def test_no_file_ends_the_agent():
 def test_check_config_names_a_missing_user_and_warns(tmp_path):
     written(tmp_path / "services.d", f'{WEB}user = "nosuch"', "web.toml")
     written(tmp_path / "agent.d", "", ".old.toml")
-    checked = ran("--config", str(written(tmp_path, "")), "--node", "n", "--check-config")
+    checked = ran("--config", str(written(tmp_path, "")), "--node", "n", *CHECK_CONFIG)
 
     assert checked.returncode == 2
     assert checked.stderr.splitlines() == [

@@ -1,5 +1,6 @@
 """The systemd units, as far as they can be judged without booting them."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -20,6 +21,9 @@ def option(name: str) -> list[str]:
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="no systemd-analyze here")
+@pytest.mark.skipif(
+    os.geteuid() != 0 and not os.path.isdir("/run/systemd"), reason="missing: /run/systemd"
+)
 @pytest.mark.parametrize("path", sorted(UNIT.parent.glob("*.service")), ids=lambda it: it.stem)
 def test_systemd_accepts_the_unit(tmp_path: Path, path: Path) -> None:
     """`verify` exits 0 on unknown keys too: its output must be empty."""
@@ -29,6 +33,8 @@ def test_systemd_accepts_the_unit(tmp_path: Path, path: Path) -> None:
     unit.write_text(text, encoding="utf-8")
     ran = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(unit)],
+        # Without /etc, which may have the drop-ins of an installed agent.
+        env=os.environ | {"SYSTEMD_UNIT_PATH": "/usr/lib/systemd/system:/lib/systemd/system"},
         capture_output=True,
         text=True,
         timeout=30,

@@ -9,6 +9,7 @@ from discoagent.cli.commands.dev.doors import DoorPort
 from discoagent.doors.xds.messages import ENDPOINTS
 from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.doors.xds.ads import Ads
+from tests.processes import CHECK_CONFIG
 from tests.waiting import wait_until
 
 
@@ -30,7 +31,7 @@ def test_doctor_shows_the_door_and_its_troubles():
 
 
 @pytest.mark.parametrize(
-    "flags", [["--xds", "192.0.2.1:8502"], ["--check-config", "--set", "xds.listen=192.0.2.1:8502"]]
+    "flags", [["--xds", "192.0.2.1:8502"], [*CHECK_CONFIG, "--set", "xds.listen=192.0.2.1:8502"]]
 )
 def test_an_address_beyond_loopback_needs_allow(flags):
     flags = ["--config", os.devnull, *flags]

@@ -19,7 +19,7 @@ from tests.benchmarks.kit import load, release
 from tests.benchmarks.kit.hosts import AGENTS, Client
 from tests.benchmarks.kit.processes import alone, resident
 from tests.benchmarks.kit.report import Goal, at_most, row, title
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.releases.running import Code, Host, Site
 from tests.waiting import DEADLINE, wait_until
 
@@ -58,7 +58,12 @@ def _row(figure: str, values: Sequence[float], unit: str, *goals: Goal) -> None:
 @contextmanager
 def _door(host: Host, code: Code, name: str) -> Iterator[tuple[int, int]]:
     """Run a door; the value is its pid and its port."""
-    argv = [*code.command(f"discoagent-{name}"), "--socket", host.socket, "--listen", "127.0.0.1:0"]
+    argv = [
+        *code.command(f"discoagent-{name}"),
+        *isolated("--socket", host.socket),
+        "--listen",
+        "127.0.0.1:0",
+    ]
     with Running(argv, code.environment) as door:
         yield door.process.pid, int(door.line(r"^ready listen=\S+:(\d+)$")[1])
 

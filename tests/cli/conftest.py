@@ -19,10 +19,8 @@ from tests.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
-def no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove the developer's settings, and give answers enough time on a busy machine."""
-    for name in ("DISCO_SOCKET", "DISCO_TIMEOUT", "DISCO_OUTPUT", "NO_COLOR"):
-        monkeypatch.delenv(name, raising=False)
+def long_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give answers enough time on a busy machine."""
     monkeypatch.setenv("DISCO_TIMEOUT", f"{ANSWER_SECONDS}s")
 
 

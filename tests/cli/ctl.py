@@ -57,7 +57,6 @@ Ask = Callable[..., Answer]
 def environment(**variables: str) -> dict[str, str]:
     """Return the environment of the test without settings for an agent."""
     own = {k: v for k, v in os.environ.items() if not k.startswith("DISCOAGENT_")}
-    own.pop("NO_COLOR", None)
     return {**own, "DISCO_TIMEOUT": f"{ANSWER_SECONDS}s", **variables}
 
 

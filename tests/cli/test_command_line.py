@@ -11,6 +11,7 @@ import click
 import pytest
 import zmq
 
+from discoagent.api import socket_path
 from discoagent.cli import main
 from discoagent.cli.app import COMMANDS
 from discoagent.cli.command import EXITS
@@ -177,13 +178,16 @@ def test_without_an_agent(args: list[str], no_agent: str, ask: Ask) -> None:
     assert len(answer.err.splitlines()) == 1
 
 
-def test_the_error_names_every_path_tried(tmp_path: Path) -> None:
-    """The paths are those of the system, of the user, and in /tmp."""
-    answer = ctl("ping", env={"XDG_RUNTIME_DIR": str(tmp_path)})
+def test_the_error_names_every_path_tried(tmp_path, ask, monkeypatch):
+    monkeypatch.setattr(socket_path, "SYSTEM_DIRECTORY", f"{tmp_path}/system")
+    monkeypatch.setattr(socket_path, "private_directory", lambda: f"{tmp_path}/private")
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
 
-    if answer.code == 3:  # unless an agent runs on this machine
-        for path in ("/run/discoagent/", f"{tmp_path}/discoagent/", "/tmp/discoagent-"):
-            assert f"{path}" in answer.err
+    answer = ask("ping")
+
+    assert answer.code == 3
+    for directory in ("system", "discoagent", "private"):
+        assert f"{tmp_path}/{directory}/agent.sock" in answer.err
 
 
 def test_an_agent_that_does_not_answer(

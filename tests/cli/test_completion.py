@@ -6,7 +6,6 @@ import re
 import select
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,6 +19,7 @@ from discoagent.client import Disco
 from tests.agent.harness import scratch_directory
 from tests.cli.agents import Agent
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, environment
+from tests.processes import write_discoctl
 from tests.waiting import wait_until
 
 ROOT = str(Path(__file__).parents[2])
@@ -29,12 +29,7 @@ START = {
     "fish": (["fish", "--no-config", "-i"], "source ./script"),
 }
 # Asked for words it is discoctl; run by the line that TAB made it shows its arguments.
-DISCOCTL = f"""\
-#!/bin/sh
-[ -z "$_DISCOCTL_COMPLETE" ] || exec {sys.executable} -m discoagent.cli
-printf '<%s>' "$@"
-echo " end"
-"""
+SHOW_ARGUMENTS = """[ -n "$_DISCOCTL_COMPLETE" ] || { printf '<%s>' "$@"; echo " end"; exit; }"""
 SHELLS = [
     pytest.param(name, marks=pytest.mark.skipif(not shutil.which(name), reason=f"no {name} here"))
     for name in START
@@ -57,15 +52,14 @@ class Shell:
     """A shell at a terminal, in which a test types."""
 
     def __init__(self, name: str, directory: Path, socket: str) -> None:
-        command = directory / "discoctl"
-        command.write_text(DISCOCTL)
-        command.chmod(0o755)
+        write_discoctl(directory, SHOW_ARGUMENTS)
         (directory / "script").write_text(ctl("completion", name).out)
         variables = {
             "PATH": f"{directory}:{os.environ['PATH']}",
             "PYTHONPATH": ROOT,
             "DISCO_SOCKET": socket,
             "HOME": str(directory),
+            "XDG_RUNTIME_DIR": str(directory),  # or fish leaves a directory in /tmp
             "TERM": "dumb",
             "PS1": "",
         }

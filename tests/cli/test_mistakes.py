@@ -21,6 +21,7 @@ from discoagent.cli import main as discoctl
 from discoagent.client import Disco
 from tests.agent.users import as_user
 from tests.cli.agents import Pair, clear
+from tests.processes import isolated
 from tests.waiting import wait_until
 
 FILE = Path(__file__).with_name("mistakes.txt")
@@ -64,8 +65,9 @@ def answer(line: str) -> str:
         if program == "discoctl":
             code = discoctl.main(args, standalone_mode=False)
         else:
+            patch.setenv("DISCOAGENT_STATE_DIR", "/nonexistent")
             with pytest.raises(SystemExit) as ended:
-                discoagent.main(args, prog_name="discoagent")
+                discoagent.main(isolated(*args), prog_name="discoagent")
             code = ended.value.code
     text = said.getvalue().rstrip().replace("\n", "\n     ")
     text = re.sub(rf"\buid {os.geteuid()}\b", "uid 0", text)
@@ -93,11 +95,8 @@ def registered(pair: Pair, disco: Disco) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("present_in_time")
-def test_mistakes(registered: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mistakes(registered: None) -> None:
     """Each has its exit code and one line; only a filter is printed below its error."""
-    for name in os.environ:
-        if name.startswith("DISCOAGENT_"):
-            monkeypatch.delenv(name)
     parts = list(read(FILE.read_text(encoding="utf-8")))
     foreign = [it.line for it in parts if isinstance(it, Mistake) and it.user]
     answers = {}

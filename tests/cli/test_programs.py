@@ -136,7 +136,8 @@ def test_a_missing_file(host: Host) -> None:
 
 def test_an_installation_of_the_agent_alone(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     """If only the agent's user may enter it, the warning is for a door, which has another user."""
-    users = {"discoagent": pwd.getpwuid(os.geteuid())}
+    account = ("discoagent", "x", os.geteuid(), os.getegid(), "", "/", "/bin/false")
+    users = {"discoagent": pwd.struct_passwd(account)}
     monkeypatch.setattr(pwd, "getpwnam", users.__getitem__)
     host.install()
     (host.root / VENV).chmod(0o700)

@@ -17,7 +17,7 @@ from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import PREFIX
 from discoagent.system import toml_files
 from tests.agent.harness import scratch_directory
-from tests.processes import agent, clean_environment
+from tests.processes import CHECK_CONFIG, agent, clean_environment
 from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
@@ -138,7 +138,7 @@ def test_beyond_a_limit_with_little_time_and_memory(tmp_path, name, cause):
         else:
             file.write(SERVICE + text)
     checked = subprocess.run(
-        agent("--config", f"{tmp_path}/agent.toml", "--node", "n", "--check-config"),
+        agent("--config", f"{tmp_path}/agent.toml", "--node", "n", *CHECK_CONFIG),
         env=clean_environment(),
         preexec_fn=within_limits,
         capture_output=True,

@@ -7,7 +7,7 @@ import dns.message
 import dns.query
 import dns.rdatatype
 
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.waiting import DEADLINE
 
 
@@ -23,7 +23,7 @@ class DnsDoor(Running):
     ) -> None:
         """Start it; `ready` waits for the agent."""
         argv = [sys.executable, "-m", module]
-        super().__init__([*argv, "--socket", socket, "--listen", listen, *flags])
+        super().__init__([*argv, "--socket", socket, "--listen", listen, *isolated(*flags)])
 
     def ready(self) -> "DnsDoor":
         """Wait until it has all instances."""

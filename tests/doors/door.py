@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 
 from discoagent.client import Disco
 from tests.agent.harness import AgentProcess, start_agent
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.waiting import DEADLINE
 
 
@@ -66,7 +66,7 @@ class HttpDoor(Running):
         argv = [sys.executable, "-m", module, "--socket", socket, "--listen", listen]
         if files is not None:
             argv = ["prlimit", f"--nofile={files}", *argv]
-        super().__init__([*argv, *flags], variables)
+        super().__init__([*argv, *isolated(*flags)], variables)
         try:
             self.port = int(self.line(until)[1])
         except BaseException:

@@ -18,7 +18,7 @@ from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.cli.ctl import ctl
 from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
-from tests.processes import Running, clean_environment
+from tests.processes import CHECK_CONFIG, Running, clean_environment
 from tests.waiting import wait_until
 
 SAMPLES = Path(__file__).with_name("consul.d")
@@ -119,7 +119,7 @@ def test_check_config(more, said):
     with scratch_directory() as directory:
         argv = [sys.executable, "-m", "discoagent.agent", *configured(directory, more)]
         done = subprocess.run(
-            [*argv, "--check-config"], capture_output=True, env=clean_environment(), check=False
+            [*argv, *CHECK_CONFIG], capture_output=True, env=clean_environment(), check=False
         )
 
     assert (done.returncode != 0, said in done.stderr.decode()) == (bool(said), True)
@@ -153,7 +153,7 @@ def test_files_that_are_probably_misread_give_warnings():
         reloaded = disco.reload()
         findings = [it.text for it in disco.examine() if it.state == "warning"]
         of_node = {key for key, it in checks_at(door.port).items() if not it[0]}
-        argv = [sys.executable, "-m", "discoagent.agent", "--check-config", "--config"]
+        argv = [sys.executable, "-m", "discoagent.agent", *CHECK_CONFIG, "--config"]
         checked = subprocess.run(
             [*argv, Path(agent.socket).with_name("agent.toml")],
             capture_output=True,
@@ -202,7 +202,7 @@ def test_settings_that_clients_depend_on_give_warnings():
     with host(more) as (agent, door):
         reloaded = ctl("reload", env={"DISCO_SOCKET": agent.socket})
         config = str(Path(agent.socket).with_name("agent.toml"))
-        argv = [sys.executable, "-m", "discoagent.agent", "--check-config", "--config", config]
+        argv = [sys.executable, "-m", "discoagent.agent", *CHECK_CONFIG, "--config", config]
         with Running(argv) as checked:
             assert (checked.code(), reloaded.code) == (0, 0)
         assert "kept" in services_at(door.port)

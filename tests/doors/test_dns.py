@@ -16,6 +16,7 @@ from discoagent.doors.dns.server import CONNECTIONS_MAX
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_program import ran
+from tests.processes import isolated
 from tests.waiting import DEADLINE, wait_until
 
 FIXED = "tests.doors.fixed_names"  # for instances whose address is a host name
@@ -166,7 +167,7 @@ def test_programs_that_do_not_start() -> None:
     code, text = ran("-c", WITHOUT_DNSPYTHON)
     assert code == 2
     assert text.startswith("discoagent-dns: dnspython is missing: run ")
-    code, text = ran("-m", "discoagent.doors.dns", "--listen", "0.0.0.0:0")
+    code, text = ran("-m", "discoagent.doors.dns", *isolated("--listen", "0.0.0.0:0"))
     assert code == 2
     assert "set dns.allow to the networks" in text
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.door import Host, HttpDoor, ask
-from tests.processes import Running, agent
+from tests.processes import CHECK_CONFIG, Running, agent, isolated
 from tests.waiting import DEADLINE, wait_until
 
 WITHOUT_AIOHTTP = (
@@ -43,7 +43,7 @@ def test_the_agent_and_discoctl_need_no_extra() -> None:
     with scratch_directory() as directory:
         flags = ["--node", "a", "--socket", f"{directory}/a.sock", "--state-dir", str(directory)]
         bind = ["--bind", "127.0.0.1:0"]
-        with Running([sys.executable, "-c", run_agent, *flags, *bind]) as agent:
+        with Running([sys.executable, "-c", run_agent, *isolated(*flags, *bind)]) as agent:
             agent.line("^ready ")
             listed = ran("-c", run_list, "--socket", f"{directory}/a.sock", "list")
             agent.signal(signal.SIGTERM)
@@ -66,7 +66,7 @@ def test_problems_of_the_configuration(tmp_path: Path) -> None:
     exposed = "http.listen 0.0.0.0:0 is open to other hosts, which requires a token; set"
     code, text = ran("-m", "discoagent.doors.http", "--config", str(file))
     assert (code, unknown in text, exposed in text, "ttl" in text) == (2, True, True, False)
-    code, text = ran(*agent("--config", str(file), "--check-config")[1:])
+    code, text = ran(*agent("--config", str(file), *CHECK_CONFIG)[1:])
     assert (code, unknown in text, exposed in text, "dns.ttl must be" in text) == (2, *[True] * 3)
     with scratch_directory() as directory:
         start_agent(directory, arguments=["--config", str(file)]).kill()
@@ -77,7 +77,7 @@ def test_a_port_in_use(host: Host, door: str) -> None:
     """The exit code is 6, and the message has the address."""
     listen = f"127.0.0.1:{host.door.port}"
     flags = ["--socket", host.agent.socket, "--listen", listen]
-    code, text = ran("-m", f"discoagent.doors.{door}", *flags)
+    code, text = ran("-m", f"discoagent.doors.{door}", *isolated(*flags))
     assert code == 6
     assert f"cannot listen on {listen}: Address already in use; `ss -lntup`" in text
 

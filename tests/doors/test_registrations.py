@@ -20,6 +20,7 @@ from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.users import OWNER, STRANGER, as_user
 from tests.doors.door import Answer, Host, HttpDoor, ask
 from tests.doors.tls_door import TOKEN, TlsDoor
+from tests.machines.probes import IPV6_LOOPBACK
 from tests.waiting import DEADLINE, wait_until
 
 LEASE = {"ttl": "30s", "port": 80, "tags": ["v2"], "meta": {"zone": "a"}}
@@ -227,7 +228,7 @@ def test_a_check_has_no_rights_at_the_door(shared):
         assert door.ask(path, "DELETE").status == 200
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize("host", ["127.0.0.1", IPV6_LOOPBACK])
 def test_the_user_of_a_connection(host: str) -> None:
     """The kernel names the owner of the other end, as long as it is open."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

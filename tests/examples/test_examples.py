@@ -18,17 +18,21 @@ from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.house.project import ROOT
 from tests.manual.documents import DOCUMENTS, MANUAL
 from tests.npm import environment_with
-from tests.processes import Running, agent, clean_environment, free_port
+from tests.processes import (
+    CHECK_CONFIG,
+    Running,
+    agent,
+    clean_environment,
+    free_port,
+    write_discoctl,
+)
 from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture
 def environ(tmp_path: Path) -> Iterator[dict[str, str]]:
     """Run an agent; return the environment in which `discoctl` is found, and finds the agent."""
-    command = tmp_path / "bin" / "discoctl"
-    command.parent.mkdir()
-    command.write_text(f'#!/bin/sh\nexec {sys.executable} -m discoagent.cli "$@"\n')
-    command.chmod(0o755)
+    write_discoctl(tmp_path / "bin")
     path = f"{tmp_path}/agent.sock"
     where = ["--socket", path, "--state-dir", f"{tmp_path}/state"]
     with Running(agent("--node", "n", "--bind", "127.0.0.1:0", *where)) as running:
@@ -36,7 +40,7 @@ def environ(tmp_path: Path) -> Iterator[dict[str, str]]:
         yield {
             "BIND": bind,
             "DISCO_SOCKET": path,
-            "PATH": f"{command.parent}:{os.environ['PATH']}",
+            "PATH": f"{tmp_path}/bin:{os.environ['PATH']}",
             "PYTHONPATH": str(ROOT),
         }
 
@@ -238,7 +242,7 @@ def test_the_documented_configuration_is_valid(tmp_path: Path) -> None:
         (tmp_path / part / "web.toml").write_text(content)
     (tmp_path / "agent.d" / "policy.toml").write_text(policy)
     ran = subprocess.run(
-        agent("--config", str(file), "--check-config"),
+        agent("--config", str(file), *CHECK_CONFIG),
         cwd=ROOT,
         env=clean_environment(),
         capture_output=True,

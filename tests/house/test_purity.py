@@ -103,12 +103,19 @@ def test_the_protocol_of_broadcasts_only_computes():
 STORY = """
 import sys
 
-root, computes, world, modules = sys.argv[1], *(words.split() for words in sys.argv[2:])
+root, world, modules = sys.argv[1], *(words.split() for words in sys.argv[2:])
 sys.path.insert(0, root)
-for name in computes:
-    __import__(name)
-for name in world:
-    sys.modules[name] = None  # whoever imports it from now on gets a ModuleNotFoundError
+
+
+def guarded(name, importer=None, *rest, real=__import__, **more):
+    # The standard library may import anything, and does so lazily in newer versions.
+    package = (importer or {}).get("__name__", "").partition(".")[0]
+    if name.partition(".")[0] in world and package not in sys.stdlib_module_names:
+        raise ModuleNotFoundError(f"import of {name} halted")
+    return real(name, importer, *rest, **more)
+
+
+__builtins__.__import__ = guarded
 for name in modules:
     __import__(name)
 """
@@ -158,7 +165,7 @@ def in_an_empty_world(code: str) -> subprocess.CompletedProcess[str]:
     modules = [module_name(path) for path in CORE]
     return subprocess.run(
         [sys.executable, "-I", "-c", STORY + code, str(ROOT)]
-        + [" ".join(words) for words in (sorted(COMPUTES), WORLD, modules)],
+        + [" ".join(words) for words in (WORLD, modules)],
         capture_output=True,
         text=True,
         timeout=30,

@@ -29,7 +29,7 @@ from tests.doors.tls_door import TOKEN, TlsDoor, write_secret
 from tests.doors.xds.ads import Ads, framed, request
 from tests.loops.host import ADDRESS
 from tests.phoenix.sockets import OK
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.waiting import DEADLINE, run_bounded, wait_until
 
 NAMES = {"service": "kept", "name": "kept", "node": "a", "word": "pass", "state": "any"}
@@ -179,7 +179,7 @@ def dns_door(host):
 
 def xds_door(host):
     argv = [sys.executable, "-m", host.program("discoagent.doors.xds"), "--socket", host.socket]
-    door = host.enter_context(Running([*argv, "--listen", "127.0.0.1:0"]))
+    door = host.enter_context(Running([*argv, *isolated("--listen", "127.0.0.1:0")]))
     door.address = door.line(r"^ready listen=(\S+)$")[1]
     ports, lasting = count(1), []
 

@@ -30,7 +30,7 @@ from typing import NamedTuple, Self
 
 from discoagent.cli.commands.manual.pages import CONFIGURATION, OUTPUTS, PAGES
 from tests.house.project import ROOT
-from tests.processes import Running, clean_environment, judge_logs
+from tests.processes import Running, clean_environment, judge_logs, write_discoctl
 from tests.waiting import DEADLINE
 
 MANUAL = ROOT / "discoagent" / "manual"
@@ -190,18 +190,18 @@ def shell(*flags: str) -> Iterator[Shell]:
     """Run `discoctl dev` with these flags, and a shell that uses it."""
     with TemporaryDirectory(prefix="disco-") as name:
         directory = Path(name)
-        command = directory / "bin" / "discoctl"
-        command.parent.mkdir()
-        command.write_text(f'#!/bin/sh\nexec {sys.executable} -m discoagent.cli "$@"\n')
-        command.chmod(0o755)
+        write_discoctl(directory / "bin")
         (directory / "work").mkdir()
         (directory / "work" / "examples").symlink_to(ROOT / "examples")
         with Running([sys.executable, "-m", "discoagent.cli", "dev", *flags]) as cluster:
             environ = clean_environment()
             environ["DISCO_SOCKET"] = cluster.line("^export DISCO_SOCKET=(.*)$")[1]
-            environ["PATH"] = f"{command.parent}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+            environ["PATH"] = f"{directory}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
             environ |= {"PYTHONPATH": str(ROOT), "NO_COLOR": "1", "TERM": "xterm", "PAGER": "cat"}
             cluster.line("^ready$")
+            # `doctor` would ask the default port of the one door that `dev` does not run.
+            config = Path(environ["DISCO_SOCKET"]).with_suffix(".toml")
+            config.write_text('containers.listen = "127.0.0.1:1"\n')
             places = {}
             if "--http" in flags:
                 places["localhost:8500"] = cluster.line("^http://(.*)/ui$")[1]

@@ -7,7 +7,6 @@ import socket
 import struct
 from collections.abc import Callable, Iterator
 
-import pytest
 import zmq
 
 from discoagent.core.entry import ReplicaId
@@ -20,17 +19,6 @@ from tests.waiting import DEADLINE
 
 GREETING = (b"\xff" + bytes(8) + b"\x7f\3\1NULL").ljust(64, b"\0")
 
-
-def _has_ipv6() -> bool:
-    try:
-        with socket.socket(socket.AF_INET6) as probe:
-            probe.bind(("::1", 0))
-    except OSError:
-        return False
-    return True
-
-
-needs_ipv6 = pytest.mark.skipif(not _has_ipv6(), reason="this host has no IPv6")
 
 OPEN: list["Peer"] = []  # those that are not closed yet
 

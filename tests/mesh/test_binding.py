@@ -3,7 +3,6 @@
 import errno
 import os
 import re
-import shutil
 import socket
 import subprocess
 import sys
@@ -13,7 +12,8 @@ import pytest
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from discoagent.mesh.listeners import BindError, bind_error
-from tests.mesh.peers import Peer, needs_ipv6, peers
+from tests.machines.probes import needs_ipv6
+from tests.mesh.peers import Peer, peers
 
 
 async def test_port_0_is_tried_until_there_is_a_pair(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -42,8 +42,7 @@ with socket.create_server(("", 40001)):
 """
 
 
-@pytest.mark.root
-@pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
+@pytest.mark.root("namespaces")
 def test_port_0_beside_thousands_of_connections() -> None:
     """They take every second port of the kernel's range, so there is no pair in it."""
     argv = ["unshare", "--net", sys.executable, "-c", NO_PAIR]

@@ -20,7 +20,8 @@ from discoagent.mesh import sockets
 from discoagent.mesh.curve import Keys, NodeKey
 from discoagent.model.cluster_key import ClusterKey
 from discoagent.wire.codec import decode, encode
-from tests.mesh.peers import Peer, bind_pair, hello, needs_ipv6, peers, raw
+from tests.machines.probes import needs_ipv6
+from tests.mesh.peers import Peer, bind_pair, hello, peers, raw
 from tests.waiting import DEADLINE, until
 
 # A peer in its own process: prints its endpoint, then answers each message.

@@ -13,8 +13,9 @@ from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.endpoints import Endpoint
 from discoagent.errors import Conflict
 from discoagent.mesh.wan_faults import remedy_for
+from tests.machines.probes import needs_ipv6
 from tests.mesh.gateways import KEY, OTHER_KEY, Gateway, Relay
-from tests.mesh.peers import Peer, needs_ipv6, no_descriptor_left, peers
+from tests.mesh.peers import Peer, no_descriptor_left, peers
 from tests.waiting import until
 
 

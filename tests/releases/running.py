@@ -13,7 +13,7 @@ from pathlib import Path
 import discoagent
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import Raw, scratch_directory
-from tests.processes import Running, clean_environment
+from tests.processes import Running, clean_environment, isolated
 from tests.releases.known import ROOT
 from tests.waiting import DEADLINE, wait_until
 
@@ -114,7 +114,8 @@ class Host:
 
     def door(self, code, script):
         """Start a door of this code, and return its port."""
-        argv = [*code.command(script), "--socket", self.socket, "--listen", "127.0.0.1:0"]
+        flags = isolated("--socket", self.socket, "--listen", "127.0.0.1:0")
+        argv = [*code.command(script), *flags]
         program = self._site.enter_context(Running(argv, code.environment))
         return int(program.line(r"^ready listen=\S+:(\d+)$")[1])
 

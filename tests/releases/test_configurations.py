@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tests.agent.harness import Raw
+from tests.processes import CHECK_CONFIG
 from tests.releases.known import RELEASES, UP_TO_0_2, UP_TO_0_4
 from tests.releases.running import TODAY, Host, Site
 from tests.waiting import wait_until
@@ -65,7 +66,7 @@ def test_a_new_configuration_survives_a_rollback_until_it_has_xds(code_of):
     with Site() as site:
         file = site.directory / "new.toml"
         TODAY.run([*TODAY.command("discoctl"), "init", str(file), "--bind", "127.0.0.1"])
-        check = [*former.command("discoagent"), "--check-config", "--config", str(file)]
+        check = [*former.command("discoagent"), *CHECK_CONFIG, "--config", str(file)]
         check += ["--socket", f"{site.directory}/a.sock", "--state-dir", f"{site.directory}/state"]
         assert former.run(check) == "the configuration is valid\n"
 

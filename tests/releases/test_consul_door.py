@@ -7,7 +7,7 @@ import pytest
 from discoagent.client import Disco
 from tests.doors.consul.test_addresses import URLS
 from tests.doors.door import ask
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 from tests.waiting import wait_until
@@ -22,7 +22,7 @@ SERVICE = {"Name": "web", "ID": "web:1", "Port": 80, "Check": BEAT}
 
 class Door:
     def __init__(self, site, host, code):
-        argv = [*code.command("discoagent-http"), "--socket", host.socket]
+        argv = [*code.command("discoagent-http"), *isolated("--socket", host.socket)]
         argv += ["--listen", "127.0.0.1:0"]
         self._program = site.enter_context(Running(argv, code.environment))
         self._port = int(self._program.line(r"^ready listen=\S+:(\d+)$")[1])

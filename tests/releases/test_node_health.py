@@ -9,7 +9,7 @@ import pytest
 
 from discoagent.model.check import Check
 from tests.agent.harness import Raw
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site, send_change
 from tests.soak import first_and_last, in_turn
@@ -34,7 +34,12 @@ def resolver(site, code, host):
     """Start the DNS door of some code, if it has one; return whether it has an address of `web`."""
     if not (code.root / "discoagent/doors/dns").exists():
         return None
-    argv = [*code.command("discoagent-dns"), "--socket", host.socket, "--listen", "127.0.0.1:0"]
+    argv = [
+        *code.command("discoagent-dns"),
+        *isolated("--socket", host.socket),
+        "--listen",
+        "127.0.0.1:0",
+    ]
     door = site.enter_context(Running(argv, code.environment))
     port = int(door.line(r"^ready listen=\S+:(\d+)")[1])
     query = dns.message.make_query("web.service.consul", "A")

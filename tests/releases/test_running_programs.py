@@ -29,7 +29,7 @@ from tests.doors.presence_socket import connected
 from tests.doors.tls_door import TlsDoor
 from tests.doors.xds.ads import Ads
 from tests.phoenix.sockets import OK
-from tests.processes import Running, command_line
+from tests.processes import Running, command_line, isolated
 from tests.releases.installation import Installation
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
@@ -280,7 +280,7 @@ def test_the_http_door(site, installed, host):
 
 def start_door(site, installed, host, name):
     """Return a door of the release, and its port."""
-    flags = ["--socket", host.socket, "--listen", "127.0.0.1:0"]
+    flags = isolated("--socket", host.socket, "--listen", "127.0.0.1:0")
     door = start(site, installed.code, [*installed.code.command(f"discoagent-{name}"), *flags])
     return door, int(door.line(r"^ready listen=\S+:(\d+)$")[1])
 

@@ -268,8 +268,7 @@ exec "$4" -c "$5" "$1" 1000000000
 """
 
 
-@pytest.mark.root
-@pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
+@pytest.mark.root("namespaces")
 @pytest.mark.parametrize("kind", ["full", "ro"])
 def test_a_real_disk_that_is_full_or_read_only(tmp_path: Path, kind: str) -> None:
     source, mount = tmp_path / "source", tmp_path / "mount"

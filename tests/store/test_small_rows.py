@@ -55,6 +55,7 @@ def test_the_work_for_one_event_does_not_depend_on_its_place(db):
     def work(number):
         return steps(db, lambda: reading(db).events_after(1, number - 1, number))
 
+    work(250)  # newer versions of SQLite count more steps in a statement's first execution
     assert work(490) == work(10)
 
 

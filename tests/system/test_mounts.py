@@ -11,8 +11,7 @@ from tests.agent.harness import NO_DOORS, Raw, scratch_directory
 from tests.processes import Running, agent, clean_environment, free_port
 from tests.waiting import DEADLINE
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="missing: root")
-pytestmark = [pytest.mark.root, needs_root]
+pytestmark = pytest.mark.root("CAP_DAC_READ_SEARCH")
 
 TRUST = {"DISCO_TRUST_MOUNTS": "1"}
 MODES = {"run": 0o777, "state": 0o777, "key": 0o444, "agent.d": 0o777, "services.d": 0o777}

@@ -115,7 +115,7 @@ def test_the_link_of_another_user(file):
     assert OutputFile(link).path == file
 
 
-@pytest.mark.root
+@pytest.mark.root("CAP_MKNOD")
 def test_a_block_device_is_refused(tmp_path):
     """It could be a disk."""
     os.mknod(tmp_path / "disk", stat.S_IFBLK | 0o600, os.makedev(0, 0))

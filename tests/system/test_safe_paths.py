@@ -1,8 +1,6 @@
 """Directories that other users may write to: an agent that used one could be made to serve them."""
 
-import grp
 import os
-import pwd
 import socket
 import stat
 from collections.abc import Callable, Iterator
@@ -17,10 +15,11 @@ from discoagent.model.cluster_key import ClusterKey, write_new
 from discoagent.store.files import StateDirectory
 from discoagent.store.rows import Identity
 from discoagent.store.store import Store
-from discoagent.system import safe_paths
+from discoagent.system import accounts, safe_paths
 from discoagent.system.safe_paths import ExposedError
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
+from tests.machines.probes import own_group
 
 
 @pytest.fixture
@@ -57,8 +56,8 @@ def test_permission_to_write(ours: Path, mode: int, said: str) -> None:
 
 def test_a_group_of_our_own(ours: Path) -> None:
     """May write: many systems make one for each user, and let it write all that is the user's."""
-    own = pwd.getpwuid(os.geteuid())
-    if grp.getgrgid(own.pw_gid).gr_name != own.pw_name:
+    own = accounts.user_with(os.geteuid())
+    if own is None or own_group().gr_name != own.pw_name:
         pytest.skip("this user has no group of its own")
     os.chown(ours, -1, own.pw_gid)
     ours.chmod(0o775)

@@ -25,6 +25,7 @@ from discoagent.model.instance import Instance
 from discoagent.system import capabilities
 from tests.agent.local_world import ME, STRANGER, World, a_process, in_world, refusal
 from tests.agent.users import privileges
+from tests.machines.probes import IPV6_LOOPBACK
 from tests.waiting import DEADLINE, until
 
 STATIC = {"lifetime": ["static"]}
@@ -307,20 +308,21 @@ def test_a_port_that_does_not_answer() -> None:
     in_world(story)
 
 
-def test_a_connection_to_itself() -> None:
+@pytest.mark.parametrize("host", ["127.0.0.1", IPV6_LOOPBACK])
+def test_a_connection_to_itself(host) -> None:
     """It does not count: the kernel gave the connecting end the very port on which no process
     listens.
     """
-    for host, family in (("127.0.0.1", socket.AF_INET), ("::1", socket.AF_INET6)):
-        with socket.socket(family) as alone:
-            alone.bind((host, 0))
-            alone.connect(alone.getsockname())
-            assert is_to_itself(alone)
-        with (
-            socket.create_server((host, 0), family=family) as listener,
-            socket.create_connection(listener.getsockname()[:2]) as client,
-        ):
-            assert not is_to_itself(client)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with socket.socket(family) as alone:
+        alone.bind((host, 0))
+        alone.connect(alone.getsockname())
+        assert is_to_itself(alone)
+    with (
+        socket.create_server((host, 0), family=family) as listener,
+        socket.create_connection(listener.getsockname()[:2]) as client,
+    ):
+        assert not is_to_itself(client)
 
 
 def test_output_causes_no_event() -> None:

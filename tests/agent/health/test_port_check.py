@@ -25,6 +25,7 @@ from discoagent.system import capabilities
 from tests.agent.harness import AgentProcess, Raw
 from tests.agent.local_world import ME, World, a_process, end, in_world, turn
 from tests.agent.users import as_user
+from tests.machines.probes import needs_ipv6
 from tests.waiting import DEADLINE
 
 PR_SET_KEEPCAPS, CAPABILITY_VERSION_3 = 8, 0x20080522
@@ -72,7 +73,13 @@ def port_of(process: "subprocess.Popen[str]") -> int:
 
 @pytest.mark.parametrize(
     ("kind", "where"),
-    [("tcp", "127.0.0.1"), ("tcp", "::1"), ("udp", "127.0.0.1"), ("child", "::1")],
+    [
+        ("tcp", "127.0.0.1"),
+        pytest.param("tcp", "::1", marks=needs_ipv6),
+        ("udp", "127.0.0.1"),
+        ("child", "127.0.0.1"),
+        pytest.param("child", "::1", marks=needs_ipv6),
+    ],
 )
 def test_the_ports_of_a_process(kind: str, where: str) -> None:
     """Either family, TCP or UDP, itself or a child of it."""
@@ -371,7 +378,7 @@ def test_another_user_s_process_is_not_readable() -> None:
         assert as_user(4_001, look) == "refused"
 
 
-@pytest.mark.root
+@pytest.mark.root("CAP_SYS_PTRACE")
 def test_a_process_that_has_dropped_root_without_exec():
     """Its descriptors still belong to root. The agent has the capabilities of the drop-in."""
     libc = ctypes.CDLL(None)

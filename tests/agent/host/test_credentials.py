@@ -69,7 +69,7 @@ def a_container() -> Iterator[tuple[int, int]]:
         yield outer.pid, int(inner)
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_a_process_in_another_pid_namespace() -> None:
     """Seen also by an agent that may read nothing else of it."""
     with a_container() as (outer, inner):
@@ -77,7 +77,7 @@ def test_a_process_in_another_pid_namespace() -> None:
         assert not as_user(4_001, lambda: credentials.in_our_pid_namespace(inner))
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_the_host_registers_a_process_of_a_container(asker: Raw) -> None:
     """By its pid on the host; the instance ends with it."""
     events = asker.watch("boxed")
@@ -87,7 +87,7 @@ def test_the_host_registers_a_process_of_a_container(asker: Raw) -> None:
     assert events.until(lambda it: it.kind == "removed").cause.startswith("exit")
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_no_commands_for_a_container() -> None:
     """They would run outside of it, as root where its user is root."""
 
@@ -183,7 +183,7 @@ with Raw(sys.argv[1]) as asker:
 """
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_root_in_a_container(agent: AgentProcess, asker: Raw) -> None:
     """It registers its own, and may neither operate the node nor change what is root's."""
     asker.register("x", id="outside", lifetime=["static"])
@@ -201,7 +201,11 @@ def test_root_in_a_container(agent: AgentProcess, asker: Raw) -> None:
     ("place", "answers"),
     [
         ([], ["accepted", "accepted", "accepted"]),
-        (["unshare", "--pid", "--fork", "--kill-child"], ["lifetime", "lifetime", "checks"]),
+        pytest.param(
+            ["unshare", "--pid", "--fork", "--kill-child"],
+            ["lifetime", "lifetime", "checks"],
+            marks=pytest.mark.root("namespaces"),
+        ),
     ],
     ids=["host", "container"],
 )

@@ -46,7 +46,7 @@ def removal(events):
     return event.before.id, event.cause.partition(":")[0]
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 @pytest.mark.parametrize(("place", "user", "uid"), PLACES.values(), ids=PLACES)
 def test_what_a_container_may_do(agent, asker, place, user, uid):
     events = asker.watch("x")
@@ -71,7 +71,7 @@ def test_what_a_container_may_do(agent, asker, place, user, uid):
         assert removal(events) == ("own", "exit")
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 @pytest.mark.parametrize("place", ["root", "user-namespace"])
 def test_what_the_hosts_root_has_bound_to_the_same_process(agent, asker, place):
     with puppet(PLACES[place][0], agent.socket) as client:
@@ -89,7 +89,7 @@ def test_what_the_hosts_root_has_bound_to_the_same_process(agent, asker, place):
         assert roots in asker.list("x")
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_two_containers_with_equal_pids(agent, asker):
     events = asker.watch("x")
     with puppet(BOX, agent.socket) as one, puppet(BOX, agent.socket) as two:
@@ -111,7 +111,7 @@ def test_two_containers_with_equal_pids(agent, asker):
         assert len(asker.list("z")) == 2
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_a_child_in_a_deeper_namespace_has_the_clients_number(agent, asker):
     with puppet(BOX, agent.socket) as client:
         child = client("spawn", nested=True)
@@ -122,7 +122,7 @@ def test_a_child_in_a_deeper_namespace_has_the_clients_number(agent, asker):
         assert as_user(4001, lambda: relatives.outer_pid(found["own"].pid, child) == pid)
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_a_client_that_has_entered_a_container(agent, asker):
     """Its parent is the host's, as under `docker exec`, so the search ends with itself."""
     with puppet(BOX, agent.socket) as first:
@@ -135,7 +135,7 @@ def test_a_client_that_has_entered_a_container(agent, asker):
                 assert "its ancestors there" in bind(client, "y", pid)
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_an_agent_in_a_pid_namespace():
     """It sees the namespaces below its own, and neither those above nor those beside it."""
     with scratch_directory() as directory:
@@ -156,7 +156,7 @@ def test_an_agent_in_a_pid_namespace():
             assert outer.code() == 0
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_a_restart_keeps_the_user_the_process_and_the_wrapper():
     with Cluster("a") as cluster, puppet(BOX, cluster["a"].socket) as client:
         child = client("spawn")
@@ -204,7 +204,7 @@ print(found.uid, found.in_container, found.start)
 """
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 def test_a_pid_that_is_reused_before_its_connection_is_accepted():
     kernel = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
     if kernel < (6, 5) or not Path("/proc/sys/kernel/ns_last_pid").exists():

@@ -18,6 +18,7 @@ from discoagent.model.cluster_key import ClusterKey, write_new
 from discoagent.store.files import make_directory
 from discoagent.system.file_rights import exposure
 from tests.agent.harness import scratch_directory
+from tests.machines.probes import own_group
 
 OWNER, USER, OWN_GROUP, GROUP, MASK, OTHERS = 1, 2, 4, 8, 16, 32  # <linux/posix_acl.h>
 READ, WRITE, NO_ID, STRANGER = 4, 2, 0xFFFFFFFF, 54321
@@ -100,7 +101,7 @@ def test_a_file_that_its_mode_permits_stays_accepted(tmp_path):
 
 
 def test_the_warning_about_a_group_follows_the_acl():
-    own = grp.getgrgid(os.getegid())
+    own = own_group()
     other = next(it for it in grp.getgrall() if it.gr_gid != own.gr_gid)
     groups = (own.gr_name, other.gr_name)
     with scratch_directory() as directory:

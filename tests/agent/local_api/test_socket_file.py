@@ -8,6 +8,7 @@ import pytest
 
 from discoagent.errors import Conflict, InvalidRequest, Refused
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
+from tests.machines.probes import own_group
 
 
 def test_a_second_agent_on_the_same_path(agent: AgentProcess) -> None:
@@ -102,8 +103,10 @@ def test_mode_and_group() -> None:
         with start_agent(directory, settings=settings) as agent:
             assert Path(agent.socket).stat().st_mode & 0o7777 == 0o600
             assert "'no-such-group'" in agent.logged("there is no group")
-        group = os.getgroups()[0] if os.getgroups() else os.getgid()
-        settings = {"socket_group": grp.getgrgid(group).gr_name}
+        group = (
+            next((it for it in grp.getgrall() if it.gr_gid in os.getgroups()), None) or own_group()
+        )
+        settings = {"socket_group": group.gr_name}
         with start_agent(directory, settings=settings) as agent:
             found = Path(agent.socket).stat()
-            assert (found.st_mode & 0o7777, found.st_gid) == (0o660, group)
+            assert (found.st_mode & 0o7777, found.st_gid) == (0o660, group.gr_gid)

@@ -13,6 +13,7 @@ import zmq
 from discoagent.agent.log.effects import REMEDIES
 from discoagent.client import Disco
 from tests.agent.harness import DAEMON, AgentProcess, Raw, scratch_directory, start_agent
+from tests.processes import isolated
 from tests.waiting import wait_until
 
 SECRET = "only-for-friends"
@@ -110,7 +111,7 @@ def test_text_on_a_terminal() -> None:
     """Also for a child of a systemd service whose stderr is elsewhere."""
     controller, terminal = os.openpty()
     with scratch_directory() as directory:
-        argv = [sys.executable, "-m", "discoagent.agent", "--bind", "127.0.0.1:0"]
+        argv = [sys.executable, "-m", DAEMON, *isolated("--bind", "127.0.0.1:0")]
         argv += ["--socket", str(directory / "s"), "--state-dir", str(directory / "state")]
         environ = {**os.environ, "JOURNAL_STREAM": "1:1"}
         with subprocess.Popen(argv, stderr=terminal, env=environ) as process:
@@ -124,7 +125,7 @@ def test_text_on_a_terminal() -> None:
 def test_a_log_that_is_not_read() -> None:
     """The agent drops lines, and serves its clients all the same; later it reports the gap."""
     with scratch_directory() as directory:
-        command = [sys.executable, "-m", DAEMON, "--node", "a", "--bind", "127.0.0.1:0"]
+        command = [sys.executable, "-m", DAEMON, *isolated("--node", "a", "--bind", "127.0.0.1:0")]
         places = ["--socket", str(directory / "s"), "--state-dir", str(directory / "state")]
         with subprocess.Popen([*command, *places], stderr=subprocess.PIPE) as process:
             try:

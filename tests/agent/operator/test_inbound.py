@@ -13,6 +13,7 @@ from discoagent.agent.operator import inbound
 from discoagent.agent.operator.inbound import connected_at, missed_inbound, never_connected
 from discoagent.endpoints import Endpoint
 from tests.agent.harness import Cluster
+from tests.machines.probes import needs_ipv6
 
 
 @contextmanager
@@ -57,6 +58,7 @@ def test_agents_at_several_loopback_addresses() -> None:
                 assert missed_inbound(peers, "127.0.0.2", port) == set()
 
 
+@needs_ipv6
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs a socket for IPv4 and IPv6")
 def test_by_ipv6_and_by_ipv4_at_one_socket() -> None:
     """An IPv4 peer of a dual-stack socket has its IPv4 address."""

@@ -10,7 +10,7 @@ from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.config.config import Config
 from discoagent.endpoints import LOOKUP_TIMEOUT, Endpoint, parse
 from discoagent.system.network import NoAddressError
-from tests.mesh.peers import needs_ipv6
+from tests.machines.probes import needs_ipv6
 
 
 def choose(bind: str, *seeds: str) -> str:

@@ -238,8 +238,7 @@ def test_a_broken_store_is_one_warning_and_no_event(cluster: Cluster) -> None:
         assert told(b.until("added", "end")) == []
 
 
-@pytest.mark.root
-@pytest.mark.skipif(not shutil.which("unshare"), reason="unshare is not installed")
+@pytest.mark.root("namespaces")
 def test_a_full_disk_is_one_warning_and_no_event(cluster: Cluster) -> None:
     """The clients of an agent that cannot write register their instances again."""
     with (

@@ -8,7 +8,7 @@ import pytest
 
 from discoagent.model.cluster_key import ClusterKey
 from tests.agent.sites import Sites
-from tests.processes import agent, clean_environment
+from tests.processes import CHECK_CONFIG, agent, clean_environment
 from tests.waiting import DEADLINE, wait_until
 
 
@@ -127,7 +127,7 @@ def test_check_config_reads_the_key_files(tmp_path, text, code, said):
     (tmp_path / "wan.key").write_text(ClusterKey.new().to_text())
     (tmp_path / "agent.toml").write_text(f'gateway.key_file = "wan.key"\n{text}')
     checked = subprocess.run(
-        agent("--config", f"{tmp_path}/agent.toml", "--node", "n", "--check-config"),
+        agent("--config", f"{tmp_path}/agent.toml", "--node", "n", *CHECK_CONFIG),
         env=clean_environment(),
         capture_output=True,
         text=True,

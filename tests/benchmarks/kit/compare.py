@@ -26,7 +26,7 @@ from tests.benchmarks.kit.hosts import PATIENCE, Client
 from tests.benchmarks.kit.processes import load_of, ran, resident
 from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import Machine, row, title
-from tests.processes import Running
+from tests.processes import Running, isolated
 from tests.releases.running import TODAY, Code, Site
 from tests.waiting import wait_until
 
@@ -70,7 +70,7 @@ class Side:
         """Measure the first whole list of a new HTTP door."""
         flags = ["--socket", self._host.socket, "--listen", "127.0.0.1:0"]
         with Running(
-            [*self._code.command("discoagent-http"), *flags], self._code.environment
+            [*self._code.command("discoagent-http"), *isolated(*flags)], self._code.environment
         ) as door:
             port = int(door.line(r"^ready listen=\S+:(\d+)$")[1])
             with closing(Client(("127.0.0.1", port))) as client:

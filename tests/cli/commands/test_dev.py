@@ -26,7 +26,7 @@ from discoagent.cli.commands.dev.doors import (
 from discoagent.client import Disco
 from discoagent.testing.scratch import Scratch
 from tests.cli.ctl import ANSWER_SECONDS, ARGV, ctl, ended, environment, line, remark, started
-from tests.processes import Running, command_line
+from tests.processes import Running, command_line, door_command
 
 ASKS = """
 import os, urllib.request
@@ -186,7 +186,7 @@ def test_two_that_start_together_choose_different_ports():
 )
 def test_a_door_that_listens_but_has_not_heard_from_its_agent_is_not_ready(door, lists, tmp_path):
     with closing(DoorPort(0)) as port:
-        argv = [sys.executable, "-m", f"discoagent.doors.{door}", "--listen", port.address]
+        argv = door_command(door, "--listen", port.address)
         with Running([*argv, "--socket", str(tmp_path / "absent.sock")]) as running:
             running.line("waiting for the agent")
 

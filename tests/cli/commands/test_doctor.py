@@ -3,7 +3,6 @@
 import io
 import json
 import os
-import shutil
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -181,8 +180,7 @@ def test_an_agent_of_another_version(ask: Ask, directory: Path, program: str) ->
             assert "upgrade the older agent" in found["version"][1]
 
 
-@pytest.mark.root
-@pytest.mark.skipif(not shutil.which("unshare"), reason="needs unshare, for a disk of its own")
+@pytest.mark.root("namespaces")
 def test_a_full_disk(ask: Ask, directory: Path) -> None:
     """The agent runs on a real full disk, and reports it."""
     with start_agent(directory, program="tests.agent.programs.full_disk") as agent:

@@ -372,7 +372,7 @@ def test_a_required_agent_that_hangs(stub_socket: str, tmp_path: Path, ask: Ask)
     assert (answer.code, sign.exists()) == (124, False)
 
 
-@pytest.mark.root
+@pytest.mark.root("namespaces")
 @pytest.mark.usefixtures("disco")
 def test_as_the_first_process_of_a_container_it_reaps_orphans():
     script = "pid=$(sleep 0.1 & echo $!); while [ -e /proc/$pid ]; do sleep 0.02; done; exit 9"

@@ -18,6 +18,7 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor, ask
 from tests.doors.programs import CLONE_NEWNET
+from tests.lab import netlab
 from tests.processes import Running
 from tests.waiting import wait_until
 
@@ -44,6 +45,8 @@ class System(NamedTuple):
 @contextmanager
 def own_network() -> Iterator[None]:
     """Move this thread, and what it starts, into a network that has nothing but loopback."""
+    if lacking := netlab.missing():
+        pytest.skip(f"missing: {', '.join(lacking)}")
     libc = ctypes.CDLL(None, use_errno=True)
     with open("/proc/thread-self/ns/net", "rb") as former, pytest.MonkeyPatch.context() as patch:
         if libc.unshare(CLONE_NEWNET):

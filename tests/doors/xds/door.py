@@ -6,7 +6,7 @@ from itertools import count
 
 from discoagent.doors.xds.messages import ENDPOINTS
 from tests.doors.xds.ads import Ads
-from tests.processes import Running
+from tests.processes import Running, isolated
 
 _ports = count(1)
 
@@ -19,7 +19,7 @@ class XdsDoor(Running):
             ["tests.doors.xds.patched", repr(patches)] if patches else ["discoagent.doors.xds"]
         )
         flags = ("--socket", socket, "--listen", listen, *flags)
-        super().__init__([sys.executable, "-m", *program, *flags])
+        super().__init__([sys.executable, "-m", *program, *isolated(*flags)])
 
     def ready(self):
         """Wait until it has all instances."""

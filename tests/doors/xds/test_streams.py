@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 
 import pytest
 
@@ -13,6 +12,7 @@ from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.doors.findings import warnings_of
 from tests.doors.xds.ads import at, framed, request
 from tests.doors.xds.door import XdsDoor, catch_up
+from tests.processes import door_command
 from tests.waiting import wait_until
 
 
@@ -254,7 +254,7 @@ def test_another_method_is_unimplemented(ads):
 
 
 def program(*flags):
-    argv = [sys.executable, "-m", "discoagent.doors.xds", "--socket", "/nonexistent", *flags]
+    argv = door_command("xds", "--socket", "/nonexistent", *flags)
     return subprocess.run(argv, capture_output=True, text=True, check=False)
 
 

@@ -21,11 +21,11 @@ from tests.agent.harness import Cluster
 from tests.doors.beside_consul.systems import own_network
 from tests.doors.test_clients import program
 from tests.house.project import ROOT
-from tests.processes import Running
+from tests.processes import Running, door_command
 from tests.waiting import DEADLINE, wait_until
 
 HERE = Path(__file__).parent
-DOOR = (sys.executable, "-m", "discoagent.doors.xds")
+DOOR = door_command("xds")
 SERVER, CLIENT = (
     (sys.executable, str(ROOT / f"examples/grpc/{it}.py")) for it in ("server", "client")
 )
