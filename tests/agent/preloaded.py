@@ -38,15 +38,20 @@ class Forked:
     """An agent that was started by fork, with the methods of `subprocess.Popen` that tests need."""
 
     def __init__(
-        self, argv: Sequence[str], environ: Mapping[str, str], program: str = AGENT
+        self,
+        argv: Sequence[str],
+        environ: Mapping[str, str],
+        program: str = AGENT,
+        beside: int | None = None,
     ) -> None:
         """`argv`: the arguments of the agent; `environ`: its whole environment.
 
         A `program` that is not in LOADED is a module of the tests that alters an agent.
+        `beside`: a process whose network, host name and mounts the agent gets.
         """
         errors, its_errors = os.pipe()
         self._ended, its_end = os.pipe()
-        request = json.dumps([[program, *argv], dict(environ)]).encode()
+        request = json.dumps([[program, *argv], dict(environ), beside]).encode()
         with _one_by_one:
             _, channel = _starter(program if program in LOADED else AGENT)
             socket.send_fds(channel, [request], [its_errors, its_end])
@@ -132,13 +137,26 @@ def _serve(channel: socket.socket) -> list[str]:
             os.dup2(files[0], 2)
             channel.detach()
             os.closerange(3, os.sysconf("SC_OPEN_MAX"))
-            argv, environ = json.loads(request)
+            argv, environ, beside = json.loads(request)
+            if beside is not None:
+                _enter_namespaces(beside)
             os.environ.clear()
             os.environ.update(environ)
             return list(argv)
         os.close(files[0])
         ends[pid] = files[1]
         channel.send(str(pid).encode())
+
+
+def _enter_namespaces(pid: int) -> None:
+    import ctypes
+
+    directory = os.getcwd()
+    for kind in ("net", "uts", "mnt"):
+        with open(f"/proc/{pid}/ns/{kind}", "rb") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+                raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")
+    os.chdir(directory)
 
 
 def _report(ends: dict[int, int]) -> None:

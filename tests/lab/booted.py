@@ -63,6 +63,7 @@ else
   target=lab.target
   touch ../boot_id
   systemd-id128 new > etc/machine-id; hostname > etc/hostname; : > etc/fstab
+  rm -rf etc/discoagent var/lib/discoagent  # hide the machine's own agent; this is the overlay
   cp -r "$2"/. .
 fi
 shift 2

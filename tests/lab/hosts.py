@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from discoagent import AgentUnavailable, Disco, DiscoError
+from tests.agent import preloaded
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import DEADLINE, until
 from tests.processes import Running, agent
@@ -37,6 +38,19 @@ class Change:
         about = event["instance"] or event["before"]
         name = f"{about['service']}/{about['id']}@{about['node']}" if about else ""
         return cls(event["seen"], event["kind"], name, event["cause"])
+
+
+class InHost(Running):
+    """A program in a host of the lab. Like any agent of the tests, it starts by fork if it can."""
+
+    def __init__(self, lab, number, argv, environ=None):
+        self._lab, self._number = lab, number
+        super().__init__(argv, environ)
+
+    def _start(self, argv, environ, stdin):
+        if preloaded.in_use and self._may_fork(argv, environ):
+            return preloaded.Forked(argv[3:], environ, argv[2], self._lab.pid(self._number))
+        return super()._start(self._lab.command(self._number, argv), environ, stdin)
 
 
 class App(Running):
@@ -132,7 +146,7 @@ class Host:
         """
         assert self._agent is None
         argv = [*(code.command("discoagent") if code else agent()), "--state-dir", STATE, *flags]
-        self._agent = Running(self._lab.command(self.number, argv), code and code.environment)
+        self._agent = InHost(self._lab, self.number, argv, code and code.environment)
 
     def start_app(self, *services: str) -> None:
         """Start the application; do not wait for it."""

@@ -102,7 +102,7 @@ def binds(package: Path = ROOT / "discoagent") -> list[str]:
 def another_build(directory: Path) -> Path:
     """Return a copy of the package, to be changed."""
     copy = directory / "discoagent"
-    shutil.copytree(ROOT / "discoagent", copy, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(ROOT / "discoagent", copy)  # with its bytecode, which the units cannot write
     return copy
 
 

@@ -20,14 +20,17 @@ import ctypes
 import functools
 import itertools
 import shutil
+import socket
 import subprocess
 import sys
 from collections.abc import Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
 from tests.lab.relay import Link, Relay
+from tests.lab.waiting import DEADLINE
 
 ROOT = Path(__file__).resolve().parents[2]
 RELAY = Path(__file__).with_name("relay.py")
@@ -44,6 +47,9 @@ PACKAGE_OF = {
 HOLD = """
 hostname "$0" && ip link set lo up || exit 1
 for directory; do mount -t tmpfs -o mode=755 tmpfs "$directory" || exit 1; done
+for installed in /etc/discoagent /var/lib/discoagent; do
+  [ ! -d $installed ] || mount -t tmpfs -o mode=755 tmpfs $installed || exit 1
+done
 echo up; exec cat"""
 
 
@@ -209,6 +215,13 @@ class NetLab:
         with Path(f"/proc/{self._holders[host].pid}/ns/net").open("rb") as namespace:
             if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), f"cannot enter the network of host {host}")
+
+    def socket(self, host: int, *arguments: int) -> socket.socket:
+        """Return a new socket in the host's network."""
+        with ThreadPoolExecutor(1, initializer=self.enter, initargs=[host]) as thread:
+            made = thread.submit(socket.socket, *arguments).result()
+        made.settimeout(DEADLINE)
+        return made
 
     def pid(self, host: int) -> int:
         """Return a process in the host's namespaces, by which `ip` can name them."""

@@ -3,6 +3,7 @@
 import itertools
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -31,29 +32,6 @@ FAULTS: dict[str, tuple[Callable[[NetLab], None], set[Pair]]] = {
     "loss between": (lambda lab: lab.loss(100, 2, 3), {(2, 3)}),
 }
 
-# Counts the frames before the end mark: the frames of one sender arrive in order.
-HEAR = """
-import socket, sys
-ear = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
-ear.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-ear.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
-ear.bind(("::", int(sys.argv[1])))
-print("up", flush=True)
-count = 0
-while (word := ear.recv(9)) != b"end":
-    if word == b"first":
-        print("first", flush=True)
-    count += word == b"x"
-print(count, flush=True)
-"""
-SAY = """
-import socket, sys
-address, port, word, count = sys.argv[1:]
-family = socket.AF_INET6 if ":" in address else socket.AF_INET
-with socket.socket(family, socket.SOCK_DGRAM) as mouth:
-    for _ in range(int(count)):
-        mouth.sendto(word.encode(), (address, int(port)))
-"""
 ECHO = """
 import socket
 with socket.create_server(("", 10)) as door:
@@ -83,27 +61,23 @@ class Ear:
     """Counts the datagrams that one host gets from another."""
 
     def __init__(self, lab: NetLab, pair: Pair, address: str) -> None:
-        self._lab = lab
-        self._sender, hearer = pair
-        self._to = [address, str(9000 + self._sender)]
-        argv = [sys.executable, "-c", HEAR, self._to[1]]
-        self._process = lab.popen(hearer, argv, stdout=subprocess.PIPE, text=True)
-        assert self._line() == "up"
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        self._sender, self._receiver = (lab.socket(it, family, socket.SOCK_DGRAM) for it in pair)
+        self._receiver.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+        self._receiver.bind((address, 0))
         self.say("first")
-        assert self._line() == "first"  # each knows the other's hardware address from now on
+        assert self._receiver.recv(9) == b"first"  # both know the hardware addresses from now on
 
     def say(self, word: str, count: int = 1) -> None:
         """Send datagrams."""
-        self._lab.run(self._sender, [sys.executable, "-c", SAY, *self._to, word, str(count)])
+        for _ in range(count):
+            self._sender.sendto(word.encode(), self._receiver.getsockname())
 
     def total(self) -> int:
-        """Return how many datagrams came, up to now; the network is whole."""
-        self.say("end")
-        return int(self._line())
-
-    def _line(self) -> str:
-        assert self._process.stdout is not None
-        return str(self._process.stdout.readline()).strip()
+        """Return how many datagrams came before an end mark, and close; the network is whole."""
+        with self._sender, self._receiver:
+            self.say("end")
+            return len(list(iter(lambda: self._receiver.recv(9), b"end")))
 
 
 def arrivals(

@@ -2,7 +2,6 @@
 
 import socket
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -31,15 +30,8 @@ def test_jitter_and_loss():
     assert (min(times), max(times)) == pytest.approx((0.08, 0.12), abs=0.001)
 
 
-def socket_in(lab, host):
-    with ThreadPoolExecutor(1, initializer=lab.enter, initargs=[host]) as thread:
-        made = thread.submit(socket.socket).result()
-    made.settimeout(DEADLINE)
-    return made
-
-
 def test_a_connection_across_the_link():
-    with NetLab(2) as lab, socket_in(lab, 1) as near, socket_in(lab, 2) as server:
+    with NetLab(2) as lab, lab.socket(1) as near, lab.socket(2) as server:
         relay = lab.move_behind(Link(rtt_ms=100), 2)
         server.bind((lab.ipv4(2), 80))
         server.listen()

@@ -11,6 +11,7 @@ from tests.lab.fleet import SOCKET
 from tests.lab.installed import installed, program
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import SLACK, until
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.lab
 
@@ -26,8 +27,12 @@ print("10.77.0.1 10.77.0.2")
 
 @pytest.mark.parametrize(
     ("size", "entry", "drop_ins"),
-    [(12, "beacon", ()), (2, "exec=/usr/local/bin/list-hosts", ("10-owners.conf",))],
-    ids=["beacon", "exec"],
+    [
+        (4, "beacon", ()),
+        in_soak(12, "beacon", ()),
+        (2, "exec=/usr/local/bin/list-hosts", ("10-owners.conf",)),
+    ],
+    ids=["beacon", "twelve beacons", "exec"],
 )
 def test_hosts_with_the_same_file_list_each_other(size, entry, drop_ins):
     config = f'bind = "0.0.0.0:7800"\njoin = ["{entry}"]\nkey_file = "{KEY}"\n'

@@ -7,14 +7,15 @@ from typing import TypeVar
 T = TypeVar("T")
 DEADLINE = 90.0  # seconds that anything may take before the test fails
 SLACK = 4.0  # seconds that a busy machine may add to a promised time
-LOOK_SECONDS = 0.02
+LOOK_SECONDS, LOOK_SECONDS_MAX = 0.02, 0.2
 
 
 def watched(look: Callable[[], T], seconds: float) -> T:
     """Return what `look` sees as soon as it is true; after `seconds`, whatever it sees."""
-    end = time.monotonic() + seconds
-    while not (seen := look()) and time.monotonic() < end:
-        time.sleep(LOOK_SECONDS)
+    began = time.monotonic()
+    while not (seen := look()) and (waited := time.monotonic() - began) < seconds:
+        # Back off, because many polls start a process or ask every agent.
+        time.sleep(min(max(LOOK_SECONDS, waited / 20), LOOK_SECONDS_MAX))
     return seen
 
 
