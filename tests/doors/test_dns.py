@@ -14,6 +14,7 @@ import pytest
 from discoagent.client import Disco
 from discoagent.doors.dns.server import CONNECTIONS_MAX
 from tests.agent.harness import scratch_directory, start_agent
+from tests.doors import dns_queries
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_program import ran
 from tests.processes import isolated
@@ -183,3 +184,13 @@ def test_it_loads_neither_sqlite_nor_zeromq(host: tuple[Disco, DnsDoor]) -> None
 
     assert loaded(door.process.pid) == set()
     assert loaded(disco.status()["pid"]) == {"sqlite3", "/zmq/"}
+
+
+@pytest.mark.parametrize("padding", [1_232, 60_000])
+def test_an_oversized_datagram_gets_formerr(host, padding):
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(DEADLINE)
+        padded = dns_queries.query(dns_queries.opt(dns_queries.option(12, bytes(padding))))
+        client.sendto(padded, ("127.0.0.1", host[1].port))
+
+        assert dns.message.from_wire(client.recv(512)).rcode() == dns.rcode.FORMERR

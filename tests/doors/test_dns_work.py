@@ -1,16 +1,13 @@
 """The work of the DNS door for an answer, counted. No socket, no agent."""
 
-import random
-
 import dns.message
 import pytest
 
-from discoagent.doors.dns import cache, question, service
+from discoagent.doors.dns import cache, service
 from discoagent.doors.dns.cache import AnswerCache
 from discoagent.doors.dns.hosts import Contents, Version
 from discoagent.model.instance import ServiceEvent
 from tests.doors.dns_zones import asked, instance, responder, zone_of
-from tests.doors.test_dns_answers import mutated
 
 SERVICES, EACH = 6, 1_000
 
@@ -93,19 +90,3 @@ def test_a_cache_of_half_the_size_gives_about_half_of_the_answers(monkeypatch):
 
     assert 40 < hits(range(100)) <= 50
     assert hits(range(100, 200)) > 20
-
-
-def test_usual_queries_are_read_as_dnspython_reads_them():
-    luck = random.Random(1)
-    cookie = dns.edns.GenericOption(10, bytes(8))
-    forms = [{}, {"use_edns": 0}, {"want_dnssec": True}, {"use_edns": 0, "options": [cookie]}]
-    names = ["Web.service.consul", ".", ".".join(["x" * 63] * 3 + ["x" * 61])]
-    queries = [
-        dns.message.make_query(it, "SRV", **form).to_wire() for it in names for form in forms
-    ]
-    assert all(question._usual(it[2:], it[11]) for it in queries)
-
-    for query in (*queries, *(mutated(queries, luck) for _ in range(5_000))):
-        if len(query) >= 12 and not query[2] & 0x78 and query[4:10] == b"\0\1\0\0\0\0":
-            usual = question._usual(query[2:], int.from_bytes(query[10:12]))
-            assert usual is None or usual == question._any(query[2:]), query

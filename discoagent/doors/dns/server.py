@@ -28,14 +28,13 @@ from discoagent.doors.program import connections_max
 from discoagent.doors.remote import Remotes
 
 BURST = 64  # datagrams that are answered before other tasks get their turn
-DATAGRAM_BYTES = 4_096
+DATAGRAM_BYTES = 4_096  # a truncated datagram is still too long for a query, and gets FORMERR
 RECEIVE_BUFFER_BYTES = 1 << 20  # for queries that arrive while a large answer is packed
 IDLE_SECONDS = 10.0
 CONNECTIONS_MAX = 64  # of one client
 UNSENT_BYTES_MAX = 1 << 20  # of the answers that a connection gets out of turn
 
 _ANCILLARY_BYTES = socket.CMSG_SPACE(struct.calcsize("16sI"))
-_TRUNCATED = int(socket.MSG_TRUNC)  # `&` on an enum takes as long as a cached answer
 _IP_PKTINFO = 8  # linux/in.h; the socket module lacks it
 
 
@@ -121,13 +120,9 @@ class DnsServer:
         """Answer the queries that have arrived by UDP."""
         for _ in range(BURST):
             try:
-                query, ancillary, flags, client = datagrams.recvmsg(
-                    DATAGRAM_BYTES, _ANCILLARY_BYTES
-                )
+                query, ancillary, _, client = datagrams.recvmsg(DATAGRAM_BYTES, _ANCILLARY_BYTES)
             except OSError:  # no query is left
                 return
-            if flags & _TRUNCATED:
-                continue
             loopback = _is_loopback(client[0])
             allowed = self._allowed(client[0])
             try:
