@@ -149,8 +149,10 @@ def bearer_token(subprotocols: Iterable[str]) -> str | None:
     """Return the `authToken` among the subprotocols that a client offers, or None."""
     for offered in map(str.strip, subprotocols):
         if offered.startswith(BEARER):
+            # Despite the prefix, phoenix.js uses the standard alphabet. Accept both.
+            encoded = offered[len(BEARER) :].replace("-", "+").replace("_", "/")
             try:  # the client drops the padding, and encodes each character as one byte
-                return base64.urlsafe_b64decode(f"{offered[len(BEARER) :]}==").decode("latin-1")
+                return base64.b64decode(f"{encoded}==").decode("latin-1")
             except ValueError:
                 return None
     return None

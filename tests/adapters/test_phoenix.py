@@ -337,6 +337,7 @@ async def test_the_subprotocol_of_an_auth_token_is_selected(app):
     async with connected(app, subprotocols=offered) as one, connected(app) as other:
         assert (one.subprotocol, other.subprotocol) == ("phoenix", None)
     assert auth_token({"subprotocols": offered}) == "??>?"
+    assert auth_token({"subprotocols": ["base64url.bearer.phx.Pz8-Pz8_"]}) == "??>???"
     assert auth_token({"subprotocols": ["phoenix"]}) is None
 
 
