@@ -20,7 +20,8 @@ FILES = (
 def collected(*words):
     only = f"testpaths={' '.join(sorted({it.rpartition('/')[0] for it in FILES}))}"
     argv = [sys.executable, "-m", "pytest", "-q", "-n0", "--collect-only", "-o", only, *words]
-    argv += ["-p", "no:cacheprovider"]
+    names = " ".join(it.rpartition("/")[2] for it in FILES)
+    argv += ["-p", "no:cacheprovider", "-o", f"python_files={names}"]
     environ = {**os.environ, "PYTEST_ADDOPTS": ""}
     printed = subprocess.check_output(argv, cwd=ROOT, env=environ, text=True)
     return {line for line in printed.splitlines() if line.startswith(FILES) and "::" in line}

@@ -69,7 +69,7 @@ def lost_shares(world, calls):
             yield f"after: i{port} gets {fmean(ours):.0%}, at random {fmean(theirs):.0%}"
 
 
-@pytest.mark.parametrize("seeds", [range(2), in_soak(range(2, 60))], ids=str)
+@pytest.mark.parametrize("seeds", [range(1), in_soak(range(1, 60))], ids=str)
 @pytest.mark.parametrize("callers", CALLERS)
 @pytest.mark.parametrize("sickness", SICKNESSES)
 def test_generated_worlds(sickness, callers, seeds):

@@ -7,12 +7,12 @@ import pytest
 
 from discoagent.aio import AsyncDisco
 from tests.agent.harness import Cluster
+from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.timeout(180)
 
 TOPICS = [f"user:{it}" for it in range(30_000)]
-SAMPLES = (0, 10_000, 29_999)
 
 
 async def in_batches(begin, streams):
@@ -21,17 +21,19 @@ async def in_batches(begin, streams):
     return streams
 
 
-async def synced_watches(disco):
-    return await in_batches(anext, [disco.watch_presence(it) for it in TOPICS])
+async def synced_watches(disco, topics=TOPICS):
+    return await in_batches(anext, [disco.watch_presence(it) for it in topics])
 
 
-async def test_each_topic_has_a_watch_and_a_listener():
+@pytest.mark.parametrize("count", [10_500, in_soak(len(TOPICS))])
+async def test_each_topic_has_a_watch_and_a_listener(count):
+    topics = TOPICS[:count]
     with Cluster("a") as cluster:
         async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
-            watches = await synced_watches(disco)
-            listeners = await in_batches(lambda it: it, [disco.listen(it) for it in TOPICS])
+            watches = await synced_watches(disco, topics)
+            listeners = await in_batches(lambda it: it, [disco.listen(it) for it in topics])
 
-            for number in SAMPLES:
+            for number in (0, 10_000, count - 1):
                 await disco.track(TOPICS[number], "alice")
                 await disco.broadcast(TOPICS[number], "mail", {"number": number})
 

@@ -10,6 +10,7 @@ from discoagent.sim import Profile, World
 from discoagent.sim.chaos import Chaos, run_seed
 from discoagent.sim.profile import BUSY, PATIENT, UNHURRIED, Knobs
 from tests.sim.worlds import clock, many
+from tests.soak import first_and_last
 
 STEP = 0.1
 TIMINGS = {"default": PATIENT, "slow": UNHURRIED, "fast": Timing(heartbeat_interval=0.3)}
@@ -50,7 +51,7 @@ def test_two_busy_peers_or_busy_services_hold_no_join_back(nodes, kind):
         assert clock(world, "n001", "n000") == world.replica("n000").own.clock
 
 
-@pytest.mark.parametrize("seed", range(BUSY, BUSY + 4))
+@pytest.mark.parametrize("seed", first_and_last(range(BUSY, BUSY + 4)))
 def test_random_worlds_batch_and_pass_all_checks(seed):
     world = World(seed, Profile.swarm(seed))
     Chaos(world).run()

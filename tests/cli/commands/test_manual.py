@@ -13,6 +13,7 @@ import pytest
 
 from discoagent.cli.app import COMMANDS
 from tests.cli.ctl import ANSWER_SECONDS, Ask, command
+from tests.soak import in_soak
 
 KEY = "security#replace-the-cluster-key"
 SHELLS = {
@@ -92,7 +93,7 @@ def test_an_unknown_section_names_those_of_the_page(ask: Ask) -> None:
     assert offered(ask, "security#a") == found  # the beginning of several
 
 
-@pytest.mark.parametrize("columns", [60, 80, 100])
+@pytest.mark.parametrize("columns", [60, in_soak(80), in_soak(100)])
 def test_every_link_is_a_command_that_works(ask: Ask, show: Show, columns: int) -> None:
     found = {link for page in pages(ask) for link in links(show(columns, page))}
 
