@@ -19,8 +19,9 @@ from tests.waiting import wait_until
 
 
 @pytest.fixture(autouse=True)
-def long_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Give answers enough time on a busy machine."""
+def default_settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep commands away from an installed agent, and give them enough time on a busy machine."""
+    monkeypatch.setenv("DISCO_SOCKET", "/nonexistent")
     monkeypatch.setenv("DISCO_TIMEOUT", f"{ANSWER_SECONDS}s")
 
 

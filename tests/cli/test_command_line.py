@@ -182,6 +182,7 @@ def test_the_error_names_every_path_tried(tmp_path, ask, monkeypatch):
     monkeypatch.setattr(socket_path, "SYSTEM_DIRECTORY", f"{tmp_path}/system")
     monkeypatch.setattr(socket_path, "private_directory", lambda: f"{tmp_path}/private")
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    monkeypatch.delenv("DISCO_SOCKET")
 
     answer = ask("ping")
 

@@ -18,6 +18,7 @@ from tests.processes import Running
 
 
 def main(argv):
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs pass on SIG_IGN
     with Running([".venv/bin/discoctl", "dev", "--http"], os.environ) as dev:
         export = dev.line("^export DISCO_SOCKET=(.*)$")
         dev.line("^ready$")

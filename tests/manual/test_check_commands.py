@@ -52,6 +52,7 @@ async def postgresql_rejects_connections(world, example, _):
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         environment = "PGHOST=127.0.0.1", f"PGPORT={server.sockets[0].getsockname()[1]}"
+        environment += ("PGUSER=tester",)  # libpq fails for a uid without a name
         await passes_until(world, example, lambda: answers.append(REJECT), environment)
         world.ask("deregister", id="db")
 

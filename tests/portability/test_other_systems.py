@@ -42,7 +42,7 @@ def test_an_application_starts_and_stops(platform):
     ("module", "words", "code"),
     [
         ("agent.command", "--bind 127.0.0.1:0", 2),
-        ("doors.http.__main__", "--listen 127.0.0.1:0", 2),
+        ("doors.http.__main__", "--config /dev/null --listen 127.0.0.1:0", 2),
         ("cli", "dev", 3),
         ("cli", "run web -- true", 3),
         ("cli", "list", 3),

@@ -44,6 +44,10 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """Return the virtual time."""
         return self.now
 
+    async def shutdown_default_executor(self, *_: object) -> None:
+        """Ignore the timeout of newer Pythons, which would expire at once on this clock."""
+        await super().shutdown_default_executor()
+
 
 class _Timeless(selectors.DefaultSelector):
     def __init__(self, loop: VirtualLoop) -> None:
