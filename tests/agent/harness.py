@@ -291,10 +291,9 @@ def start_agent(
 def _apart_from_the_host(arguments: Sequence[str]) -> dict[str, str]:
     """Return settings that avoid an installed agent's doors and group, unless they are given."""
     given = " ".join(map(str, arguments))
-    if "--config" in arguments and os.path.isfile(
-        file := arguments[arguments.index("--config") + 1]
-    ):
-        given += Path(file).read_text(errors="replace")
+    for flag, value in itertools.pairwise(arguments):
+        if flag == "--config" and os.path.isfile(value):
+            given += Path(value).read_text(errors="replace")
     defaults = NO_DOORS | {"socket_group": "no-such-group"}
     return {
         key: it for key, it in defaults.items() if not all(part in given for part in key.split("."))
