@@ -70,6 +70,7 @@ async def presence(disco, stack):
     assert [it.meta["away"] for it in await result(disco.tracked("room"))] == [True]
     for events in (disco.watch_presence("room"), disco.watch_mixed(["none"], ["room"])):
         assert "alice" in str((await first(await enter(stack, events))).to_json())
+    assert (await first(await enter(stack, disco.watch_keys("room")))).key == "alice"
 
 
 async def broadcast(disco, stack):

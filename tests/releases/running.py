@@ -12,12 +12,13 @@ from pathlib import Path
 
 import discoagent
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import Raw, scratch_directory
+from tests.agent.harness import NO_DOORS, Raw, scratch_directory
 from tests.processes import Running, clean_environment, isolated
 from tests.releases.known import ROOT
 from tests.waiting import DEADLINE, wait_until
 
 KEY = ClusterKey(b"o" * 32)
+WITHOUT_DOORS = [f"--set={key}={value}" for key, value in NO_DOORS.items()]
 # The reasons for which an agent drops a message that it has received. `elsewhere` is left out: it
 # counts the last heartbeat of any agent that stops, if that is read after its connection has ended.
 REJECTED = {

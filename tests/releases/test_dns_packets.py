@@ -1,7 +1,9 @@
 """The DNS door gives the answers of 0.10.0, which used dnspython to parse unusual queries."""
 
 import random
+import re
 import socket
+import struct
 from collections import Counter
 
 import dns.message
@@ -17,6 +19,12 @@ from tests.waiting import DEADLINE
 pytestmark = pytest.mark.releases
 
 (V0_10,) = (it for it in RELEASES if it.version == "0.10.0")
+SOA_TIMES = struct.pack(">III", 3_600, 600, 86_400)  # they follow the serial
+
+
+def without_serial(answer):
+    """Return the bytes of an answer without the SOA's serial, which differs between doors."""
+    return re.sub(b"(?s).{4}" + re.escape(SOA_TIMES), SOA_TIMES, answer.wire)
 
 
 @pytest.mark.timeout(600)
@@ -40,7 +48,7 @@ def test_generated_and_mutated_packets(code_of, count):
                 continue  # an answer to it would upset the following comparisons
             before, now = (dns.message.from_wire(door.recv(65_535)) for door in doors)
             if before.rcode() != FORMERR:
-                assert now.wire == before.wire, packet
+                assert without_serial(now) == without_serial(before), packet
             codes[before.rcode()] += 1
 
     assert codes.keys() == {NOERROR, FORMERR, NXDOMAIN, NOTIMP, REFUSED, BADVERS}

@@ -23,7 +23,7 @@ from discoagent import Check, Disco
 from discoagent.aio import AsyncDisco
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import NO_DOORS, Raw, own_loopback
+from tests.agent.harness import Raw, own_loopback
 from tests.doors.beside_consul.systems import own_network
 from tests.doors.presence_socket import connected
 from tests.doors.tls_door import TlsDoor
@@ -32,13 +32,12 @@ from tests.phoenix.sockets import OK
 from tests.processes import Running, command_line, isolated
 from tests.releases.installation import Installation
 from tests.releases.known import RELEASES
-from tests.releases.running import TODAY, Site
+from tests.releases.running import TODAY, WITHOUT_DOORS, Site
 from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.releases
 
 STATIC = ["static"]
-WITHOUT_DOORS = [f"--set={key}={value}" for key, value in NO_DOORS.items()]
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from discoagent.client import Disco
 from discoagent.model.check import Check
 from tests.agent.users import OWNER, asked
 from tests.releases.known import RELEASES
-from tests.releases.running import TODAY, Site
+from tests.releases.running import TODAY, WITHOUT_DOORS, Site
 
 pytestmark = pytest.mark.releases
 
@@ -48,7 +48,7 @@ def test_an_instance_under_another_spelling_stays_and_doctor_names_it(code_of):
 
         assert register() == 0
         host.stop()
-        host.start(TODAY, *flags)
+        host.start(TODAY, *flags, *WITHOUT_DOORS)
 
         assert (register(), register(id="another")) == (0, 4)
         assert host.names() == {"primary.db/primary.db@a"}
