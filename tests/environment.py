@@ -34,6 +34,7 @@ def normalize(*, keeps_proxies):
             os.environ.pop(name, None)
         tempfile.tempdir = None
 
-    # Background jobs ignore SIGINT, `nohup` ignores SIGHUP, and children would inherit that.
+    # Background jobs ignore SIGINT and SIGQUIT, and `nohup` SIGHUP. Children would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
