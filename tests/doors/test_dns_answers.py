@@ -1,6 +1,7 @@
 """The answers of the DNS door, read by dnspython. No socket, no agent."""
 
 import random
+import re
 
 import dns.flags
 import dns.message
@@ -326,7 +327,8 @@ def check_mutated(door: Responder, number: int, seed: int) -> None:
         assert wire is not None, query
         assert wire[:2] == query[:2]
         assert wire[2] & 0x80
-        assert len(wire) <= (EDNS_BYTES if b"\0\x29" in query else UDP_BYTES), query
+        has_opt = re.search(rb"(?s)(\x00|[\xc0-\xff].)\x00\x29", query)  # after a root or pointer
+        assert len(wire) <= (EDNS_BYTES if has_opt else UDP_BYTES), query
         dns.message.from_wire(wire)
         answered += wire[3] & 0xF == 0
     assert answered > number / 50  # some of them reached the zone

@@ -15,7 +15,7 @@ def watched(look: Callable[[], T], seconds: float) -> T:
     began = time.monotonic()
     while not (seen := look()) and (waited := time.monotonic() - began) < seconds:
         # Back off, because many polls start a process or ask every agent.
-        time.sleep(min(max(LOOK_SECONDS, waited / 20), LOOK_SECONDS_MAX))
+        time.sleep(min(max(LOOK_SECONDS, waited / 20), LOOK_SECONDS_MAX, seconds - waited))
     return seen
 
 
