@@ -1,10 +1,11 @@
 """Pull sync: a replica that is behind requests the missing part of a chain from any holder.
 
-If the server's ring reaches back far enough, the answer is a net delta. Otherwise it is a *scan in
-order of birth*: pages of entries, each with the clock at which it was read, and in the last one a
-list of all live entries. The receiver collects the pages and installs them together, so no
-incomplete table is ever visible. The server stores nothing, so another one can continue the scan if
-it fails, and the owner may change its chain meanwhile.
+If the server's ring reaches back far enough, the answer consists of net deltas. Otherwise, or if
+these are much larger than the chain, it is a *scan in order of birth*: pages of entries, each with
+the clock at which it was read, and in the last one a list of all live entries. The receiver
+collects the pages and installs them together, so no incomplete table is ever visible. The server
+stores nothing, so another one can continue the scan if it fails, and the owner may change its chain
+meanwhile.
 """
 
 from collections.abc import Iterator
@@ -432,18 +433,34 @@ def _serve(chain: Chain, want: Want) -> Iterator[Part]:
     if chain.clock <= want.since or chain.clock < want.floor:
         yield Absent(chain.replica)
         return
-    clock, after = want.since, want.after
-    while clock < chain.clock:
-        delta = chain.delta_since(clock) if after == want.floor == 0 else None
-        if delta is not None:
-            yield delta
-            clock = delta.until
-            continue
-        page = chain.page(after)
+    if want.after == want.floor == 0 and (deltas := _deltas(chain, want.since)):
+        yield from deltas
+        return
+    page = chain.page(want.after)
+    yield page
+    while page.live is None:
+        page = chain.page(max(page.entries))
         yield page
-        if page.live is not None:
-            return
-        after = max(page.entries)
+
+
+def _deltas(chain: Chain, clock: int) -> list[Delta] | None:
+    """Return all changes after `clock`; None if the ring is too short, or a scan is much smaller.
+
+    Each delta nets only one chunk, so a long gap can have many versions of one entry. Removals do
+    not count: a scan has no causes, and a mass exit must keep them.
+    """
+    deltas = []
+    room = 2 * chain.size + CHUNK_BYTES_MAX
+    while clock < chain.clock:
+        delta = chain.delta_since(clock)
+        if delta is None:
+            return None
+        room -= sum(weight_of(entry) for entry, _ in delta.added.values())
+        if room < 0:
+            return None
+        deltas.append(delta)
+        clock = delta.until
+    return deltas
 
 
 def _weight(part: Part) -> int:

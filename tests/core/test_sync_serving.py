@@ -23,6 +23,7 @@ from discoagent.core.peer import Peer
 from discoagent.core.sync import SnapshotAssembly, Sync
 from tests.core.cluster import Cluster, nothing_is_lost
 from tests.core.vocabulary import (
+    EXITED,
     REGISTERED,
     A,
     B,
@@ -298,6 +299,61 @@ class TestServing:
         assert isinstance(first, Delta)
         assert isinstance(second, Delta)
         assert (first.until, second.since, second.until) == (4, 4, 5)
+
+
+class TestSupersededChanges:
+    """b is cut off while a changes 200 entries of 2 kB. The ring reaches back all the way."""
+
+    def change(self, cluster: Cluster, version: int) -> None:
+        body = b"%2000d" % version
+        cluster.put("a", *(entry(f"{n:03}", body) for n in range(200)), word="updated")
+
+    @pytest.fixture(autouse=True)
+    def cut_off(self, cluster: Cluster) -> None:
+        cluster.start("a")
+        cluster.start("b", "a")
+        self.change(cluster, 0)
+        cluster.lose = lambda *_: True
+
+    def catch_up(self, cluster: Cluster) -> tuple[int, list[str]]:
+        """Return the bytes that b fetches, and the causes of its events."""
+        parts: list[Part] = []
+
+        def note(_by: str, _to: str, message: Message) -> bool:
+            parts.extend(message.parts if isinstance(message, SyncChunk) else ())
+            return False
+
+        cluster.lose, before = note, len(cluster.events["b"])
+        cluster.wait(3)
+        assert cluster.shown("b") == cluster.shown("a")
+        causes = [it.cause.word for it in cluster.events["b"][before:]]
+        return sum(map(sync_module._weight, parts)), causes
+
+    def test_a_long_gap_costs_one_copy_and_shows_no_old_version(self, cluster: Cluster) -> None:
+        for version in range(1, 26):
+            self.change(cluster, version)
+
+        fetched, causes = self.catch_up(cluster)
+
+        assert fetched < 1.1 * cluster.running["a"].own.size
+        assert causes == ["unknown"] * 200
+
+    def test_a_shorter_gap_keeps_its_causes(self, cluster: Cluster) -> None:
+        for version in range(1, 4):
+            self.change(cluster, version)
+
+        assert set(self.catch_up(cluster)[1]) == {"updated"}
+
+    def test_a_mass_exit_keeps_its_causes(
+        self, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """Its removals weigh more than the rest of the chain and a chunk."""
+        monkeypatch.setattr(sync_module, "CHUNK_BYTES_MAX", 1_000)
+        a = cluster.running["a"]
+        keys = (entry(f"{n:03}").key for n in range(200))
+        cluster.run("a", [it for key in keys for it in a.withdraw(key, EXITED, cluster.now)])
+
+        assert self.catch_up(cluster)[1] == [EXITED.word] * 200
 
 
 def test_a_large_table_reaches_a_newcomer_through_a_holder(
