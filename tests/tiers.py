@@ -149,6 +149,7 @@ DEAR = {
     "client/test_mass_leave.py": (),
     "client/test_presence.py": ("test_many_metas_from_several_nodes_and_processes",),
     "client/test_replaced.py": ("test_its_calls_raise",),
+    "client/test_resuming.py": (),
     "client/test_restarts.py": ("test_a_restart_is_no_event_on_any_agent",),
     "client/test_shared.py": (
         "test_workers_share_an_instance_and_a_stranger_is_told_of_the_option",

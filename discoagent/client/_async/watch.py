@@ -8,8 +8,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
-from discoagent.client._sync.connection import pause_before
-from discoagent.client.reports import watch_outage
+from discoagent.client._async.resuming import ResumeQueue, Turn, queue_for
 from discoagent.client.rows import Rows
 from discoagent.client.view import Progress, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
@@ -39,12 +38,14 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         """Prepare to ask the agent; see `Disco.watch`. `progress` makes the request."""
         self._pool = pool
         self._timeout = timeout
-        self._deadline = None if timeout is None else time.monotonic() + timeout
+        self._made_at = time.monotonic()
+        self._deadline = None if timeout is None else self._made_at + timeout
         self._progress = progress
-        self._outage = watch_outage(progress.noun)
         self._logs_absence = progress.on_link is None  # otherwise the application learns of it
         self._reading = asyncio.Lock()
-        self._closing = asyncio.Event()
+        self._closed = False
+        self._last_queue: ResumeQueue | None = None
+        self._turn: Turn | None = None  # while the reader waits for it, or has it
         self._loop: asyncio.AbstractEventLoop | None = None  # of the last reader
         self._stream: Stream | None = None
         self._began = False  # from then on it survives restarts of the agent
@@ -74,11 +75,13 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
     @property
     def closed(self) -> bool:
         """True after `close`."""
-        return self._closing.is_set()
+        return self._closed
 
     async def close(self) -> None:
         """End the watch, also for a task that waits for its next event."""
-        self._closing.set()
+        self._closed = True
+        if self._turn is not None and self._last_queue is not None and self._pool.ours:
+            self._last_queue.end(self._turn)
         stream, self._stream = self._stream, None
         if stream is not None and self._pool.ours:
             stream.close()
@@ -105,8 +108,8 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         if not self.closed:
             self._pool.check()
             if self._loop is not (loop := asyncio.get_running_loop()):
-                if self._loop is not None:  # these two belong to the loop in which they waited
-                    self._reading, self._closing = asyncio.Lock(), asyncio.Event()
+                if self._loop is not None:  # a lock belongs to the loop in which it waited
+                    self._reading = asyncio.Lock()
                 self._loop = loop
         ready = self._progress.ready
         try:
@@ -127,7 +130,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         """Process one reply of the agent, or wait for it; return whether there was one."""
         stream = self._stream
         if stream is None:
-            await self._reopen(deadline)
+            await (self._resume(deadline) if self._began else self._open())
             return False
         reply = stream.take()
         if reply is None and stream.lost is None:
@@ -154,6 +157,12 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
 
     # -- the connection ----------------------------------------------------------------------------
 
+    @property
+    def _queue(self) -> ResumeQueue:
+        if self._last_queue is None or self._last_queue.loop is not asyncio.get_running_loop():
+            self._last_queue = queue_for(self._pool, self._progress)
+        return self._last_queue
+
     async def _open(self) -> None:
         """Ask the agent for the events. Raises if it does not answer, and is required."""
         if self._pool.require:
@@ -165,7 +174,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
                 await self._ask()
         except (AgentUnavailable, TimeoutExpired, TimeoutError) as error:
             if isinstance(error, DiscoError):
-                self._outage.add(error, logs_absence=self._logs_absence)
+                self._add_failure(error)
             self._began = True
             self._progress.report_link(up=False)
 
@@ -180,9 +189,9 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
             await self._await_answer(stream)
         self._stream = stream
         self._began = True
-        self._outage.end()
+        self._queue.mark_reachable()
         self._progress.report_link(up=True)
-        if self._closing.is_set():  # meanwhile
+        if self._closed:  # meanwhile
             await self.close()
 
     async def _await_answer(self, stream: Stream) -> None:
@@ -195,30 +204,42 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
             self._progress.receive(reply, time.monotonic())
             undo.pop_all()
 
-    async def _reopen(self, deadline: float | None) -> None:
-        """Try to reach the agent again, after a pause."""
-        if self._progress.tries:
-            pause = pause_before(self._progress.tries - 1)
-            if deadline is not None:
-                pause = min(pause, deadline - time.monotonic())
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await self._closing.wait()
-            if self.closed:
-                return
-        self._progress.tries += 1
+    async def _resume(self, deadline: float | None) -> None:
+        """Wait for a turn, try to reach the agent again, and keep the turn until it answers.
+
+        The turn ends when the reader returns, so a watch that nobody reads holds up no other.
+        """
+        queue = self._queue
+        turn = self._turn = queue.ask(self._made_at)
         try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(deadline and deadline - time.monotonic()):
+                    await turn
+            if not queue.is_running(turn):
+                return
+            self._progress.tries += 1
             await self._open()
+            if self._stream is not None:
+                now = time.monotonic()
+                turn_end = queue.turn_seconds and now + queue.turn_seconds
+                await self._stream.wait(self._progress.pause(now, deadline, turn_end))
         except DiscoError as error:
-            if not self._began:
-                raise
-            self._outage.add(error, logs_absence=self._logs_absence)
+            self._add_failure(error)
+        finally:
+            self._turn = None
+            queue.end(turn)
+
+    def _add_failure(self, error: DiscoError) -> None:
+        self._queue.outage.add(error, logs_absence=self._logs_absence)
+        self._queue.back_off()
 
     def _lose(self) -> None:
         """Drop the stream of an agent that went away."""
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.close()
+        if self._progress.tries:  # the agent has not confirmed the request
+            self._queue.back_off()
         self._progress.report_link(up=False)
 
 

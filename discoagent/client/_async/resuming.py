@@ -1,0 +1,108 @@
+"""The order in which the watches and listeners of a client resume after a restart of the agent.
+
+They share one connection. If thousands sent their requests at once, other calls would wait behind
+them, and the agent would close the connection because its answers are not read in time. Blocking
+watches need no order: each has a connection and a reader of its own.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Any
+from weakref import WeakValueDictionary
+
+from discoagent.client._sync.connection import pause_before
+from discoagent.client.keys import LOGOUT_TOPIC
+from discoagent.client.reports import watch_outage
+from discoagent.client.view import Progress, WatchProgress
+
+TURNS_MAX = 64  # unanswered requests of one queue
+REMOTE_TURN_SECONDS = 1.0  # an unreachable datacenter does not answer at all
+
+Turn = asyncio.Future[None]
+
+
+class ResumeQueue:
+    """The watches of one kind that have lost the agent. `turn_seconds`: the longest turn, or None.
+
+    While the agent is away, one of them at a time tries to reach it. The others have no timer.
+    """
+
+    def __init__(self, noun: str, turn_seconds: float | None) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.outage = watch_outage(noun)
+        self.turn_seconds = turn_seconds
+        self._waiting = OrderedDict[Turn, float]()  # with the time at which its watch was made
+        self._running: set[Turn] = set()
+        self._failures = 0
+        self._is_paused = False
+
+    def ask(self, made_at: float) -> Turn:
+        """Return a future that is done when its turn begins. You must call `end` in any case."""
+        turn = self.loop.create_future()
+        self._waiting[turn] = made_at
+        self._admit()
+        return turn
+
+    def is_running(self, turn: Turn) -> bool:
+        """Return whether a turn has begun, and not ended."""
+        return turn in self._running
+
+    def end(self, turn: Turn) -> None:
+        """End a turn, or the wait for it."""
+        if self.loop.is_closed():  # none of its tasks will run again
+            return
+        self._waiting.pop(turn, None)
+        self._running.discard(turn)
+        if not turn.done():
+            turn.set_result(None)
+        self._admit()
+
+    def back_off(self) -> None:
+        """Pause after a failed attempt, and then begin only one turn at a time."""
+        if not self._is_paused:
+            self._is_paused = True
+            self.loop.call_later(pause_before(self._failures), self._end_pause)
+            self._failures += 1
+
+    def mark_reachable(self) -> None:
+        """End the outage, because the agent has answered."""
+        self.outage.end()
+        if self._failures:
+            self._failures = 0
+            # The oldest first, so that the watch and the listener of a topic resume together.
+            self._waiting = OrderedDict(sorted(self._waiting.items(), key=lambda it: it[1]))
+            self._admit()
+
+    def _end_pause(self) -> None:
+        self._is_paused = False
+        self._admit()
+
+    def _admit(self) -> None:
+        most = 0 if self._is_paused else 1 if self._failures else TURNS_MAX
+        while self._waiting and len(self._running) < most:
+            turn, _ = self._waiting.popitem(last=False)
+            if not turn.cancelled():
+                self._running.add(turn)
+                turn.set_result(None)
+
+
+# Not in the pool: after an upgrade, its loaded class may be that of the previous release.
+_queues = WeakValueDictionary[Hashable, ResumeQueue]()
+
+
+def queue_for(pool: Hashable, progress: Progress[Any]) -> ResumeQueue:
+    """Return a client's queue for such watches in the running loop. It lasts while it is used.
+
+    Each datacenter has its own, because it may be unreachable. So have listeners, which must resume
+    before the agent drops their messages. Services and logouts must not wait behind many topics.
+    """
+    # `begin` would change the state, and the loaded class may predate any new method.
+    asked = progress._call(None).arguments if isinstance(progress, WatchProgress) else {}  # noqa: SLF001
+    dc, services, topics = map(asked.get, ("dc", "services", "topics"))
+    kind = progress.noun, repr(dc), services is None, topics == [LOGOUT_TOPIC]
+    key = pool, asyncio.get_running_loop(), kind
+    if (queue := _queues.get(key)) is None:
+        turn_seconds = None if dc is None else REMOTE_TURN_SECONDS
+        queue = _queues[key] = ResumeQueue(progress.noun, turn_seconds)
+    return queue
