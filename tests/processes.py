@@ -5,7 +5,6 @@ import os
 import re
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -224,10 +223,3 @@ def command_line(pid: int) -> str:
     except OSError:
         return ""
     return words.replace(b"\0", b" ").decode(errors="replace").strip()
-
-
-def free_port() -> int:
-    """Return a port that was free a moment ago."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])

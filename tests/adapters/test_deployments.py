@@ -14,7 +14,8 @@ from discoagent import Disco
 from discoagent.testing import Agent
 from tests.adapters.callers import API, CALLERS, NO_ANSWER
 from tests.agent.harness import Cluster
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors

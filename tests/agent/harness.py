@@ -30,6 +30,7 @@ from discoagent.client.session import error_of
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, Instance, ServiceEvent
 from tests.house.project import ROOT
+from tests.ports import free_address
 from tests.processes import Running, isolated
 from tests.waiting import DEADLINE, wait_until
 
@@ -257,7 +258,7 @@ def start_agent(
     directory: Path,
     node: str = "a",
     *,
-    bind: str = "127.0.0.1:0",
+    bind: str | None = None,
     join: Sequence[str] = (),
     cluster: str = "test",
     settings: Mapping[str, str] | None = None,
@@ -270,7 +271,7 @@ def start_agent(
 
     `settings` are `--set` values, such as {"timing.down_after": "6s"}.
     """
-    options = ["--bind", bind, "--cluster", cluster]
+    options = ["--bind", bind or free_address(), "--cluster", cluster]
     for seed in join:
         options += ["--join", seed]
     settings = {**_apart_from_the_host(arguments), **(settings or {})}

@@ -31,7 +31,8 @@ from discoagent.testing import Agent
 from tests.agent.harness import scratch_directory
 from tests.benchmarks.kit.processes import ROOT
 from tests.benchmarks.kit.report import at_most, row, title
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import wait_until
 
 SICKNESSES = ("dropped", "hangs", "503", "slow")

@@ -25,7 +25,8 @@ from tests.benchmarks import flood
 from tests.benchmarks.kit import load
 from tests.benchmarks.kit.processes import resident
 from tests.benchmarks.kit.report import Pair, Rounds, at_least, at_most, row, timed, times, title
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import wait_until
 
 TOPIC = "bench"

@@ -20,7 +20,8 @@ from typing import Any, NamedTuple
 from tests.agent.harness import Cluster
 from tests.benchmarks.kit.processes import ran
 from tests.benchmarks.kit.report import Pair, Rounds, at_most, row, times, title
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 
 OURS = "discoagent.adapters.channels.ChannelLayer"
 # Each with the multiple of its CPU time that we aim for.

@@ -7,6 +7,7 @@ from typing import Self
 
 from discoagent.client import Disco
 from tests.agent.harness import DAEMON, AgentProcess, start_agent
+from tests.ports import free_address
 
 
 class Agent:
@@ -22,7 +23,7 @@ class Agent:
         self.directory = directory
         self.cluster = cluster
         self.program = program
-        self.endpoint = "127.0.0.1:0"
+        self.endpoint = free_address()
         self.process: AgentProcess | None = None
 
     @property

@@ -7,6 +7,7 @@ import dns.message
 import dns.query
 import dns.rdatatype
 
+from tests.ports import free_address
 from tests.processes import Running, isolated
 from tests.waiting import DEADLINE
 
@@ -18,10 +19,11 @@ class DnsDoor(Running):
         self,
         socket: str,
         *flags: str,
-        listen: str = "127.0.0.1:0",
+        listen: str | None = None,
         module: str = "discoagent.doors.dns",
     ) -> None:
         """Start it; `ready` waits for the agent."""
+        listen = listen or free_address()
         argv = [sys.executable, "-m", module]
         super().__init__([*argv, "--socket", socket, "--listen", listen, *isolated(*flags)])
 

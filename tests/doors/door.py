@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, Self
 
 from discoagent.client import Disco
 from tests.agent.harness import AgentProcess, start_agent
+from tests.ports import free_address
 from tests.processes import Running, isolated
 from tests.waiting import DEADLINE
 
@@ -53,7 +54,7 @@ class HttpDoor(Running):
         self,
         socket: str,
         *flags: str,
-        listen: str = "127.0.0.1:0",
+        listen: str | None = None,
         module: str = "discoagent.doors.http",
         variables: Mapping[str, str] | None = None,
         files: int | None = None,
@@ -63,6 +64,7 @@ class HttpDoor(Running):
 
         `variables` are added to its environment. `files`: the number that it may open.
         """
+        listen = listen or free_address()
         argv = [sys.executable, "-m", module, "--socket", socket, "--listen", listen]
         if files is not None:
             argv = ["prlimit", f"--nofile={files}", *argv]

@@ -21,7 +21,8 @@ from tests.agent.harness import scratch_directory
 from tests.doors.backends import backend
 from tests.doors.door import Host
 from tests.doors.programs import targets
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.doors

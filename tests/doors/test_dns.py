@@ -17,6 +17,7 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.doors import dns_queries
 from tests.doors.dns_door import DnsDoor
 from tests.doors.test_program import ran
+from tests.ports import free_port
 from tests.processes import isolated
 from tests.waiting import DEADLINE, wait_until
 
@@ -135,9 +136,7 @@ def test_queries_on_one_connection(host: tuple[Disco, DnsDoor]) -> None:
 
 def test_the_agent_is_away() -> None:
     """Before its first answer there is none; later the door answers from its memory."""
-    with socket.socket() as holder:
-        holder.bind(("127.0.0.1", 0))
-        port = holder.getsockname()[1]
+    port = free_port()
     with scratch_directory() as directory:
         path = str(directory / "a.sock")
         with DnsDoor(path, listen=f"127.0.0.1:{port}") as door:

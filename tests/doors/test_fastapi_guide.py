@@ -11,7 +11,8 @@ from discoagent import Disco
 from tests.agent.harness import start_agent
 from tests.doors.programs import get
 from tests.manual.documents import MANUAL
-from tests.processes import Running, clean_environment, free_port
+from tests.ports import free_port
+from tests.processes import Running, clean_environment
 from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.doors

@@ -14,7 +14,8 @@ import pytest
 from tests.doors.door import HttpDoor
 from tests.house.project import PACKAGE
 from tests.npm import environment_with
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.soak import in_soak, in_turn
 from tests.waiting import DEADLINE, wait_until
 

@@ -17,7 +17,8 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import OWNER
 from tests.doors.programs import get
 from tests.doors.test_phoenix_client import NGINX, NGINX_PROGRAM
-from tests.processes import Running, command_line, free_port
+from tests.ports import free_port
+from tests.processes import Running, command_line
 from tests.waiting import wait_until
 
 MISSING = [name for name in ("gunicorn", "uvicorn", "fastapi") if find_spec(name) is None]

@@ -18,12 +18,12 @@ from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.house.project import ROOT
 from tests.manual.documents import DOCUMENTS, MANUAL
 from tests.npm import environment_with
+from tests.ports import free_port
 from tests.processes import (
     CHECK_CONFIG,
     Running,
     agent,
     clean_environment,
-    free_port,
     write_discoctl,
 )
 from tests.waiting import DEADLINE, wait_until

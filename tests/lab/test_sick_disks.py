@@ -10,7 +10,7 @@ from discoagent.errors import AgentUnavailable, DiscoError
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.house.project import ROOT
 from tests.lab.sickness import frozen, loop_device, sick_pair
-from tests.processes import free_port
+from tests.ports import free_port
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.lab

@@ -12,7 +12,8 @@ from discoagent.model.cluster_key import ClusterKey
 from discoagent.model.presence import Tracked
 from tests.agent.keyed import KEY
 from tests.agent.users import codes
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import wait_until
 
 NOBODY = 65_534

@@ -18,7 +18,8 @@ from tests.loops import agent_work
 from tests.loops.door_work import DOORS, xds_removal
 from tests.loops.host import Host
 from tests.loops.trace import Diary, Trace, may_wait, report
-from tests.processes import Running, agent, command_line, free_port, judge_logs
+from tests.ports import free_port
+from tests.processes import Running, agent, command_line, judge_logs
 from tests.waiting import wait_until
 
 pytestmark = [

@@ -13,7 +13,8 @@ from discoagent.adapters.phoenix import disconnect
 from tests.agent.harness import Cluster
 from tests.doors import browsing
 from tests.manual.documents import BLOCK, FILE, MANUAL
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.doors

@@ -15,6 +15,7 @@ from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.mesh.transport import Transport
 from discoagent.wire.codec import SUFFIXES
 from discoagent.wire.fields import WireError
+from tests.ports import free_address
 from tests.waiting import DEADLINE
 
 GREETING = (b"\xff" + bytes(8) + b"\x7f\3\1NULL").ljust(64, b"\0")
@@ -30,7 +31,7 @@ class Peer:
         self,
         node: str,
         *,
-        bind: str = "127.0.0.1:0",
+        bind: str | None = None,
         cluster: str = "c",
         incarnation: int = 1,
         keys: Keys | None = None,
@@ -45,7 +46,7 @@ class Peer:
         self.transport = Transport(
             replica=self.id,
             cluster=cluster,
-            bind=bind,
+            bind=free_address() if bind is None else bind,
             keys=keys,
         )
         self.endpoint = str(self.transport.bound)

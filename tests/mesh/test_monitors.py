@@ -6,6 +6,7 @@ import zmq
 
 from discoagent.mesh.sockets import LINK_DOWN, LINK_UP, Monitor, new_context, new_dealer
 from tests.mesh.peers import Peer, peers
+from tests.ports import free_address
 from tests.waiting import DEADLINE
 
 
@@ -27,10 +28,9 @@ async def test_events_after_the_monitor_was_closed() -> None:
 async def test_an_established_link_needs_no_monitor_of_its_own() -> None:
     """It still notices the end of its peer, and its return."""
     with peers(Peer("a")) as (a,):
-        bind = "127.0.0.1:0"
+        bind = free_address()
         for incarnation in (1, 2):
             with peers(Peer("b", bind=bind, incarnation=incarnation)) as (b,):
-                bind = b.endpoint
                 await a.until_linked(b)
                 async with asyncio.timeout(DEADLINE):
                     while a.transport._links[bind]._monitor is not None:

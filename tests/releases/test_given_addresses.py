@@ -3,6 +3,7 @@
 import pytest
 
 from tests.agent.harness import Raw
+from tests.ports import free_address
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site
 
@@ -20,7 +21,7 @@ def test_an_instance_moves_with_its_node_only_if_known_to_have_no_given_address(
         host.stop()
         host.start(TODAY).ask("register", service="again", lifetime=["static"])
         host.stop()
-        host.bind = "127.0.0.1:0"
+        host.bind = free_address()
 
         with Raw(host.start(TODAY).socket) as raw:
             addresses = {it.service: it.address for it in raw.list()}

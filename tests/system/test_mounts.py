@@ -8,7 +8,8 @@ import pytest
 
 from discoagent.model.cluster_key import ClusterKey
 from tests.agent.harness import NO_DOORS, Raw, scratch_directory
-from tests.processes import Running, agent, clean_environment, free_port
+from tests.ports import free_port
+from tests.processes import Running, agent, clean_environment
 from tests.waiting import DEADLINE
 
 pytestmark = pytest.mark.root("CAP_DAC_READ_SEARCH")

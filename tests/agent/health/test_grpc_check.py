@@ -25,7 +25,8 @@ from tests.agent.health.test_headers import command
 from tests.agent.local_world import in_world
 from tests.agent.registry.test_changes import refusal
 from tests.doors.door import HttpDoor
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
 SERVICE_FILE = """

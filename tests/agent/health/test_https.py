@@ -14,7 +14,8 @@ from discoagent.model.check import Check
 from tests.agent.harness import FRESH, scratch_directory, start_agent
 from tests.agent.health.servers import PRIVATE_CA, SHOP, certified, says, serving
 from tests.doors.door import HttpDoor
-from tests.processes import Running, free_port
+from tests.ports import free_port
+from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
 NAMED, UNVERIFIED = {"tls_server_name": "shop.example"}, {"tls_skip_verify": True}

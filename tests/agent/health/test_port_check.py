@@ -26,6 +26,7 @@ from tests.agent.harness import AgentProcess, Raw
 from tests.agent.local_world import ME, World, a_process, end, in_world, turn
 from tests.agent.users import as_user
 from tests.machines.probes import needs_ipv6
+from tests.ports import free_port
 from tests.waiting import DEADLINE
 
 PR_SET_KEEPCAPS, CAPABILITY_VERSION_3 = 8, 0x20080522
@@ -205,8 +206,7 @@ def test_a_process_that_listens_later() -> None:
     """The agent sees it by itself."""
 
     async def story(world: World) -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         with listener("later", port=port) as process:
             assert (await registered(world, process, port, verify=True)).state == "pending"
             assert process.stdin is not None

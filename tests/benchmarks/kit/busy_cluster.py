@@ -13,7 +13,7 @@ from tests.agent.keyed import KEY
 from tests.benchmarks.kit.load import pause
 from tests.benchmarks.kit.programs import Program, program
 from tests.benchmarks.kit.steady import JOIN, PROBE, TOPICS, command
-from tests.processes import free_port
+from tests.ports import free_port
 from tests.releases.running import Code
 from tests.waiting import wait_until
 
