@@ -18,7 +18,7 @@ urgent then, so all such peers together get few dials and probes.
     alive       silent for less than suspect_after
     suspect     silent for longer. Entries stay visible with this state, and watchers get no event.
                 For much longer, if most other nodes are silent as well (`isolation.py`); and for
-                restart_grace, if its port answers and our connection holds: it may be overloaded
+                restart_grace, if its port answers: it may be overloaded, or have restarted
     restarting  the agent is gone or hangs, but its host is up: after the last sign its port refused
                 a connection, or accepted one and sent nothing; or the agent announced a restart.
                 No event either
@@ -189,12 +189,7 @@ class FailureDetector:
         peer = self._members.peer_at(endpoint)
         if peer is None or peer.state not in PRESENT:
             return []
-        record = peer.node.chain.record
-        is_rotating = record is not None and len(record.keys) > 1  # a new key ends all connections
-        is_redial = now - peer.redialled < TICK
-        if not (is_rotating or is_redial):
-            peer.lost = now
-        return self._dial(peer, now)
+        return self._dial(peer, LONG_CONNECT_TIMEOUT, now)  # a far host needs longer to refuse
 
     def dialled(self, endpoint: str, outcome: DialOutcome, now: float) -> tuple[bool, list[Effect]]:
         """Process the outcome of a dial; return true if a peer that is down accepts connections."""
@@ -211,8 +206,7 @@ class FailureDetector:
         if outcome is not DialOutcome.SILENT:
             peer.unreachable = NEVER
         elif peer.unreachable == NEVER:
-            is_long = peer.state is NodeState.RESTARTING and began != NEVER
-            peer.unreachable = min(now - CONNECT_TIMEOUT, began if is_long else now)
+            peer.unreachable = min(now - CONNECT_TIMEOUT, now if began == NEVER else began)
         if peer.accepts and peer.dialled > peer.sign and self._members.timing.restart_grace:
             peer.accepted = peer.dialled
         # The time of a refusal is unknown if the dial took too long, or if we paused meanwhile. And
@@ -222,15 +216,13 @@ class FailureDetector:
         _refused(peer, began, mute=outcome is DialOutcome.MUTE, by="")
         return False, self._judge(peer, now)
 
-    def _dial(self, peer: Peer, now: float) -> list[Effect]:
+    def _dial(self, peer: Peer, timeout: float, now: float) -> list[Effect]:
         if now - peer.dialling < DIAL_TIMEOUT:
             return []
         if peer.dialled < peer.sign:  # failures in a former silence prove nothing now
             peer.unreachable = NEVER
         peer.dialling = peer.dialled = now
-        # The host of a restarting peer has `down_after` from its last answer, so there is time.
-        is_long = peer.state is NodeState.RESTARTING
-        return [Dial(peer.endpoint, LONG_CONNECT_TIMEOUT if is_long else CONNECT_TIMEOUT)]
+        return [Dial(peer.endpoint, timeout)]
 
     # ---- time
 
@@ -298,7 +290,9 @@ class FailureDetector:
         effects: list[Effect] = []
         answers = now - peer.answered <= self._patience  # then its port is open
         if not answers and now - peer.dialled >= self._dial_pause(peer):
-            effects += self._dial(peer, now)
+            # The host of a restarting peer has `down_after` from its last answer, so there is time.
+            is_long = peer.state is NodeState.RESTARTING
+            effects += self._dial(peer, LONG_CONNECT_TIMEOUT if is_long else CONNECT_TIMEOUT, now)
             if effects and _is_slow(peer):  # see `Dial`
                 effects.insert(0, self.ask_itself(peer, now))
         came = max(peer.heard, peer.arrival)
@@ -575,11 +569,8 @@ class FailureDetector:
 
 
 def _is_slow(peer: Peer) -> bool:
-    """Return whether a peer's port has accepted a connection in this silence, or a recent one.
-
-    If our connection has ended since its last sign, that may have been another process.
-    """
-    return peer.lost <= peer.sign < peer.accepted + SLOW_SECONDS
+    """Return whether a peer's port has accepted a connection in this silence, or a recent one."""
+    return peer.sign < peer.accepted + SLOW_SECONDS
 
 
 def _is_explained(peer: Peer) -> bool:

@@ -45,7 +45,6 @@ class Peer:
     mute: bool = False  # the last of these: it accepted a connection and sent nothing
     accepted: float = NEVER  # its port last accepted a connection while it was silent
     unreachable: float = NEVER  # the first of the dials in a row that its host did not answer
-    lost: float = NEVER  # our connection to it last ended
     kept: bool = False  # it went down, and its connections stayed open
     farewell: bool = False  # this incarnation announced that it stops
     dialling: float = NEVER  # when the pending connection attempt began
@@ -83,7 +82,7 @@ class Peer:
         self.beat = self.floor = self.arrived = self.held = 0
         self.arrival = NEVER
         self.heard = self.reported = self.answered = self.seen = self.refused = self.gone = NEVER
-        self.accepted = self.unreachable = self.lost = NEVER
+        self.accepted = self.unreachable = NEVER
         self.farewell = self.mute = self.welcomed = False
         self.dialling = self.dialled = NEVER
         self.indirect_reports.clear()

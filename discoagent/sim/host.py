@@ -191,8 +191,8 @@ class Host(Station):
         """
         self._store_ends = stored
         endpoint = self.advertise or self.endpoint
-        world, keys = self.world, self.world.profile.cluster_keys
-        record = MemberRecord(endpoint, "sim", features=self.features, boot=self.boot, keys=keys)
+        world = self.world
+        record = MemberRecord(endpoint, "sim", features=self.features, boot=self.boot)
         with world.profile.knobs.applied():
             self.replica = Replica(
                 node=self.node,

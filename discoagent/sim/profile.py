@@ -120,7 +120,6 @@ class Profile:
     - `skew`: the maximum drift of a host's clock, as a share.
     - `services`: the registrations of each node at the start.
     - `boot`: the time between two first starts is one of these.
-    - `cluster_keys`: the fingerprints in each member record; several during a key rotation.
     - `keys`: each host has a node key, as in a cluster with a cluster key.
     - `preconnected`: instead, all nodes know each other at the start.
     - `outage`: the maximum duration of a cut, clog, absence or pause, unless its own `..._lasts` is
@@ -171,7 +170,6 @@ class Profile:
     knobs: Knobs = Knobs()
     presence: float = 0.0
     bytes_per_second: float = 0.0
-    cluster_keys: tuple[str, ...] = ()
 
     @classmethod
     def asked(
@@ -295,7 +293,6 @@ class Profile:
             ordered=True,
             bytes_per_second=rng.choice((0.0, 1_000.0, 2_000.0, 10_000.0)),
             services=rng.choice((1, 5, 20)),
-            cluster_keys=rng.choice(((), ("old", "new"))),
         )
 
     @classmethod

@@ -16,7 +16,7 @@ from discoagent.core.failure_detector import INDIRECT_REPORTS_MAX, FailureDetect
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, MemberReport, Standing
 from discoagent.core.peer import Peer, PendingQuestion
-from discoagent.core.timing import Timing
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT, Timing
 from tests.core.vocabulary import B, added, entry, refuses, removed
 
 E1 = entry("1")
@@ -196,9 +196,9 @@ class TestSilence:
         assert b.beat == 0
         assert detector.dialled("b:1", REFUSED, 14.1) == (False, [])
         assert b.state is NodeState.ALIVE
-        assert detector.link_down("b:1", 14.2) == [Dial("b:1")]
+        assert detector.link_down("b:1", 14.2) == [Dial("b:1", LONG_CONNECT_TIMEOUT)]
         detector.paused(14.3)
-        assert detector.link_down("b:1", 14.4) == [Dial("b:1")]
+        assert detector.link_down("b:1", 14.4) == [Dial("b:1", LONG_CONNECT_TIMEOUT)]
 
     def test_a_second_pause_without_a_sign(
         self, members: Membership, detector: FailureDetector, b: Peer

@@ -62,9 +62,10 @@ class TestDials:
 
     def test_a_dial_without_an_outcome_times_out(self, detector: FailureDetector, b: Peer) -> None:
         """The next one goes."""
-        assert detector.link_down("b:1", 11.0) == [Dial("b:1")]
+        dial = Dial("b:1", LONG_CONNECT_TIMEOUT)
+        assert detector.link_down("b:1", 11.0) == [dial]
         assert detector.link_down("b:1", 11.0 + DIAL_TIMEOUT - 0.1) == []
-        assert detector.link_down("b:1", 11.0 + DIAL_TIMEOUT) == [Dial("b:1")]
+        assert detector.link_down("b:1", 11.0 + DIAL_TIMEOUT) == [dial]
 
     def test_a_mute_one_is_spared(self, detector: FailureDetector, b: Peer) -> None:
         """Each dial takes a place in its accept queue."""

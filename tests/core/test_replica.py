@@ -29,7 +29,7 @@ from discoagent.core.messages import (
     Removal,
 )
 from discoagent.core.replica import Replica, WitnessedClock
-from discoagent.core.timing import TICK, Timing
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK, Timing
 from tests.core.cluster import Cluster
 from tests.core.vocabulary import (
     DEREGISTERED,
@@ -239,7 +239,7 @@ class TestMesh:
         """By a dial; its outcome is evidence."""
         cluster.kill("b", DialOutcome.REFUSED)
 
-        assert a.link_down("b:1", cluster.now) == [Dial("b:1")]
+        assert a.link_down("b:1", cluster.now) == [Dial("b:1", LONG_CONNECT_TIMEOUT)]
 
         cluster.run("a", a.dialled("b:1", DialOutcome.REFUSED, cluster.now))
 

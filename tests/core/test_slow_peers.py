@@ -5,14 +5,14 @@ from collections import Counter
 import pytest
 
 from discoagent.core.anti_entropy import ASKERS_AT_ONCE, AntiEntropy
-from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Redial, Send
+from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
 from discoagent.core.member_reports import REPORTS_PER_SECOND, member_reports
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, Hello, Welcome
 from discoagent.core.sync import Sync
-from discoagent.core.timing import TICK, Timing
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK, Timing
 from tests.core.vocabulary import B, meet
 
 OPEN, REFUSED, MUTE, SILENT = DialOutcome
@@ -57,23 +57,24 @@ def test_each_peer_with_an_open_port_is_asked_soon(members, detector):
     assert all(peer.questioned > 10 for peer in peers)
 
 
-def test_no_grace_if_another_process_may_have_the_port(detector, b):
+def test_a_port_that_answers_again_gives_the_grace(detector, b):
+    """A far peer's agent may be back before the dial arrives."""
     detector.link_down("b:1", 10.5)
     detector.dialled("b:1", OPEN, 10.5)
-    run(detector, OPEN, 10.5, 14.25)
+    run(detector, OPEN, 10.5, 26)
+    assert b.state is NodeState.SUSPECT
 
+    run(detector, OPEN, 26, 26.25)
     assert b.state is NodeState.DOWN
 
 
-def test_our_own_redial_does_not_end_the_grace(detector, b):
-    """The peer answered once, so its heartbeats seem blocked; the shell reports the hang-up."""
-    b.answered, b.redials = 11.5, 0
-    assert Redial("b:1") in detector.tick(12.75)
-    detector.link_down("b:1", 12.76)
-    detector.dialled("b:1", OPEN, 13.0)
-    run(detector, OPEN, 13, 20)
+def test_a_long_dial_does_not_delay_the_verdict_on_a_peer_that_was_slow(detector, b):
+    b.accepted = 9.0
+    assert detector.link_down("b:1", 10.5) == [Dial("b:1", LONG_CONNECT_TIMEOUT)]
+    detector.dialled("b:1", SILENT, 10.5 + LONG_CONNECT_TIMEOUT)
+    run(detector, SILENT, 13, 14.25)
 
-    assert b.state is NodeState.SUSPECT
+    assert b.state is NodeState.DOWN
 
 
 def test_a_slow_peer_whose_host_fails_is_down_before_its_grace_ends(detector, b):

@@ -69,9 +69,9 @@ def assert_single_return(cluster):
     }
 
 
-def assert_quiet_restart(cluster, host, code=None):
+def assert_quiet_restart(cluster, host, code=None, *, killed=False):
     since = now()
-    host.stop_agent()
+    (host.kill_agent if killed else host.stop_agent)()
     start(cluster, host, code)
     cluster.wait_until_known()
     host.disco.register("marker", id="last", static=True)  # follows all restored instances
@@ -125,6 +125,13 @@ def test_a_restart_across_a_far_link_causes_no_event(restarted):
         assert_quiet_restart(cluster, cluster[restarted])
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize("rtt_ms", [800, 1200, 1400])
+def test_a_crash_across_a_far_link_causes_no_event(rtt_ms):
+    with joined(2, Link(rtt_ms)) as (cluster, _):
+        assert_quiet_restart(cluster, cluster[FAR], killed=True)
+
+
 @pytest.mark.parametrize(
     ("size", "rate", "instances", "restarted"),
     [(2, 200e3, 220, FAR), soak(5, 1e6, 350, FAR), soak(3, 250e3, 350, 1)],
@@ -141,7 +148,7 @@ def test_a_restart_across_a_narrow_link_causes_no_event(size, rate, instances, r
         assert_quiet_restart(cluster, cluster[restarted])
 
 
-@pytest.mark.parametrize(("size", "rtt_ms"), [(2, 700), soak(3, 600), soak(3, 800)])
+@pytest.mark.parametrize(("size", "rtt_ms"), [(2, 700), soak(3, 800), soak(2, 1400), soak(3, 1400)])
 def test_a_key_rotation_causes_no_event(size, rtt_ms, tmp_path):
     with joined(size, Link(rtt_ms)) as (cluster, _):
         assert_quiet_rotation(cluster, tmp_path)

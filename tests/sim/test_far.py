@@ -10,10 +10,10 @@ from discoagent.sim.profile import FAR
 from tests.sim.worlds import no_event_within, told
 
 
-def far_cluster(round_trip, names="ab", seed=1, cluster_keys=()):
+def far_cluster(round_trip, names="ab", seed=1):
     """Return agents with one service each, whose messages wait for the handshakes."""
     latency = (round_trip / 2, round_trip / 2)
-    world = World(seed, Profile(latency=latency, charged=True, cluster_keys=cluster_keys))
+    world = World(seed, Profile(latency=latency, charged=True))
     for name in names:
         world.start(name)
         world.register(name, "web", name)
@@ -51,6 +51,19 @@ def test_a_restart_while_a_queue_fills_causes_no_event():
     assert [cause for _, it, cause in told(world, "a") if it == "b@b"] == ["registered"]
 
 
+@pytest.mark.parametrize("absence", [0.1, 0.5, 1.5])
+@pytest.mark.parametrize("round_trip", [0.8, 1.2, 1.4])
+def test_a_crash_causes_no_event(round_trip, absence):
+    """The dial arrives after the restart, or its refusal takes longer than a second."""
+    world = far_cluster(round_trip)
+    world.crash("b")
+    world.run(absence)
+    world.start("b")
+    world.run(20)
+
+    assert [cause for _, it, cause in told(world, "a") if it == "b@b"] == ["registered"]
+
+
 @pytest.mark.parametrize("after", [1.0, 2.2])
 def test_a_host_that_dies_during_a_restart_is_hidden_in_time(after):
     world = far_cluster(0.002)
@@ -69,14 +82,14 @@ def end_connections(world):
 
 def test_a_key_rotation_causes_no_event():
     """The simulated handshake has fewer round trips than a real one, so each is longer here."""
-    world = far_cluster(1.2, cluster_keys=("old", "new"))
+    world = far_cluster(1.2)
     end_connections(world)
 
     no_event_within(world, 20)
 
 
 def test_a_host_that_dies_during_a_key_rotation_is_hidden_in_time():
-    world = far_cluster(0.002, cluster_keys=("old", "new"))
+    world = far_cluster(0.002)
     end_connections(world)
     world.run(2)
     world.power_off("b")
