@@ -252,6 +252,7 @@ DEAR = {
     "sim/test_soak.py": (),
     "sim/test_stories.py": (),
     "sim/test_versions.py": (),
+    "sim/test_waves.py": (),
     "store/test_broken_disks.py": (),
     "store/test_thinning.py": ("test_only_stored_events_make_a_batch_urgent",),
     "system/test_mounts.py": ("test_modes_and_owners_cause_no_refusal_and_no_warning",),

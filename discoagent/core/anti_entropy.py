@@ -3,23 +3,24 @@
 An exchange is due if the peer's set digest differs for three of its heartbeats; or if the set
 digests are equal, and the vector digests differ and did not change for three. (While entries
 change, the vectors of two nodes always differ a little. Without the second condition a busy cluster
-would exchange them all the time.) The node that disagrees with the majority asks first. While
-exchanges with a peer bring nothing new, the interval between them grows.
+would exchange them all the time.) The node that disagrees with the majority asks first. A node
+begins at most one exchange in three heartbeat intervals. While exchanges with a peer bring nothing
+new, the interval between them grows, so that one peer cannot take every turn.
 """
 
 from discoagent.core.digest import mix
 from discoagent.core.effects import Answer, Effect, Send
 from discoagent.core.entry import ReplicaId
-from discoagent.core.member_reports import ReportBudget, member_reports
+from discoagent.core.member_reports import member_reports
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Digest, DigestReply, Heartbeat
-from discoagent.core.peer import PRESENT, Peer, PendingQuestion
+from discoagent.core.peer import NEVER, PRESENT, Peer, PendingQuestion
 
 DUE_AFTER = 3  # heartbeats
 MAJORITY_PATIENCE = 2  # further heartbeats for which the majority waits for the other node to ask
 ASKERS_AT_ONCE = 8  # nodes of the majority that ask one node within a heartbeat
-ANSWER_TIMEOUT = 1.5  # after which the next exchange may begin
-LATE_SECONDS = 10.0  # for which its answer still counts: on a slow link, the next is as late
+PAUSE = 3  # heartbeat intervals between two exchanges, with whichever peer
+LATE_SECONDS = 10.0  # for which an answer still counts: on a slow link, the next is as late
 BACK_OFF_MIN = 2.0
 BACK_OFF_MAX = 30.0
 
@@ -31,7 +32,7 @@ class AntiEntropy:
         self._members = members
         self._questions: dict[int, PendingQuestion] = {}
         self._number = 0
-        self._lists_read = ReportBudget()
+        self._next_exchange = NEVER
 
     def heard(self, peer: Peer, heartbeat: Heartbeat, now: float) -> list[Effect]:
         """Compare the digests of a heartbeat with ours; start an exchange if it is due."""
@@ -49,9 +50,7 @@ class AntiEntropy:
             peer.back_off = 0.0
             return []
         waited = max(peer.set_differs, peer.still)
-        if waited < DUE_AFTER or now < peer.ask_after or self._asking(now):
-            return []
-        if not self._lists_read.allows(now):
+        if waited < DUE_AFTER or now < peer.ask_after or now < self._next_exchange:
             return []
         votes = [it.last_digests for it in self._members.peers.values() if it.state in PRESENT]
         with_us, with_it = 1 + votes.count(ours), max(1, votes.count(theirs))
@@ -63,11 +62,6 @@ class AntiEntropy:
         peer.back_off = min(BACK_OFF_MAX, max(BACK_OFF_MIN, 2 * peer.back_off))
         peer.ask_after = now + peer.back_off + spread * self._members.timing.heartbeat_interval
         return self._ask(peer, now)
-
-    def _asking(self, now: float) -> bool:
-        """Return whether an exchange is pending; there is one at a time."""
-        latest = self._questions.get(self._number)
-        return latest is not None and now - latest.at < ANSWER_TIMEOUT
 
     def _ask(self, peer: Peer, now: float) -> list[Effect]:
         members = self._members
@@ -82,7 +76,7 @@ class AntiEntropy:
             for other in members.peers.values()
             if other.state in PRESENT
         ]
-        self._lists_read.spend(len(known), now)
+        self._next_exchange = now + PAUSE * members.timing.heartbeat_interval
         members.counters["digest-asked"] += 1
         return [Send((peer.endpoint,), Digest(self._number, tuple(known)))]
 

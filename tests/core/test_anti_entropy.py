@@ -5,12 +5,11 @@ from itertools import pairwise
 import pytest
 
 from discoagent.core.anti_entropy import (
-    ANSWER_TIMEOUT,
     BACK_OFF_MAX,
-    BACK_OFF_MIN,
     DUE_AFTER,
     LATE_SECONDS,
     MAJORITY_PATIENCE,
+    PAUSE,
     AntiEntropy,
 )
 from discoagent.core.effects import Answer, NodeState, Send
@@ -133,13 +132,15 @@ def test_two_against_two_ask_at_once(
 
 
 def test_one_question_at_a_time(members: Membership, anti_entropy: AntiEntropy, b: Peer) -> None:
-    """To whomever; the next one when it was answered, or its time is over."""
+    """To whomever; an answer does not make the next one due sooner."""
     c = meet(members, C)
     for _ in range(DUE_AFTER):
         hears(members, anti_entropy, b, 10.0, set=1)
         assert hears(members, anti_entropy, c, 10.0, set=1) == []
 
-    assert hears(members, anti_entropy, c, 10.0 + ANSWER_TIMEOUT, set=1) != []
+    assert anti_entropy.answered(DigestReply(1, ()), B)
+    assert hears(members, anti_entropy, c, 10.0 + PAUSE - 0.1, set=1) == []
+    assert hears(members, anti_entropy, c, 10.0 + PAUSE, set=1) != []
 
 
 def test_exchanges_back_off(members: Membership, anti_entropy: AntiEntropy, b: Peer) -> None:
@@ -148,7 +149,7 @@ def test_exchanges_back_off(members: Membership, anti_entropy: AntiEntropy, b: P
     asked = [at for at in times if hears(members, anti_entropy, b, at, set=1)]
     waits = [later - sooner for sooner, later in pairwise(asked)]
 
-    assert waits == [BACK_OFF_MIN, 4.0, 8.0, 16.0, BACK_OFF_MAX, BACK_OFF_MAX]
+    assert waits == [PAUSE, 4.0, 8.0, 16.0, BACK_OFF_MAX, BACK_OFF_MAX]
 
     anti_entropy.changed(b)
 
@@ -226,7 +227,7 @@ def test_two_nodes_meet_through_a_third(cluster: Cluster) -> None:
     assert cluster.said() == []
 
 
-@pytest.mark.parametrize(("later", "counts"), [(BACK_OFF_MIN, True), (LATE_SECONDS, False)])
+@pytest.mark.parametrize(("later", "counts"), [(PAUSE, True), (LATE_SECONDS, False)])
 def test_an_answer_that_arrives_after_the_next_question(
     members: Membership, anti_entropy: AntiEntropy, b: Peer, later: float, counts: bool
 ) -> None:

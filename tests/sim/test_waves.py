@@ -1,0 +1,39 @@
+"""The cost of waiting for agents that restart or are down, and the healing that must stay quick.
+
+Random worlds are mostly too small to reach these rules.
+"""
+
+from dataclasses import replace
+
+from discoagent.sim import Profile
+from tests.sim.worlds import many
+
+SIZE = 24
+CHARGED = Profile(charged=True)  # other worlds do not report new connections
+
+
+def record(world, kind):
+    """Return a list that collects all further effects of this class, on any host."""
+    found = []
+    for host in world.hosts.values():
+
+        def verify(replica, effects, checks=host.verify):
+            found.extend(it for it in effects if isinstance(it, kind))
+            checks(replica, effects)
+
+        host.verify = verify
+    return found
+
+
+def test_differing_views_cause_one_exchange_in_three_heartbeats():
+    """Half of the agents set a stopped node down ten seconds before the others do."""
+    world = many(SIZE)
+    for name in world.names[::2]:
+        members = world.replica(name)._members
+        world.hosts[name].timing = members.timing = replace(members.timing, restart_grace=5)
+    world.stop(world.names[-1])
+    world.run(9)
+    before = world.sent["Digest"]
+    world.run(6)
+
+    assert 0 < world.sent["Digest"] - before <= 2 * (SIZE - 1)
