@@ -11,6 +11,7 @@ from math import inf
 from discoagent.core.limits import GREETINGS_IN_FLIGHT
 
 FIRST_HELLOS = 3
+ALL_AT_ONCE = 8  # up to so many endpoints are greeted together
 WIDEN_AFTER = 0.5  # seconds without a connection after which twice as many may be under way
 WIDEN_CONNECTED_AFTER = 2.0  # the same while one of them has a connection: its answer is near
 
@@ -66,7 +67,7 @@ class FirstHellos:
             self._window, self._narrow_since = min(2 * self._window, GREETINGS_IN_FLIGHT), now
 
     def _lists_are_short(self) -> bool:
-        return len(self._waiting) + len(self._asked) <= GREETINGS_IN_FLIGHT
+        return len(self._waiting) + len(self._asked) <= ALL_AT_ONCE
 
     def _answers_near(self) -> int:
         return sum(it in self._connected for it in self._asked)

@@ -49,6 +49,7 @@ NAME_REFUSED_SECONDS = 10.0  # for another peer to accept a name that one has re
 LATE_SECONDS = 30.0  # for which the answer to a Hello that was repeated is still accepted
 NOTE_INTERVAL = 60.0
 NOTES_MAX = 1_000
+SMALL_CLUSTER = 16  # up to so many peers, each Hello asks for the members
 NO_MEMBERS = "no-members"  # a feature of a Hello: its Welcome need not list the members
 
 
@@ -76,9 +77,8 @@ class Handshake:
         self._noted: dict[str, float] = {}
         self._strays: dict[ReplicaId, float] = {}  # agents of other clusters, and their last Hello
         self._lists_read, self._lists_sent = ReportBudget(), ReportBudget()
-        self._list_length = 0  # of the longest list of members that has arrived
+        self._next_list = NEVER  # when a Hello may ask for the members again
         self._first = FirstHellos(self._queue, self._said)
-        self._first_number = 0  # of the last Hello before the first Welcome
         self.is_deferred = False  # after the first Welcome, queued Hellos wait
         self.welcomed = False  # a peer has sent us the members of the cluster
         self._name_refused: tuple[ReplicaId, str, float] | None = None  # by, reason, since
@@ -253,23 +253,22 @@ class Handshake:
         """Process the end of a connection."""
         self._first.link_down(endpoint)
 
-    def _wants_list(self, now: float) -> bool:
-        """Return whether the next Hello asks for the members, and count that list at once.
+    def _wants_list(self, endpoint: str, now: float) -> bool:
+        """Return whether a Hello asks for the members, and count that list at once.
 
         If it counted on its arrival, all Hellos until then would ask.
         """
-        if not self.welcomed:
-            self._first_number = self._number
+        members = self._members
+        size = len(members.peers) + len(self._queue) + len(self._said)
+        if not self.welcomed or size <= SMALL_CLUSTER:
             return True
-        if allowed := self._lists_read.allows(now):
-            self._lists_read.spend(max(self._list_length, len(self._members.peers)), now)
+        peer = members.peer_at(endpoint)
+        if peer is not None and peer.state is NodeState.DOWN:  # its list heals a split
+            if allowed := self._lists_read.allows(now):
+                self._lists_read.spend(len(members.peers), now)
+        elif allowed := now >= self._next_list:
+            self._next_list = now + members.timing.heartbeat_interval
         return allowed
-
-    def _count_list(self, length: int, asked: PendingQuestion, now: float) -> None:
-        """Count a list that has arrived, if its length was unknown when it was asked for."""
-        self._list_length = max(self._list_length, length)
-        if asked.number <= self._first_number:
-            self._lists_read.spend(length, now)
 
     def _say(self, endpoint: str, now: float) -> list[Effect]:
         self._number += 1
@@ -282,7 +281,7 @@ class Handshake:
             members.cluster,
             members.endpoint,
             WIRE,
-            () if self._wants_list(now) else (NO_MEMBERS,),
+            () if self._wants_list(endpoint, now) else (NO_MEMBERS,),
             members.own.clock,
             members.digests.set if self.welcomed else 0,
         )
@@ -429,7 +428,6 @@ class Handshake:
         if welcome.cluster != members.cluster or sender.node == members.id.node:
             members.counters["welcome-unasked"] += 1
             return None, []
-        self._count_list(len(welcome.members), asked, now)
         peer, elsewhere = members.peers.get(sender.node), asked.target != welcome.endpoint
         effects: list[Effect] = []
         is_new = peer is None or peer.replica != sender

@@ -26,7 +26,7 @@ def test_it_connects_to_many_and_asks_few(handshake):
 
 
 def test_a_small_cluster_is_asked_at_once(handshake):
-    assert greeted_at(handshake.greet(FORMER[:50], 0.0)) == FORMER[:50]
+    assert greeted_at(handshake.greet(FORMER[:8], 0.0)) == FORMER[:8]
 
 
 def test_those_that_accept_a_connection_are_asked_at_once_but_only_three(handshake):
@@ -80,7 +80,7 @@ def test_only_three_of_the_peers_that_greet_it_are_asked_and_the_rest_are_next(h
 
 
 def test_in_a_small_cluster_each_peer_that_greets_it_is_asked(handshake):
-    assert greeted_by(handshake, FORMER[:40]) == FORMER[:40]
+    assert greeted_by(handshake, FORMER[:8]) == FORMER[:8]
 
 
 def test_deferred_hellos_wait_but_the_first_ones_do_not(handshake):
@@ -107,4 +107,4 @@ def test_a_restart_reads_few_lists(handshake):
             pending += handshake.welcome(welcome, ReplicaId(endpoint[:-2], 1), asked, now)[1]
 
     assert now == pytest.approx(3.0)
-    assert 3 < lists < 20
+    assert 3 < lists <= 3 + 3  # the first Hellos, and one in each heartbeat interval

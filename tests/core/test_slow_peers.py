@@ -8,9 +8,9 @@ from discoagent.core.anti_entropy import ASKERS_AT_ONCE, AntiEntropy
 from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
-from discoagent.core.member_reports import REPORTS_PER_SECOND, member_reports
+from discoagent.core.member_reports import REPORTS_PER_SECOND
 from discoagent.core.membership import Membership
-from discoagent.core.messages import Heartbeat, Hello, Welcome
+from discoagent.core.messages import Heartbeat, Hello
 from discoagent.core.sync import Sync
 from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK, Timing
 from tests.core.vocabulary import B, meet
@@ -143,15 +143,27 @@ def test_lists_of_all_members_are_paced_except_for_newcomers(members):
     assert lists_in(handshake, hello(0), peers[:20], 11.0) == 20
 
 
-def test_an_agent_that_has_just_read_the_members_asks_for_no_further_list(members):
-    crowd(members, REPORTS_PER_SECOND + 100)
-    handshake = Handshake(members)
-    handshake.greet(["b:1"], 10.0)
-    welcome = Welcome(1, "home", "b:1", WIRE, (), 0, member_reports(members, B, 10.0))
-    handshake.welcome(welcome, B, handshake.answered(1), 10.0)
+def lists_asked(handshake, peers, now):
+    """Return how many of the Hellos to these peers ask for the members."""
+    hellos = [handshake.again(it.endpoint, now)[-1].message for it in peers]
+    return sum(NO_MEMBERS not in it.features for it in hellos)
 
-    assert handshake.again("n1:1", 10.0)[-1].message.features == (NO_MEMBERS,)
-    assert handshake.again("n2:1", 11.0)[-1].message.features == ()
+
+@pytest.mark.parametrize(("size", "lists"), [(8, [8, 8, 8]), (20, [1, 0, 1])])
+def test_only_a_small_cluster_asks_for_several_lists_in_a_heartbeat(members, size, lists):
+    peers, handshake = crowd(members, size), Handshake(members)
+    handshake.welcomed = True
+
+    assert [lists_asked(handshake, peers, at) for at in (10.0, 10.9, 11.0)] == lists
+
+
+def test_nodes_that_are_down_are_asked_for_lists_within_the_budget(members):
+    peers, handshake = crowd(members, REPORTS_PER_SECOND // 10), Handshake(members)
+    handshake.welcomed = True
+    for peer in peers:
+        members.hide(peer, NodeState.DOWN, members.cause("node-down"), "", 10.0)
+
+    assert lists_asked(handshake, peers, 10.0) == pytest.approx(10, abs=1)
 
 
 def test_the_majority_does_not_ask_one_node_all_at_once():

@@ -5,7 +5,9 @@ Random worlds are mostly too small to reach these rules.
 
 from dataclasses import replace
 
+from discoagent.core.messages import Welcome
 from discoagent.sim import Profile
+from discoagent.sim.checks import agreement
 from tests.sim.worlds import many
 
 SIZE = 24
@@ -37,3 +39,21 @@ def test_differing_views_cause_one_exchange_in_three_heartbeats():
     world.run(6)
 
     assert 0 < world.sent["Digest"] - before <= 2 * (SIZE - 1)
+
+
+def test_a_restart_reads_few_lists_of_members():
+    world, lists = many(SIZE, profile=CHARGED), []
+
+    def count(source, target, _channel, frame):
+        message = world.decode(frame).message
+        if target == "n000" and isinstance(message, Welcome) and len(message.members) > SIZE / 2:
+            lists.append(source)
+        return False
+
+    world.stop("n000")
+    world.run(1)
+    world.network.lose = count
+    world.start("n000")
+    world.until(lambda: agreement(world) is None, within=2)
+
+    assert 0 < len(lists) <= 8
