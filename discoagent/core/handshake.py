@@ -100,7 +100,9 @@ class Handshake:
         """Send a Hello even if the node there is known."""
         if endpoint in self.own:
             return []
-        self._said.pop(endpoint, None)
+        pending = self._said.pop(endpoint, None)
+        if pending is not None and pending.number:  # the transport may drop the new one
+            self._repeated[pending.number] = pending
         return self._say(endpoint, now)
 
     def invite(self, endpoint: str, now: float) -> list[Effect]:

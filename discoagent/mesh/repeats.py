@@ -34,6 +34,7 @@ class _Question:
     generation: int
     inode: int | None  # None while it waits for the connection
     repeat_at: float
+    is_newcomers: bool  # a peer ignores such a Hello while it checks the name
     pause: float = PAUSE
 
 
@@ -47,8 +48,8 @@ class Repeats:
         """Return whether a message is to be sent, and remember it if it is a question."""
         if isinstance(message, SyncRequest):
             subjects: frozenset[Hashable] = frozenset(want.replica for want in message.wants)
-        elif isinstance(message, Hello) and message.set_digest:
-            subjects = frozenset()  # not a newcomer's: a peer ignores that while it checks the name
+        elif isinstance(message, Hello):
+            subjects = frozenset()
         else:
             return True
         key, inode = (endpoint, type(message)), link.inode() if link.up else None
@@ -61,10 +62,12 @@ class Repeats:
             or not subjects <= first.subjects
             or first.generation != link.generation
             or first.inode not in (None, inode)
+            or (first.is_newcomers and link.up)
         ):
             repeat_at = now if link.up else now + PAUSE  # a peer that is in contact answers at once
+            is_newcomers = isinstance(message, Hello) and not message.set_digest
             self._questions[key] = _Question(
-                message.number, subjects, link.generation, inode, repeat_at
+                message.number, subjects, link.generation, inode, repeat_at, is_newcomers
             )
             return True
         if first.inode != inode:  # it has only just left our queue

@@ -144,6 +144,12 @@ class TestSaying:
 
         assert greeted_at(handshake.greet_back(B, 30.0)) == ["b:1"]
 
+    def test_an_answer_that_comes_after_the_hello_of_an_operator(self, handshake):
+        handshake.greet(["b:1"], 1.0)
+        handshake.invite("b:1", 1.5)
+
+        assert handshake.answered(1).at == 1.0
+
     def test_an_answer_that_comes_after_the_repetition(
         self, members: Membership, handshake: Handshake
     ) -> None:

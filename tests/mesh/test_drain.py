@@ -23,6 +23,7 @@ async def test_a_full_queue_hides_no_answer() -> None:
         assert await asyncio.to_thread(router.poll, int(DEADLINE * 1000))
         name, _ = router.recv_multipart()
         assert name.startswith(routing_id(a.id))
+        await a.until(lambda: a.transport.linked(endpoint))  # or further Hellos are dropped
         while not a.counters["dealer", "full"]:
             a.transport.send([endpoint], hello(2, "c" * 10_000))
         descriptor = a.transport._links[endpoint]._dealer.FD

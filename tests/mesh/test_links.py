@@ -14,7 +14,7 @@ import pytest
 import zmq
 
 from discoagent.core.entry import ReplicaId
-from discoagent.core.messages import Envelope, Welcome
+from discoagent.core.messages import Envelope, Probe, Welcome
 from discoagent.endpoints import Endpoint
 from discoagent.mesh import sockets
 from discoagent.mesh.curve import Keys, NodeKey
@@ -170,7 +170,7 @@ async def test_a_name_is_dialled_until_it_is_there() -> None:
         endpoint = f"localhost:{port}"
         a.transport.connect(endpoint)
         for number in range(100):
-            a.transport.send([endpoint], hello(number))
+            a.transport.send([endpoint], Probe(number, ()))
         assert a.counters == {("dealer", "full"): 36}
         with peers(Peer("b", bind=f"127.0.0.1:{port}")) as (b,):
             await b.until(lambda: len(b.heard) == 64)
@@ -424,6 +424,7 @@ async def test_a_former_connection_that_arrives_late_does_not_replace_the_new_on
         a.transport.redial(b.endpoint)
         a.transport.send([b.endpoint], hello(1))
         await b.until(lambda: hello(1) in b.messages)
+        await a.until(lambda: a.transport.linked(b.endpoint))
         former.connect(f"tcp://{b.endpoint}")
         former.send(encode(hello(2), a.id))
         await b.until(lambda: hello(2) in b.messages)

@@ -12,7 +12,7 @@ from zmq.utils.monitor import recv_monitor_message
 
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import MESSAGE_BYTES_MAX
-from discoagent.core.messages import Envelope
+from discoagent.core.messages import Envelope, Probe
 from discoagent.mesh.transport import routing_id
 from discoagent.wire.codec import encode, topic
 from tests.mesh.peers import Peer, bind_pair, heartbeat, hello, peers, raw
@@ -240,7 +240,7 @@ async def test_a_silent_listener_takes_no_more_than_the_queue() -> None:
         endpoint = f"127.0.0.1:{mute.getsockname()[1]}"
         a.transport.connect(endpoint)
         for number in range(1_000):
-            a.transport.send([endpoint], hello(number))
+            a.transport.send([endpoint], Probe(number, ()))
 
         assert a.counters == {("dealer", "full"): 1_000 - 512}
 

@@ -74,7 +74,18 @@ async def test_a_question_that_waits_for_the_handshake_gets_its_time_afterwards(
         assert await arrive(a, b, request(4)) == [4]
 
 
-async def test_other_chains_and_the_hellos_of_a_newcomer_always_pass():
+@pytest.mark.parametrize("repetition", [hello, members_hello])
+async def test_the_hello_of_a_newcomer_is_repeated_only_over_a_connection(repetition):
+    """The peer may have ignored the first one, while it checked the name."""
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        a.transport.connect(b.endpoint)
+        assert await arrive(a, b, hello(1), hello(2), hello(3)) == [1]
+        await a.until_linked(b)
+
+        assert await arrive(a, b, repetition(4)) == [4]
+
+
+async def test_other_chains_and_the_hellos_of_a_connected_newcomer_always_pass():
     with peers(Peer("a"), Peer("b")) as (a, b):
         await a.until_linked(b)
         questions = [request(1), request(2), request(3, "y"), hello(4), hello(5), hello(6)]

@@ -52,11 +52,15 @@ class KnownPeers:
         stored: Collection[KnownPeer],
         awaited: Callable[[], Collection[str]],
         is_seed: Callable[[str], bool],
+        accepted: Callable[[str], bool],
         spawn: Callable[[Coroutine[Any, Any, None]], None],
     ) -> None:
-        """`awaited` returns the endpoints of the former peers for which the start still waits."""
+        """`awaited` returns the endpoints of the former peers for which the start still waits.
+
+        `accepted` returns whether a process at an endpoint has accepted our connection.
+        """
         self._driver, self._store, self._spawn = driver, store, spawn
-        self._awaited, self._is_seed = awaited, is_seed
+        self._awaited, self._is_seed, self._accepted = awaited, is_seed, accepted
         self._table = FormerPeers(driver.replica.id.node, stored)
         self._table.resume(driver.now(), driver.wall_ms(), driver.replica.timing.forget_after)
         self._stored = {it.endpoint for it in stored}
@@ -109,7 +113,7 @@ class KnownPeers:
 
     def host_answered(self, endpoint: str) -> bool:
         """Return whether the host of a stored peer answered the last dial, even without agent."""
-        return self._living.get(endpoint, False)
+        return self._living.get(endpoint, False) or self._accepted(endpoint)
 
     async def _contact(self, endpoints: list[str]) -> None:
         """Greet those whose port answers. A Hello to a dead one would take the place of others."""
@@ -124,6 +128,8 @@ class KnownPeers:
                     self._driver.greet(filter(self._table.is_tried, answering))
 
     async def _answers(self, endpoint: str) -> bool:
+        if self._accepted(endpoint):  # a dial would only add work for a slow host
+            return True
         try:  # a dial would give up on a slow resolver
             found = await resolve(parse(endpoint))
         except (OSError, ValueError) as error:  # the name may be gone with its host

@@ -100,6 +100,7 @@ class Peers:
             stored=former.peers,
             awaited=self._discovery.awaited,
             is_seed=self._discovery.is_seed,
+            accepted=transport.accepted,
             spawn=self._lifecycle.spawn,
         )
         self.reachability = Reachability(

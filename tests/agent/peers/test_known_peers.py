@@ -6,11 +6,16 @@ import sqlite3
 import tempfile
 import time
 from contextlib import closing, suppress
+from types import SimpleNamespace
 
 import pytest
 
+from discoagent.agent.peers import known_peers
+from discoagent.core.effects import DialOutcome
+from discoagent.core.entry import ReplicaId
+from discoagent.core.timing import Timing
 from discoagent.model.cluster_key import write_new
-from discoagent.store.rows import PEERS_KEPT
+from discoagent.store.rows import PEERS_KEPT, KnownPeer
 from tests.agent.harness import Cluster, start_agent
 from tests.agent.keyed import KEY, KeyedCluster
 from tests.agent.keys.test_rotation import NEW, replace_key
@@ -91,6 +96,33 @@ def test_the_first_answers_after_a_reboot_are_complete_despite_dead_peers(seed):
             assert "127.0.0.9" in ctl("--socket", b.socket, "list", "web").out
         b.logged("ready ")
         assert not [line for line in b.lines if "no peer was reached" in line]
+
+
+async def test_a_former_peer_that_has_accepted_the_link_is_greeted_without_a_dial(monkeypatch):
+    slow, other, dialled, greeted, rounds = "127.0.0.1:1", "127.0.0.1:3", [], [], []
+
+    async def dial(endpoint, **_):
+        dialled.append(endpoint)
+        return DialOutcome.REFUSED
+
+    monkeypatch.setattr(known_peers, "dial", dial)
+    replica = SimpleNamespace(id=ReplicaId("a", 1), timing=Timing())
+    known = known_peers.KnownPeers(
+        driver=SimpleNamespace(
+            replica=replica, now=time.monotonic, wall_ms=int, greet=greeted.extend
+        ),
+        store=None,
+        stored=[KnownPeer(slow, "b", 0), KnownPeer(other, "c", 0)],
+        awaited=tuple,
+        is_seed=lambda _: False,
+        accepted=slow.__eq__,
+        spawn=rounds.append,
+    )
+    known.tick()
+    await rounds.pop()
+
+    assert (greeted, dialled) == ([slow], [other])
+    assert known.host_answered(slow)
 
 
 def test_each_agent_that_applies_forget_deletes_the_address():
