@@ -80,6 +80,13 @@ class Redial:
 
 
 @dataclass(frozen=True, slots=True)
+class Rest:
+    """Stop reconnecting to this endpoint, until a `Connect`, an accepted dial or its Hello."""
+
+    endpoint: str
+
+
+@dataclass(frozen=True, slots=True)
 class Disconnect:
     """Close both connections to this endpoint."""
 
@@ -258,6 +265,7 @@ Effect = (
     | Connect
     | Dial
     | Redial
+    | Rest
     | Disconnect
     | Emit
     | StateChanged

@@ -33,7 +33,7 @@ from math import inf
 from operator import attrgetter
 
 from discoagent.core.digest import mix
-from discoagent.core.effects import Dial, DialOutcome, Effect, NodeState, Probed, Redial, Send
+from discoagent.core.effects import Dial, DialOutcome, Effect, NodeState, Probed, Redial, Rest, Send
 from discoagent.core.entry import CauseWord, ReplicaId
 from discoagent.core.evidence import Explanation
 from discoagent.core.isolation import IsolationGuard
@@ -185,11 +185,15 @@ class FailureDetector:
         return [self.ask_itself(peer, now)]
 
     def link_down(self, endpoint: str, now: float) -> list[Effect]:
-        """Dial a peer immediately after its connection ended, to find out why."""
+        """Dial a peer immediately after its connection ended, to find out why.
+
+        After a farewell no process listens, so the link need not wait for the refusal.
+        """
         peer = self._members.peer_at(endpoint)
         if peer is None or peer.state not in PRESENT:
             return []
-        return self._dial(peer, LONG_CONNECT_TIMEOUT, now)  # a far host needs longer to refuse
+        dial = self._dial(peer, LONG_CONNECT_TIMEOUT, now)  # a far host needs longer to refuse
+        return [Rest(endpoint), *dial] if peer.farewell else dial
 
     def dialled(self, endpoint: str, outcome: DialOutcome, now: float) -> tuple[bool, list[Effect]]:
         """Process the outcome of a dial; return true if a peer that is down accepts connections."""

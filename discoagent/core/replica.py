@@ -288,7 +288,7 @@ class Replica:
         return self._detector.link_up(endpoint, at) + self._handshake.link_up(endpoint, at)
 
     def link_down(self, endpoint: str, now: float) -> list[Effect]:
-        """Process the end of the connection to this endpoint. It may cause a `Dial`."""
+        """Process the end of the connection to this endpoint. It may cause `Rest` and `Dial`."""
         self._witness(now)
         self._handshake.link_down(endpoint)
         return self._detector.link_down(endpoint, self._clock.now)

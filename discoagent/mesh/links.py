@@ -1,10 +1,11 @@
 """The connection to one peer: a DEALER to its ROUTER, and the subscription to its PUB.
 
-libzmq reconnects by itself, until a dial finds no process there: then the link rests, because the
-attempts of a whole cluster would take the processor from an agent that starts. Host names are
-resolved here, because a lookup would block libzmq's I/O thread, and because a name may have several
-or changing addresses. Keys are chosen here as well: each attempt offers the next one, until the
-peer accepts one.
+libzmq reconnects by itself, until the peer stops or a dial finds no process there: then the link
+rests, because the attempts of a whole cluster would take the processor from an agent that starts.
+
+Host names are resolved here, because a lookup would block libzmq's I/O thread, and because a name
+may have several or changing addresses. Keys are chosen here as well: each attempt offers the next
+one, until the peer accepts one.
 
 The DEALER has a monitor only until both connections are established, because that takes two
 descriptors and two queues. From then on the one monitor of the SUB socket reports their end.
@@ -217,10 +218,14 @@ class Link:
         if self.up or self.shaking_hands:
             return
         if outcome is DialOutcome.REFUSED:
-            self._stop()
-            self._resting = self.lost = True
+            self.rest()
         elif outcome in ACCEPTING and (self._resting or before is DialOutcome.SILENT):
             self.redial()  # the kernel repeats a lost SYN only after a second or more
+
+    def rest(self) -> None:
+        """Stop connecting. Messages wait until the link wakes."""
+        self._stop()
+        self._resting = self.lost = True
 
     def wake(self) -> None:
         """Connect again, if the link rests."""
@@ -395,7 +400,7 @@ class Link:
         elif event & HANDSHAKE_FAILED:
             self._count("handshake")
             self._handshake_failed(value)
-        if event & (LINK_DOWN | DIAL_FAILED) and self._is_name:
+        if event & (LINK_DOWN | DIAL_FAILED) and self._is_name and not self._resting:
             self._retry_later()
 
     def _handshake_failed(self, code: int) -> None:

@@ -318,6 +318,11 @@ class Transport:
             self._unbroken.pop(endpoint, None)
             link.redial()
 
+    def rest(self, endpoint: str) -> None:
+        """Stop reconnecting to an endpoint whose connection has just ended."""
+        if link := self._links.get(endpoint):
+            link.rest()
+
     async def dial(self, endpoint: str, seconds: float = CONNECT_TIMEOUT) -> DialOutcome:
         """Find out why an endpoint is silent, and let its link act on that."""
         link = self._links.get(endpoint)

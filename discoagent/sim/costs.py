@@ -231,13 +231,18 @@ class ChargedLinks(Links):
         if link is not None and link.resting:
             self._open(replace(link, resting=False), 0.0)
 
+    def rest(self, endpoint: str) -> None:
+        """Stop reconnecting, unless the link is connected again."""
+        if (link := self._links.get(endpoint)) is not None and not link.accepted:
+            self._links[endpoint] = Link(endpoint, resting=True)
+
     def dialled(self, endpoint: str, outcome: DialOutcome) -> None:
         """Rest while no process listens, and connect as soon as one does."""
         if (link := self._links.get(endpoint)) is None:
             return
         link.outcome, link.dialled = outcome, self._timeline.now
-        if outcome is DialOutcome.REFUSED and not link.accepted:
-            self._links[endpoint] = Link(endpoint, resting=True)
+        if outcome is DialOutcome.REFUSED:
+            self.rest(endpoint)
         elif outcome in ACCEPTING:
             self.wake(endpoint)
 

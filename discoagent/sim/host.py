@@ -21,6 +21,7 @@ from discoagent.core.effects import (
     NameConflict,
     Redial,
     ReportedDown,
+    Rest,
     Send,
     StateChanged,
 )
@@ -588,6 +589,8 @@ class Host(Station):
                 self.links.connect(endpoint)
             case Redial(endpoint):
                 self.links.redial(endpoint)
+            case Rest(endpoint):
+                self.links.rest(endpoint)
             case Disconnect(endpoint):
                 self.links.hang_up(endpoint)
             case Dial(endpoint, timeout):

@@ -391,6 +391,9 @@ class Links:
         self.hang_up(endpoint)
         self.connect(endpoint)
 
+    def rest(self, endpoint: str) -> None:
+        """Stop reconnecting. That changes nothing here, because these links make no attempts."""
+
     def clear(self) -> None:
         """Drop all connections, because the process ended."""
         self._until_made.clear()

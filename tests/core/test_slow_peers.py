@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from discoagent.core.anti_entropy import ASKERS_AT_ONCE, AntiEntropy
-from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Send
+from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Rest, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
 from discoagent.core.member_reports import REPORTS_PER_SECOND
@@ -84,6 +84,12 @@ def test_a_slow_peer_whose_host_fails_is_down_before_its_grace_ends(detector, b)
 
     assert Disconnect("b:1") in run(detector, SILENT, 18, 20.5)
     assert b.state is NodeState.DOWN
+
+
+def test_a_link_rests_when_it_ends_after_a_farewell(detector, b):
+    """Not at the farewell itself: answers may still wait in the socket."""
+    assert Rest("b:1") not in detector.link_down("b:1", 10.0) + detector.farewell(b, 10.0)
+    assert detector.link_down("b:1", 13.0) == [Rest("b:1"), Dial("b:1", LONG_CONNECT_TIMEOUT)]
 
 
 def test_a_port_that_opens_during_a_restart_is_no_failed_host(detector, b):

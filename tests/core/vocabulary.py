@@ -147,7 +147,7 @@ def refuses(
     detector: FailureDetector, at: float, outcome: DialOutcome = DialOutcome.REFUSED
 ) -> list[Effect]:
     """Let b be dialled, and the dial show this."""
-    (dial,) = detector.link_down("b:1", at)
+    *_, dial = detector.link_down("b:1", at)
     assert isinstance(dial, Dial)
     assert dial.endpoint == "b:1"
     back, effects = detector.dialled("b:1", outcome, at)

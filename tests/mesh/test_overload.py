@@ -4,6 +4,7 @@ import asyncio
 import socket
 from dataclasses import replace
 
+import pytest
 import zmq
 
 from discoagent.core.effects import DialOutcome
@@ -28,6 +29,26 @@ async def test_a_link_rests_while_the_port_refuses_and_wakes_at_a_dial():
         with peers(Peer("b", bind=b.endpoint, incarnation=2)) as (again,):
             assert await a.transport.dial(b.endpoint) is DialOutcome.OPEN
             await again.until(lambda: again.messages == [hello()])
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize("watched", [False, True])
+async def test_a_link_that_rests_at_its_end_makes_no_attempt(host, watched, monkeypatch):
+    if watched:
+        monkeypatch.setattr(links.Link, "_unwatch_if_complete", lambda _: None)
+    with peers(Peer("a"), Peer("b")) as (a, b):
+        endpoint = f"{host}:{b.transport.bound.port}"
+        a.transport._on_link = lambda at, up: up or a.transport.rest(at)
+        a.transport.connect(endpoint)
+        link = a.transport._links[endpoint]
+        await until(lambda: link.up and link.watched is watched)
+        b.close()
+        await until(lambda: not link.up)
+        assert (link.address, link._retry, link._again) == (None, None, None)
+
+        with peers(Peer("b", bind=b.endpoint, incarnation=2)):
+            assert await a.transport.dial(endpoint) is DialOutcome.OPEN
+            await until(lambda: link.up)
 
 
 async def test_a_hello_wakes_a_link_that_was_never_connected():

@@ -5,10 +5,14 @@ Random worlds are mostly too small to reach these rules.
 
 from dataclasses import replace
 
+import pytest
+
+from discoagent.core.effects import NodeState, StateChanged
 from discoagent.core.messages import Welcome
 from discoagent.sim import Profile
 from discoagent.sim.checks import agreement
 from tests.sim.worlds import many
+from tests.soak import in_soak
 
 SIZE = 24
 CHARGED = Profile(charged=True)  # other worlds do not report new connections
@@ -57,3 +61,20 @@ def test_a_restart_reads_few_lists_of_members():
     world.until(lambda: agreement(world) is None, within=2)
 
     assert 0 < len(lists) <= 8
+
+
+@pytest.mark.parametrize("seed", [6, 7, *map(in_soak, range(8, 14))])
+@pytest.mark.parametrize("absence", [2.5, 3.5])
+def test_a_cut_during_a_restart_causes_no_event(absence, seed):
+    """Only the witnesses can report the new incarnation to the node behind the cut."""
+    world = many(5, seed, CHARGED)
+    changes = record(world, StateChanged)
+    world.stop("n001")
+    world.run(0.5)
+    world.partition({"n001"}, {"n002"})
+    world.run(absence - 0.5)
+    world.start("n001")
+    world.run(20)
+
+    assert NodeState.DOWN not in {it.after for it in changes}
+    assert [it.kind for it in world.events("n002")] == ["added"] * 5

@@ -28,6 +28,7 @@ from discoagent.core.effects import (
     Probed,
     Redial,
     ReportedDown,
+    Rest,
     SeenBy,
     Send,
     StateChanged,
@@ -145,7 +146,7 @@ class EffectLog:
                 self._greeted(effect)
             case Disconnect():
                 self._disconnected(effect.endpoint)
-            case Connect() | Dial() | Redial():
+            case Connect() | Dial() | Redial() | Rest():
                 _log.debug("= %s %s", type(effect).__name__.lower(), effect.endpoint)
             case Broadcast() | Emit() | Probed() | SeenBy() | KeysReceived():
                 pass

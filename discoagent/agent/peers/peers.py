@@ -35,6 +35,7 @@ from discoagent.core.effects import (
     NameConflict,
     Redial,
     ReportedDown,
+    Rest,
     SeenBy,
     Send,
     StateChanged,
@@ -139,6 +140,7 @@ class Peers:
         driver.on(Broadcast, lambda effect: transport.broadcast(effect.message))
         driver.on(Connect, lambda effect: transport.connect(effect.endpoint))
         driver.on(Redial, lambda effect: transport.redial(effect.endpoint))
+        driver.on(Rest, lambda effect: transport.rest(effect.endpoint))
         driver.on(Disconnect, lambda effect: transport.disconnect(effect.endpoint))
         driver.on(Dial, lambda effect: self._lifecycle.spawn(self._dial(effect)))
         driver.on(Greeted, self._discovery.greeted)
