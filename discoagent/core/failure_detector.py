@@ -58,6 +58,7 @@ REDIAL_INTERVAL = 2.5
 REDIALS_DOUBLED_MAX = 4  # to 40 s
 DOWN_DIALS_PER_SECOND = 16  # to all nodes that are down
 DOWN_DIAL_INTERVAL = 0.75  # to each of them
+REFUSED_DIALLERS = 8  # about so many nodes make each of those dials while the port refuses
 QUESTION_LIFE = 5.0
 ENDPOINT_PROBES_MAX = 1_024  # probes of operators that wait for an answer
 INDIRECT_REPORTS_MAX = 8
@@ -78,9 +79,10 @@ class FailureDetector:
         self._next_probe = self._next_explained_probe = NEVER
         self._turns = 0
         self._next_down_dial = NEVER
+        self._draws = 0
         self._unheard = 0  # silent peers at the last tick
         self._explained = 0  # those of them whose silence is explained
-        self.calm = False  # no peer was silent or down at the last tick
+        self.calm = False  # no peer was in doubt at the last tick
         self.due = inf  # when a silence will next be long enough for a probe or a verdict
         self._dial_interval = DIAL_INTERVAL
         self._void_before = NEVER  # the end of our last pause
@@ -269,7 +271,7 @@ class FailureDetector:
         Calm ticks read a heartbeat later, so its silence begins later. Probes and verdicts make up
         for that: they do not wait for a regular tick.
         """
-        self.calm = all(peer.state is NodeState.LEFT for peer in doubtful)
+        self.calm = all(map(_is_settled, doubtful))
         limit = self._patience if self.calm else self._members.timing.down_after
         heard = set(map(_HEARD, self._members.peers.values() if self.calm else doubtful))
         heard.discard(self._void_before)  # a silence that our pause restarted did not begin late
@@ -531,12 +533,19 @@ class FailureDetector:
         for peer in heapq.nsmallest(DOWN_DIALS_PER_SECOND, down, key=attrgetter("dialled")):
             interval = ACCEPTED_DIAL_INTERVAL if peer.accepts else DOWN_DIAL_INTERVAL
             if self._next_down_dial <= now and now - peer.dialled >= interval:
-                self._next_down_dial += 1 / DOWN_DIALS_PER_SECOND
                 peer.dialled = now
                 # The order decides among those of one tick; else the same would always wait.
                 self._members.down[peer.replica.node] = self._members.down.pop(peer.replica.node)
-                effects.append(Dial(peer.endpoint, LONG_CONNECT_TIMEOUT))
+                # A silent host gets every dial, or a split would heal later.
+                if peer.port is not DialOutcome.REFUSED or self._is_drawn(len(taken) + 1):
+                    self._next_down_dial += 1 / DOWN_DIALS_PER_SECOND
+                    effects.append(Dial(peer.endpoint, LONG_CONNECT_TIMEOUT))
         return effects
+
+    def _is_drawn(self, present: int) -> bool:
+        """Return true on about `REFUSED_DIALLERS` of the present nodes, on others each time."""
+        self._draws += 1
+        return mix(self._members.me.hash ^ mix(self._draws)) % present < REFUSED_DIALLERS
 
     # ---- explanations
 
@@ -570,6 +579,12 @@ class FailureDetector:
         if gone:
             end = min(end, self._host_gone_at(peer))
         return max(end, self.guard.bound(peer)) if self.guard.isolated else end
+
+
+def _is_settled(peer: Peer) -> bool:
+    """Return whether a peer needs no short ticks. A silent host does, or splits heal later."""
+    is_stopped = peer.state is NodeState.DOWN and peer.port is DialOutcome.REFUSED
+    return is_stopped or peer.state is NodeState.LEFT
 
 
 def _is_slow(peer: Peer) -> bool:

@@ -346,7 +346,7 @@ class Replica:
 
     @property
     def calm(self) -> bool:
-        """True if no peer was silent or down at the last tick, and this agent keeps up."""
+        """True if this agent keeps up, and each peer is heard, has left, or is down and refuses."""
         return self._detector.calm and self._clock.slowdown == 1
 
     def deadline(self) -> float:

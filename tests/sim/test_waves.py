@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from discoagent.core.effects import NodeState, StateChanged
+from discoagent.core.effects import Dial, NodeState, StateChanged
 from discoagent.core.messages import Welcome
-from discoagent.sim import Profile
+from discoagent.sim import Profile, Restore, World
 from discoagent.sim.checks import agreement
-from tests.sim.worlds import many
+from tests.sim.worlds import many, state
 from tests.soak import in_soak
 
 SIZE = 24
@@ -78,3 +78,27 @@ def test_a_cut_during_a_restart_causes_no_event(absence, seed):
 
     assert NodeState.DOWN not in {it.after for it in changes}
     assert [it.kind for it in world.events("n002")] == ["added"] * 5
+
+
+def down_for_all(end):
+    """Return a world whose first node was ended in this way, and is down for all others."""
+    world = many(SIZE)
+    end(world, "n000")
+    world.run(world.profile.timing.restart_grace + 2)
+    assert {state(world, name, "n000") for name in world.names[1:]} == {NodeState.DOWN}
+    return world
+
+
+@pytest.mark.parametrize(
+    ("end", "dials_per_second"), [(World.stop, 8), (World.power_off, SIZE - 1)]
+)
+def test_only_a_port_that_refuses_gets_fewer_dials(end, dials_per_second):
+    world = down_for_all(end)
+    dials = record(world, Dial)
+    world.run(10)
+
+    assert len(dials) / 10 == pytest.approx(dials_per_second, rel=0.25)
+    assert {world.replica(name).calm for name in world.names[1:]} == {end is World.stop}
+
+    world.start("n000", restore=Restore.NOTHING, seeds=(), back_within=0.1)
+    world.until(lambda: agreement(world) is None, within=2)
