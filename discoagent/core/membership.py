@@ -323,6 +323,7 @@ class Membership:
     def show(self, peer: Peer, evidence: str, now: float) -> list[Effect]:
         """Set a node that was down to ALIVE, and show its entries again."""
         effects: list[Effect] = [Connect(peer.endpoint)]
+        self._reset_redials(peer, now)
         changed = self.set_state(peer, NodeState.ALIVE, evidence, now)
         return effects + self._show_again(peer) + changed
 

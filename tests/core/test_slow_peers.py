@@ -5,7 +5,16 @@ from collections import Counter
 import pytest
 
 from discoagent.core.anti_entropy import ASKERS_AT_ONCE, AntiEntropy
-from discoagent.core.effects import Answer, Dial, DialOutcome, Disconnect, NodeState, Rest, Send
+from discoagent.core.effects import (
+    Answer,
+    Dial,
+    DialOutcome,
+    Disconnect,
+    NodeState,
+    Redial,
+    Rest,
+    Send,
+)
 from discoagent.core.entry import ReplicaId
 from discoagent.core.handshake import NO_MEMBERS, WIRE, Handshake
 from discoagent.core.member_reports import REPORTS_PER_SECOND
@@ -84,6 +93,15 @@ def test_a_slow_peer_whose_host_fails_is_down_before_its_grace_ends(detector, b)
 
     assert Disconnect("b:1") in run(detector, SILENT, 18, 20.5)
     assert b.state is NodeState.DOWN
+
+
+def test_the_new_connection_of_a_peer_that_returns_is_not_replaced(members, detector, b):
+    b.redials = 0
+    members.hide(b, NodeState.DOWN, members.cause("node-down"), "", 14.0)
+    b.reported = 30.0
+    members.show(b, "", 30.0)
+
+    assert Redial("b:1") not in detector.tick(30.25)
 
 
 def test_a_link_rests_when_it_ends_after_a_farewell(detector, b):
