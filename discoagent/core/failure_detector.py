@@ -371,7 +371,7 @@ class FailureDetector:
     def _judge_gone(self, peer: Peer, silence: float, now: float) -> list[Effect]:
         timing = self._members.timing
         how = "accepts connections and sends nothing" if peer.mute else "refuses connections"
-        late = silence - timing.heartbeat_interval if peer.mute else now - peer.gone
+        late = silence - timing.heartbeat_interval if peer.mute else min(silence, now - peer.gone)
         if late > timing.restart_grace:
             return self._down(peer, f"its port {how}, silent for {silence:.1f} s", now)
         if now > self._host_gone_at(peer):
@@ -572,7 +572,8 @@ class FailureDetector:
         if peer.farewell:
             end = peer.since + timing.restart_grace
         elif gone:
-            began = peer.sign + timing.heartbeat_interval if peer.mute else peer.gone
+            refusing = max(peer.gone, peer.sign)
+            began = peer.sign + timing.heartbeat_interval if peer.mute else refusing
             end = began + timing.restart_grace
         else:
             end = self._silence_ends(peer)

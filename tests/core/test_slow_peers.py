@@ -104,6 +104,18 @@ def test_the_new_connection_of_a_peer_that_returns_is_not_replaced(members, dete
     assert Redial("b:1") not in detector.tick(30.25)
 
 
+def test_the_grace_of_a_refusing_port_counts_from_no_earlier_than_the_last_sign(detector, b):
+    """A late report dates a sign between the first refusal and the latest one."""
+    run(detector, REFUSED, 10, 24)
+    b.reported = 22.0
+    run(detector, REFUSED, 24, 37)
+    assert b.state is NodeState.RESTARTING
+    assert detector.explain("b", 36.0).due == 1.0
+
+    run(detector, REFUSED, 37, 37.25)
+    assert b.state is NodeState.DOWN
+
+
 def test_a_link_rests_when_it_ends_after_a_farewell(detector, b):
     """Not at the farewell itself: answers may still wait in the socket."""
     assert Rest("b:1") not in detector.link_down("b:1", 10.0) + detector.farewell(b, 10.0)
