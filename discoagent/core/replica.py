@@ -556,6 +556,11 @@ class Replica:
         record = peer.node.chain.record
         return PeerView(peer.replica, peer.endpoint, peer.state, record.features if record else ())
 
+    def has_greeted(self, node: str) -> bool:
+        """Return whether this agent or that peer has answered a Hello of the other."""
+        peer = self._members.peers.get(node)
+        return peer is not None and peer.welcomed
+
     def nodes_with(self, feature: str) -> list[str]:
         """Return the known nodes whose records have a feature, also those that are down."""
         records = ((name, node.chain.record) for name, node in self._members.index.nodes.items())

@@ -67,8 +67,13 @@ _log = logging.getLogger("discoagent")
 class EffectLog:
     """The effect log of one incarnation. `now` returns the time in seconds."""
 
-    def __init__(self, now: Callable[[], float], lately_overloaded: Callable[[], bool]) -> None:
-        self.states = StateLog(now)
+    def __init__(
+        self,
+        now: Callable[[], float],
+        lately_overloaded: Callable[[], bool],
+        has_greeted: Callable[[str], bool] = lambda _: True,
+    ) -> None:
+        self.states = StateLog(now, has_greeted)
         # Gets each refused Hello first, and returns whether it has dealt with it.
         self.takes_refusal: Callable[[HelloRefused], bool] = lambda _: False
         self._lately_overloaded = lately_overloaded

@@ -28,8 +28,9 @@ _log = logging.getLogger("discoagent")
 class StateLog:
     """The state log of one incarnation. `now` returns the time in seconds."""
 
-    def __init__(self, now: Callable[[], float]) -> None:
+    def __init__(self, now: Callable[[], float], has_greeted: Callable[[str], bool]) -> None:
         self._now = now
+        self._has_greeted = has_greeted
         self._overloaded = False
         self._warned = False  # of the present overload
         self._warned_at = -inf
@@ -40,8 +41,9 @@ class StateLog:
     def changed(self, effect: StateChanged) -> None:
         """Log a change of a peer's state."""
         node = effect.replica.node
-        worse = effect.after in (NodeState.SUSPECT, NodeState.DOWN)
-        level = logging.WARNING if worse else logging.INFO
+        # During a start, a healthy peer is silent until this agent has had time to greet it.
+        is_suspect = effect.after is NodeState.SUSPECT and self._has_greeted(node)
+        level = logging.WARNING if is_suspect or effect.after is NodeState.DOWN else logging.INFO
         if effect.before in _NEW_OR_PRESENT and effect.after in _NEW_OR_PRESENT:
             if effect.before is not None and not self._overloaded:
                 self._flaps[node] += 1

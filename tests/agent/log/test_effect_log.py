@@ -137,6 +137,16 @@ def test_a_refusal_ends_with_time_and_with_the_incarnation(log, clock):
     assert shown() == []
 
 
+def test_a_peer_that_was_not_greeted_is_a_warning_only_when_it_is_down(clock, caplog):
+    caplog.set_level(logging.WARNING, "discoagent")
+    log = EffectLog(clock, lambda: False, "b".__eq__)
+    for node in "bc":
+        log.log(StateChanged(ReplicaId(node, 1), NodeState.ALIVE, NodeState.SUSPECT, ""))
+    log.log(StateChanged(ReplicaId("c", 1), NodeState.SUSPECT, NodeState.DOWN, ""))
+
+    assert caplog.messages == ["node b: alive -> suspect", "node c: suspect -> down"]
+
+
 def test_a_line_names_its_peer(log: EffectLog, caplog: pytest.LogCaptureFixture) -> None:
     """In fields for programs, besides its words."""
     node = ReplicaId("b", 1)
