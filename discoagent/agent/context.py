@@ -23,6 +23,7 @@ from discoagent.api.socket_path import daemon_path
 from discoagent.config.config import Config
 from discoagent.core.entry import BROADCASTS, GATEWAY, Cause, CauseWord, MemberRecord, ReplicaId
 from discoagent.core.replica import Replica
+from discoagent.core.timing import timing_feature
 from discoagent.endpoints import Endpoint
 from discoagent.mesh.transport import Transport
 from discoagent.store.recall import Recalled
@@ -132,4 +133,5 @@ class Context:
     def _configured(self, record: MemberRecord) -> MemberRecord:
         features: tuple[str, ...] = (GATEWAY,) if self.config.gateway else ()
         features += (BROADCASTS,) if BROADCASTS in record.features else ()
+        features += (timing_feature(self.config.timing),)
         return replace(record, labels=dict(self.config.labels), features=features)

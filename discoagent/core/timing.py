@@ -1,11 +1,17 @@
 """Timing of the protocol: durations in seconds, and the relations that must hold between them."""
 
+import re
+from collections.abc import Iterable
 from dataclasses import dataclass
+
+from discoagent.core.limits import NUMBER_MAX
 
 CONNECT_TIMEOUT = 1.0  # for a TCP connection attempt to a silent peer that is alive or suspect
 LONG_CONNECT_TIMEOUT = 2.5  # for any other attempt, so that distant hosts are reached
 TICK = 0.25  # interval at which the shell drains heartbeats and calls `Replica.tick`
 CALM_TICK = 2 * TICK  # the same while no peer is silent, and nothing else waits for a time
+ANNOUNCED = ("heartbeat_interval", "suspect_after", "down_after", "restart_grace")
+_FEATURE = re.compile("timing" + r"\.([0-9]{1,16})" * len(ANNOUNCED))
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,3 +48,15 @@ class Timing:
                 "timing.forget_after must be more than timing.down_after + timing.restart_grace"
             )
         return found
+
+
+def timing_feature(timing: Timing) -> str:
+    """Return the feature of a member record that announces the `ANNOUNCED` settings."""
+    values = (round(min(getattr(timing, name) * 1000, NUMBER_MAX)) for name in ANNOUNCED)
+    return ".".join(("timing", *map(str, values)))
+
+
+def announced_timing(features: Iterable[str]) -> dict[str, int]:
+    """Return the announced settings in milliseconds; none without a well-formed feature."""
+    found = next(filter(None, map(_FEATURE.fullmatch, features)), None)
+    return dict(zip(ANNOUNCED, map(int, found.groups()), strict=True)) if found else {}

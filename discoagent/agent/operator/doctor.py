@@ -25,6 +25,7 @@ from discoagent.agent.operator.inbound import never_connected
 from discoagent.agent.operator.local_addresses import examine_addresses
 from discoagent.agent.operator.refused_names import examine_names
 from discoagent.agent.operator.status import AgentStatus
+from discoagent.agent.operator.timings import examine_timings
 from discoagent.agent.peers.peers import Peers
 from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.remote.datacenters import Datacenters
@@ -160,7 +161,8 @@ class Doctor:
         )
         drains = examine_drains(self._maintenance.drained_earlier())
         addresses = await examine_addresses(self._replica.endpoint, self._replica.own)
-        return [*found, *drains, *addresses, *refused, *restart, *gateways, *doors]
+        timings = examine_timings(self._replica.timing, views)
+        return [*found, *timings, *drains, *addresses, *refused, *restart, *gateways, *doors]
 
     async def _peer(
         self, view: MemberView, average: float | None, limit: asyncio.Semaphore
