@@ -45,6 +45,20 @@ def test_differing_views_cause_one_exchange_in_three_heartbeats():
     assert 0 < world.sent["Digest"] - before <= 2 * (SIZE - 1)
 
 
+@pytest.mark.parametrize("seed", [1, *map(in_soak, range(2, 7))])
+def test_a_half_split_heals_at_once_under_loss(seed):
+    """Each Welcome from the other half must list its members."""
+    world = many(SIZE, seed, CHARGED)
+    world.partition(set(world.names[::2]), set(world.names[1::2]))
+    world.run(22)
+    assert len(world.shown("n000")) == SIZE // 2
+    world.network.profile = replace(world.profile, loss=0.1)
+    world.heal()
+    world.run(1.5)
+
+    assert {len(world.shown(name)) for name in world.names} == {SIZE}
+
+
 def test_a_restart_reads_few_lists_of_members():
     world, lists = many(SIZE, profile=CHARGED), []
 
