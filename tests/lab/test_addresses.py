@@ -1,11 +1,15 @@
 """A host's own address: late, one of several, or replaced. `discoctl init` configures the hosts."""
 
 import sys
+import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from discoagent.agent.keys.rotation import SEND_AGAIN
+from discoagent.agent.peers.reachability import LOSS_SECONDS
 from tests.lab.cluster import PORT, Cluster
 from tests.lab.waiting import SLACK, until, watched
 from tests.processes import Running
@@ -205,6 +209,32 @@ def test_instances_follow_their_node(site):
     site.renumber(2, "10.77.0.32")
     site[2].start_with("--config", CONFIG)
     site.wait_for_addresses(1, given="10.77.0.2", **dict.fromkeys(moved, "10.77.0.32"))
+
+
+def test_a_vpn_restarts_and_then_fails(site):
+    """The default route leads to a LAN. Host 1 has no seed."""
+    site.ip(1, "route add default via 10.77.0.254 metric 9")
+    site.set_up(1)
+    site.set_up_with_web(2, "--join", "10.77.0.1")
+    site.wait_until_known()
+    site.add_nat(1)
+    site.add_nat(2)
+    before = [site[host].disco.status()["incarnation"] for host in (1, 2)]
+
+    began = time.monotonic()
+    with ExitStack() as back:
+        for host in (1, 2):
+            site.ip(host, "address flush dev eth0")
+            back.callback(site.ip, host, f"address add 10.77.0.{host}/24 dev eth0")
+        time.sleep(SEND_AGAIN + 0.2)  # each agent has looked for its address
+    was_short = time.monotonic() - began < LOSS_SECONDS  # unless this machine has stalled
+    site.wait_until_known()
+    after = [site[host].disco.status()["incarnation"] for host in (1, 2)]
+    assert after == before or not was_short
+
+    site.ip(2, "address flush dev eth0")
+    site[2].agent.line("address has changed from 10.77.0.2 to 10.0.2.15")
+    site.wait_for_addresses(2, web="10.0.2.15")
 
 
 def test_a_new_host_reuses_a_name_and_another_one_an_address(site):

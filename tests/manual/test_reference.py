@@ -217,6 +217,7 @@ SENTENCES = [
     ("limits", r"or after (\S+ s) without", "ALONE_AFTER"),
     ("limits", r"waits (\d+) more round trips", "WELCOME_ROUND_TRIPS"),
     ("limits", r"at most (\S+ s) in all", "ALONE_AFTER_MAX"),
+    ("agent-reference", r"keeps it for (\S+ s) more", "agent/peers/LOSS_SECONDS"),
     ("limits", r"has at least (\d+) peers", "PEERS_MIN"),
     ("limits", r"(\S+ s) for a connection attempt", "core/CONNECT_TIMEOUT"),
     ("dns", r"by UDP has at most (\S+ bytes)", "UDP_BYTES"),

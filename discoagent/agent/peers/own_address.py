@@ -5,8 +5,10 @@ This module has no rules. It collects the facts for `address_choice`, and rememb
 
 import asyncio
 import contextlib
+import random
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import islice
 from typing import NamedTuple
 
 from discoagent import endpoints
@@ -56,7 +58,7 @@ class OwnAddress:
         self.has_joined = had_peers
         self._had_peer_at = now()
         self._listens_since: float | None = None
-        self._seeds: list[str] = []
+        self._seeds: list[Endpoint] = []
         self._obeyed: set[str] = set()
         self._found: dict[str, float] = {}  # hosts, the latest last, with the time
 
@@ -89,7 +91,14 @@ class OwnAddress:
                 return []  # the route to the next seed will do
 
         found = await asyncio.gather(*map(addresses, self._config().seeds))
-        self._seeds = [address.host for of_one in found for address in of_one]
+        self._seeds = [address for of_one in found for address in of_one]
+
+    def sample_other_hosts(self, known: Iterable[str], count: int) -> list[str]:
+        """Return some of the seeds and `known` endpoints that are on other hosts, with a route."""
+        hosts = {it: endpoints.host_of(it) for it in (*map(str, self._seeds), *known)}
+        shuffled = random.sample(list(hosts), len(hosts))
+        others = (it for it in shuffled if network.lacks(hosts[it]) and self._route(hosts[it]))
+        return list(islice(others, count))
 
     async def choose_first(self, peers: Mapping[str, str]) -> None:
         """Choose the address at the start. Raises NoAddressError while a seed's route is needed."""
@@ -126,7 +135,8 @@ class OwnAddress:
 
     def _facts(self, peers: Peers) -> Facts:
         config, now = self._config(), self._now()
-        distant = [it for it in self._seeds if not endpoints.is_loopback(it)]
+        seeds = [it.host for it in self._seeds]
+        distant = [it for it in seeds if not endpoints.is_loopback(it)]
         found = (host for host, at in self._found.items() if now - at < FOUND_SECONDS)
         return Facts(
             bind=self._bind.host,
@@ -137,7 +147,7 @@ class OwnAddress:
             default=network.usual_source(only_ipv4=self._only_ipv4),
             interfaces=_broadcast_addresses(),
             seeds=list(filter(None, map(self._route, distant))),
-            local_seed=self._local_source(distant or self._seeds),
+            local_seed=self._local_source(distant or seeds),
             peers=[
                 Peer(route, node in peers.present, node in peers.reporting, node in self._obeyed)
                 for node, endpoint in peers.endpoints.items()
@@ -167,7 +177,7 @@ class OwnAddress:
 
     def _no_route(self) -> network.NoAddressError:
         missing = "has a route" if self._seeds else "can be looked up"
-        advice = network.ipv6_advice(self._bind, self._seeds)
+        advice = network.ipv6_advice(self._bind, (it.host for it in self._seeds))
         advice = advice or "if that is as intended, set `advertise`"
         return network.NoAddressError(
             f"bind {self._bind}: no seed ({', '.join(self._config().seeds)}) {missing}, so the "

@@ -16,7 +16,9 @@ from discoagent.agent.lifecycle import AddressChanged
 from discoagent.agent.peers.address_choice import Reason, Undecided
 from discoagent.agent.peers.own_address import OwnAddress, Peers
 from discoagent.core.dispatch import PLACE_UNKNOWN
-from discoagent.core.effects import NodeState, ReportedDown
+from discoagent.core.effects import DialOutcome, NodeState, ReportedDown
+from discoagent.core.timing import CONNECT_TIMEOUT
+from discoagent.mesh.dialling import dial
 from discoagent.system import network
 from discoagent.system.troubles import Troubles
 
@@ -25,6 +27,8 @@ _log = logging.getLogger("discoagent")
 VERIFY_INTERVAL = 10.0  # seconds between two Hellos to an endpoint that may be another host's
 STAND_IN_INTERVAL = 10.0  # seconds between two looks for the network that a stand-in replaces
 LISTEN_INTERVAL = 0.25  # seconds between two looks while a better network may be heard
+LOSS_SECONDS = 5.0  # for which a lost address may come back, as when a VPN restarts
+LOSS_DIALS = 8  # hosts that are dialled at a time meanwhile
 REPORT_LIFE = 60.0  # seconds; a peer repeats its report within half of it
 _WHY = {
     Reason.SEED: "it is on the route to a seed",
@@ -58,6 +62,7 @@ class Reachability:
         self._configured = advertise is not None
         self._host = address.choice.host
         self._verify_at = self._stand_in_at = 0.0
+        self._lost_at: float | None = None
         self._former = former
         self._spawn = spawn
         self._changed = changed
@@ -124,7 +129,7 @@ class Reachability:
         provisional = self._chosen and (
             endpoints.is_loopback(self._host) or endpoints.is_link_local(self._host)
         )
-        if not (self._configured or provisional or network.lacks(self._host)):
+        if not (self._configured or provisional or self._lost_for() is not None):
             return
         if self._chosen:
             self._look_soon()
@@ -146,6 +151,8 @@ class Reachability:
 
     async def _choose(self, found: Sequence[str] = ()) -> None:
         """Let the address be chosen again, and end the incarnation if it is another one."""
+        if self._lost_for() is not None and not await self._confirm_loss(found):
+            return
         address = self._address
         while address.choice.host == self._host:  # else another task has changed it meanwhile
             was_new = not address.has_joined
@@ -158,6 +165,42 @@ class Reachability:
             if undecided is not Undecided.LISTEN:
                 return
             await asyncio.sleep(LISTEN_INTERVAL)
+
+    def _lost_for(self) -> float | None:
+        """Return the seconds since the loss of the address was noticed; None if the host has it."""
+        if not network.lacks(self._host):
+            self._lost_at = None
+            return None
+        if self._lost_at is None:
+            self._lost_at = self._driver.now()
+        return self._driver.now() - self._lost_at
+
+    async def _confirm_loss(self, found: Sequence[str]) -> bool:
+        """Wait until another address reaches the cluster, or the loss has lasted `LOSS_SECONDS`.
+
+        Returns False if the address comes back. A move discards the catalog, and without a VPN the
+        default route passes for the route to the peers.
+        """
+        while (seconds := self._lost_for()) is not None and seconds < LOSS_SECONDS:
+            if await self._reaches_cluster(found):
+                break
+            await asyncio.sleep(LISTEN_INTERVAL)
+            await self._address.look_up_seeds()
+        return self._lost_for() is not None
+
+    async def _reaches_cluster(self, found: Sequence[str]) -> bool:
+        """Return whether an agent on another host answers. A refusal may come from a firewall."""
+        known = (*self._peers().endpoints.values(), *found)
+        others = self._address.sample_other_hosts(known, LOSS_DIALS)
+        dials = [asyncio.create_task(dial(it, CONNECT_TIMEOUT)) for it in others]
+        try:
+            for outcome in asyncio.as_completed(dials):
+                if await outcome is DialOutcome.OPEN:
+                    return True
+            return False
+        finally:
+            for task in dials:
+                task.cancel()
 
     def _log_change(self, *, was_new: bool) -> None:
         host, reason, _ = self._address.choice

@@ -1,17 +1,19 @@
-"""An agent whose peers report that they do not reach it."""
+"""An agent whose peers report that they do not reach it, or whose host loses its address."""
 
 import asyncio
 from collections.abc import Coroutine
+from math import inf
 from typing import Any
 
 import pytest
 
 from discoagent.agent.driver import Driver
 from discoagent.agent.lifecycle import AddressChanged
+from discoagent.agent.peers import reachability as module
 from discoagent.agent.peers.own_address import OwnAddress
-from discoagent.agent.peers.reachability import REPORT_LIFE, Reachability
+from discoagent.agent.peers.reachability import LOSS_SECONDS, REPORT_LIFE, Reachability
 from discoagent.config.config import Config
-from discoagent.core.effects import ReportedDown
+from discoagent.core.effects import DialOutcome, ReportedDown
 from discoagent.system import network
 from tests.agent.virtual_clock import VirtualClock
 from tests.core import cluster as core
@@ -43,6 +45,7 @@ async def test_peers_that_have_this_node_down(
     routes = ["10.0.0.5"]
     monkeypatch.setattr(network, "usual_source", lambda **_: routes[-1])
     monkeypatch.setattr(network, "lacks", lambda host: host != routes[-1])
+    monkeypatch.setattr(module, "LOSS_SECONDS", 0)
     config = Config(node="a", bind=f"{bind}:7800", advertise=advertise)
 
     cluster, seen = core.Cluster(), list[AddressChanged]()
@@ -71,3 +74,79 @@ async def test_peers_that_have_this_node_down(
     assert reachability.reported_by == ["b", "c"]
     cluster.now += REPORT_LIFE + 1
     assert reachability.reported_by == []
+
+
+VPN, LAN, OWN_NAME = "10.8.0.5", "192.168.1.5", "127.0.1.1"
+SEED, PEER, FOUND = "10.8.0.1:7800", "10.8.0.2:7800", "10.8.0.3:7800"
+
+
+class VpnHost:
+    """A host whose default route is on a LAN. Each round of dials takes a second of its clock."""
+
+    def __init__(self, monkeypatch):
+        self.addresses, self.answers, self.changes = [VPN, LAN], {}, []
+        self.cluster, self.tasks, self.back_at = core.Cluster(), [], None
+        monkeypatch.setattr(network, "source_towards", lambda *_, **__: self.addresses[0])
+        monkeypatch.setattr(network, "is_neighbour", lambda _: False)
+        monkeypatch.setattr(network, "lacks", lambda host: host not in (*self.addresses, OWN_NAME))
+        monkeypatch.setattr(module, "dial", self._dial)
+        monkeypatch.setattr(module, "LISTEN_INTERVAL", 0)
+
+    async def start(self, *join):
+        config = Config(node="a", bind="0.0.0.0:7800", join=(SEED, *join))
+        self.cluster.bare("a", record=record(f"{VPN}:7800"))
+        own = OwnAddress(lambda: config, lambda: self.cluster.now, had_peers=True)
+        await own.choose_first({})
+        self.reachability = Reachability(
+            driver=Driver(self.cluster.running["a"], VirtualClock(lambda: self.cluster.now)),
+            address=own,
+            former={"b": PEER},
+            advertise=None,
+            spawn=lambda work: self.tasks.append(asyncio.create_task(work)),
+            changed=self.changes.append,
+        )
+
+    async def lose_vpn(self, back_after=inf, found=None):
+        """Return the seconds until the agent has decided."""
+        began, self.addresses = self.cluster.now, [LAN]
+        self.back_at = began + back_after
+        if found:
+            await self.reachability.choose_towards([found])
+        else:
+            self.reachability.check_address()
+            await self.tasks.pop()
+        return self.cluster.now - began
+
+    async def _dial(self, endpoint, _seconds):
+        self.cluster.now += endpoint == SEED
+        if self.cluster.now >= self.back_at:
+            self.addresses = [LAN, VPN]  # the route to its network is not back yet
+        return self.answers.get(endpoint, DialOutcome.SILENT)
+
+
+@pytest.mark.parametrize("found", [None, FOUND], ids=["looked for", "printed by exec"])
+@pytest.mark.parametrize("answer", [DialOutcome.SILENT, DialOutcome.REFUSED, DialOutcome.MUTE])
+async def test_short_losses_of_the_address_move_nothing_and_a_long_one_does(
+    monkeypatch, answer, found
+):
+    host, itself = VpnHost(monkeypatch), (f"{LAN}:7800", f"{OWN_NAME}:7800")
+    await host.start(*itself)
+    host.answers = dict.fromkeys((SEED, PEER, FOUND), answer)
+    host.answers |= dict.fromkeys(itself, DialOutcome.OPEN)
+
+    for _ in range(2):
+        await host.lose_vpn(back_after=LOSS_SECONDS - 1, found=found)
+        assert host.changes == []
+
+    assert await host.lose_vpn(found=found) == pytest.approx(LOSS_SECONDS)
+    assert len(host.changes) == 1
+
+
+@pytest.mark.parametrize("reached", [SEED, PEER, FOUND])
+async def test_an_address_that_reaches_the_cluster_counts_at_once(monkeypatch, reached):
+    host = VpnHost(monkeypatch)
+    await host.start()
+    host.answers[reached] = DialOutcome.OPEN
+
+    assert await host.lose_vpn(found=FOUND if reached == FOUND else None) < 2
+    assert len(host.changes) == 1
