@@ -3,21 +3,27 @@
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
+from discoagent import AgentUnavailable
 from discoagent.agent.keys.rotation import SEND_AGAIN
 from discoagent.agent.peers.reachability import LOSS_SECONDS
 from tests.lab.cluster import PORT, Cluster
 from tests.lab.waiting import SLACK, until, watched
 from tests.processes import Running
+from tests.releases.known import RELEASES, checkout
+from tests.releases.running import Code
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.lab
 
 CONFIG, KEY = "/run/agent.toml", "/run/cluster.key"
 PROMISED = 15.0 + SLACK
+LAST = RELEASES[-1]
+PATIENT = ("--set=timing.suspect_after=6s", "--set=timing.down_after=10s")
 SECOND_INTERFACE = ("link add {0} type veth peer name {0}p", "link set {0} up", "link set {0}p up")
 
 
@@ -209,6 +215,39 @@ def test_instances_follow_their_node(site):
     site.renumber(2, "10.77.0.32")
     site[2].start_with("--config", CONFIG)
     site.wait_for_addresses(1, given="10.77.0.2", **dict.fromkeys(moved, "10.77.0.32"))
+
+
+@pytest.mark.parametrize(
+    ("release", "flags"),
+    [(None, PATIENT), in_soak(None, ()), in_soak(LAST, ()), in_soak(LAST, PATIENT)],
+    ids=["patient", "defaults", "old peer", "old patient peer"],
+)
+def test_no_complete_answer_lacks_a_service_during_a_move(site, tmp_path, release, flags):
+    """The peer ignores the new address while the former one is `alive`.
+
+    With the defaults that has sometimes ended before the first Hello.
+    """
+    code = release and Code(checkout(release, tmp_path), release.version)
+    site[1].start_with("--insecure", "--bind", site[1].endpoint, *flags, code=code)
+    site[2].endpoint = f"0.0.0.0:{PORT}"
+    site[2].start([site[1].endpoint], *flags)
+    site.wait_until_known()
+    site[1].disco.register("db", static=True)
+    site[2].disco.register("web", static=True)
+    site.wait_for_addresses(2, db="10.77.0.1", web="10.77.0.2")
+
+    def has_moved():
+        with suppress(AgentUnavailable):
+            listed = {it.service: it.address for it in site[2].disco.list()}
+            if not site[2].disco.partial:
+                assert listed.keys() == {"db", "web"}
+                return listed["web"] == "10.77.0.22"
+        return False
+
+    site.renumber(2, "10.77.0.22")
+
+    until(has_moved, "the new address")
+    site.wait_for_addresses(1, db="10.77.0.1", web="10.77.0.22")
 
 
 def test_a_vpn_restarts_and_then_fails(site):

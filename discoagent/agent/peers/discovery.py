@@ -15,6 +15,7 @@ from discoagent.agent.local_api.replies import ALONE_AFTER, Readiness
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.seeds import NOT_OF_US, WELCOME_ROUND_TRIPS, JoinOutcome, Joins, Seeds
 from discoagent.core.effects import Greeted, HelloRefused
+from discoagent.core.handshake import GREETING_TIMEOUT
 from discoagent.errors import DiscoError
 from discoagent.store.rows import KnownPeer
 
@@ -55,6 +56,7 @@ class Discovery:
         self._driver = driver
         self._replica = driver.replica
         self._missed = last_present(former)
+        self._accepted = accepted
         self._host_answered = host_answered
         self._round_trips = round_trips
         self._caught_up = caught_up
@@ -184,11 +186,15 @@ class Discovery:
         _log.info("%s", self._ready_line)
 
     def _await_welcome(self, waited: float) -> None:
-        """Serve alone, unless a peer that has accepted a connection is too far to have answered."""
+        """Serve alone, unless a peer that has accepted a connection may still answer."""
         if self._seeds.reached or self.readiness.ready:
             return
         farthest = max(self._round_trips().values(), default=0.0)
         needed = min(ALONE_AFTER + WELCOME_ROUND_TRIPS * farthest, ALONE_AFTER_MAX)
+        if any(map(self._accepted, self._missed.values())):
+            # A peer ignores a Hello from a new address until the former one is suspect there.
+            # It then answers the next repetition.
+            needed += self._replica.timing.suspect_after + GREETING_TIMEOUT
         if needed > waited:
             self._alone = self._loop.call_later(needed - waited, self._await_welcome, needed)
         else:

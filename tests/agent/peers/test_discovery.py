@@ -27,6 +27,7 @@ def finding_of(
     cluster: Cluster,
     caught_up: Callable[[], None],
     round_trips: Callable[[], Mapping[str, float]] = dict,
+    accepted: Callable[[str], bool] = lambda _: False,
 ) -> Discovery:
     """Let node `a` search for its former peers; its messages to them are dropped."""
     a = cluster.running["a"]
@@ -38,6 +39,7 @@ def finding_of(
         ready_line="ready",
         caught_up=caught_up,
         round_trips=round_trips,
+        accepted=accepted,
     )
 
 
@@ -197,3 +199,28 @@ async def test_a_join_that_times_out_names_a_long_round_trip():
         await finding.join(JoinCall(addresses=(endpoint,), wait_ms=10), outcomes.extend)
 
     assert outcomes[0].error.endswith("a round trip takes 600 ms, so use a longer timeout")
+
+
+@pytest.mark.parametrize(
+    ("accepting", "suspect_after", "seconds"),
+    [(FORMER[1], 2, 6), (FORMER[1], 30, 34), (LONG_GONE, 30, 2)],
+)
+def test_a_former_peer_gets_the_time_to_give_up_our_former_address(
+    caplog, accepting, suspect_after, seconds
+):
+    async def story():
+        cluster = Cluster(Timing(suspect_after=suspect_after, down_after=40, restart_grace=60))
+        cluster.start("a")
+        finding = finding_of(cluster, lambda: None, accepted=accepting.endpoint.__eq__)
+        finding.use(())
+        searching = asyncio.ensure_future(finding.run())
+        await asyncio.sleep(0)
+        for _ in range(2):
+            await skip(seconds)
+
+        assert finding.readiness.alone
+        assert f"no peer was reached in {seconds} s" in caplog.text
+        searching.cancel()
+        finding.close()
+
+    asyncio.run(story())
