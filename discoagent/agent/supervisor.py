@@ -11,6 +11,7 @@ import gc
 import logging
 import os
 import resource
+import socket
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
@@ -22,6 +23,7 @@ from discoagent.agent.context import Context
 from discoagent.agent.driver import Clock
 from discoagent.agent.findings import Finding
 from discoagent.agent.health.command import start_programs_without_the_lock
+from discoagent.agent.host import credentials
 from discoagent.agent.host.processes import require_pidfds
 from discoagent.agent.incarnation import Incarnation
 from discoagent.agent.keys.files import Keys, read_wan_keys
@@ -32,6 +34,7 @@ from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
+from discoagent.core.digest import name_hash
 from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
@@ -131,11 +134,14 @@ class Supervisor:
                 tell(_log.warning, "%s", error)
             tell(self._store_returned)
 
+        # A renamed host keeps its instances. In another boot the state may be that of an image.
+        is_host_name = self.config.node == socket.gethostname()
         return Store(
             directory.path,
             Identity(self.config.node, self.config.cluster),
             wall_ms=self._clock.wall_ms,
             bounds=self.config.history,
+            inherit_boot=name_hash(credentials.boot_id()) if is_host_name else None,
             on_written=lambda number: tell(self._written, number),
             on_returned=returned,
         )

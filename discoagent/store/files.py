@@ -32,10 +32,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from discoagent import durable
+from discoagent.core.chain import MEMBER_KEY
 from discoagent.errors import Conflict, Refused
 from discoagent.store import ledger
 from discoagent.store.database import Database, check_header
-from discoagent.store.rows import BOUNDS, Bounds, BrokenStoreError, Identity, Read
+from discoagent.store.rows import BOUNDS, Batch, Bounds, BrokenStoreError, Identity, Read
 from discoagent.store.versions import LATER_FORMAT, refuse_later_format
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError
@@ -223,13 +224,15 @@ class Files:
         identity: Identity,
         wall_ms: Callable[[], int],
         bounds: Bounds = BOUNDS,
+        inherit_boot: int | None = None,
     ) -> None:
         """Set the paths, without accessing them.
 
         `wall_ms` returns the time for the names of broken files; `bounds` are the limits of the
-        event log.
+        event log. Entries that another node name has stored in `inherit_boot` pass to this one.
         """
         self._identity = identity
+        self._inherit_boot = inherit_boot
         self.losses = Troubles("state")  # of the database file
         self._opened: tuple[int, int] | None = None  # device and inode of the open file
         self.path = directory / FILE_NAME
@@ -250,8 +253,7 @@ class Files:
 
     def mark_behind(self) -> None:
         """Create the marker. It is an empty file, which fits on a full disk."""
-        with contextlib.suppress(OSError):
-            os.close(safe_paths.open_file(self._mark, os.O_WRONLY | os.O_CREAT))
+        _touch(self._mark)
 
     def mark_whole(self) -> None:
         """Remove the marker."""
@@ -275,12 +277,38 @@ class Files:
         check_node_key(_key_beside(ours.parent))
         if whose is not None:
             self._set_other_aside(whose)
+        is_current = not ours.with_name(self._mark.name).exists()
         if ours.exists():
             self._take_back()
         db, own = self._open_or_replace()
-        if own.identity is None and whose is not None and whose.cluster == self._identity.cluster:
-            own = own._replace(peers=read.peers)
-        return db, own
+        if whose is None or whose.cluster != self._identity.cluster:
+            return db, own
+        if self._is_of_this_boot(read) and not (is_current and self._is_of_this_boot(own)):
+            return db, self._inherit(db, read, whose)
+        return db, own._replace(peers=read.peers) if own.identity is None else own
+
+    def _is_of_this_boot(self, read: Read) -> bool:
+        mark = read.entries.get(MEMBER_KEY)
+        return mark is not None and mark.boot is not None and mark.boot == self._inherit_boot
+
+    def _inherit(self, db: Database, former: Read, whose: Identity) -> Read:
+        """Replace our entries by those of the host's former name, and return the new contents.
+
+        They are written at once, because this start may end while it waits for the network.
+        """
+        batch = Batch.of_all(former.entries)  # with the number 0, which no ledger continues
+        batch.identity = self._identity
+        batch.peers = {it.endpoint: it for it in former.peers}
+        try:
+            self.mark_behind()  # their clock belongs to another chain
+            _touch(self._aside(whose) / self._mark.name)  # so our changes win if that name returns
+            db.write(batch)
+            read = db.read()
+        except BaseException:
+            db.abandon()
+            raise
+        _log.info("this host was renamed: the instances of node %s continue here", whose.node)
+        return read
 
     def in_place(self) -> bool:
         """Return whether the open file is still the one at its path."""
@@ -438,6 +466,11 @@ class Files:
             if str(getattr(error, "filename", "")) == str(self._wal):
                 failed = self._wal
             return read, f"{failed} cannot be read ({getattr(error, 'strerror', None) or error})"
+
+
+def _touch(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        os.close(safe_paths.open_file(path, os.O_WRONLY | os.O_CREAT))
 
 
 def _may_exist(path: Path) -> bool:

@@ -17,8 +17,6 @@ from discoagent.store.rows import (
     Read,
     StoredEntry,
     StoredIncarnation,
-    pack_key,
-    pack_row,
 )
 
 FILE_ERRORS = (OSError, sqlite3.Error, BrokenStoreError)
@@ -33,7 +31,8 @@ READ_REMEDY = (
 class Recalled:
     """The data of the previous incarnation. `good`: `entries` is complete.
 
-    If the directory belongs to another node of the same cluster, only the peers are read.
+    If the directory belongs to another node of the same cluster, only the peers are read, unless
+    the host was renamed: see `Files`.
     """
 
     incarnation: int = 0
@@ -107,11 +106,9 @@ class Recall:
             db.close()  # such as a backup, or the state on a disk that was mounted since
             files.set_replacement_aside()
             db, read = files.open()
-        again = Batch()
-        again.life, again.identity = life, self._identity
         # The ledger does not count for another incarnation, so the file needs its changes now.
-        again.whole, again.live = True, len(read.entries)
-        again.entries = {pack_key(key): pack_row(row) for key, row in read.entries.items()}
+        again = Batch.of_all(read.entries)
+        again.life, again.identity = life, self._identity
         try:
             db.write(again)
         except BaseException:

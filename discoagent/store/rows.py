@@ -384,6 +384,14 @@ class Batch:
         self.noted.update(later.noted)
         self.checkpoint = later.checkpoint or self.checkpoint
 
+    @classmethod
+    def of_all(cls, entries: Mapping[Key, StoredEntry]) -> "Batch":
+        """Return a batch that replaces all entries by these."""
+        batch = cls()
+        batch.whole, batch.live = True, len(entries)
+        batch.entries = {pack_key(key): pack_row(row) for key, row in entries.items()}
+        return batch
+
     @property
     def changes_entries(self) -> bool:
         """True if the file would lack entries without this batch."""

@@ -82,16 +82,19 @@ class Store(Reading):
         *,
         wall_ms: Callable[[], int],
         bounds: Bounds = BOUNDS,
+        inherit_boot: int | None = None,
         on_written: Callable[[int], None] = lambda _: None,
         on_returned: Callable[[], None] = lambda: None,
     ) -> None:
         """Open the file in this directory, which is locked, and read it. None: store nothing.
 
-        `bounds` are the limits of the event log. The writer's thread calls `on_written` with the
-        number of a batch that `write_ahead` returned, and `on_returned` when the file can be
+        `Files` explains `bounds` and `inherit_boot`. The writer's thread calls `on_written` with
+        the number of a batch that `write_ahead` returned, and `on_returned` when the file can be
         written again, or `recall` has found it. Raises LaterReleaseError, and nothing else.
         """
-        self._files = Files(directory, identity, wall_ms, bounds) if directory is not None else None
+        self._files: Files | None = None
+        if directory is not None:
+            self._files = Files(directory, identity, wall_ms, bounds, inherit_boot)
         self._identity = identity
         self._on_written = on_written
         self._on_returned = on_returned

@@ -54,7 +54,7 @@ def test_a_state_directory_that_is_removed_in_use() -> None:
 
 
 def test_a_renamed_node_and_back() -> None:
-    """The static instances of a name return with it."""
+    """The static instances of a `node` setting return with it. `tests/lab` renames a host."""
     with scratch_directory() as directory:
         for node, found in (("a", []), ("z", []), ("a", ["a"]), ("z", ["z"])):
             state = ["--state-dir", str(directory / "state")]

@@ -1,4 +1,4 @@
-"""A host's own address: late, one of several, or replaced. `discoctl init` configures the hosts."""
+"""A host's own address and name: late, one of several, or replaced. `init` configures the hosts."""
 
 import sys
 import time
@@ -12,6 +12,7 @@ from discoagent import AgentUnavailable
 from discoagent.agent.keys.rotation import SEND_AGAIN
 from discoagent.agent.peers.reachability import LOSS_SECONDS
 from tests.lab.cluster import PORT, Cluster
+from tests.lab.hosts import STATE
 from tests.lab.waiting import SLACK, until, watched
 from tests.processes import Running
 from tests.releases.known import RELEASES, checkout
@@ -50,7 +51,7 @@ class Site(Cluster):
     def ctl(self, host: int, *words: str) -> None:
         self.lab.run(host, [sys.executable, "-m", "discoagent.cli", "-q", *words])
 
-    def set_up(self, host: int, *options: str) -> None:
+    def set_up(self, host: int, *options: str, code: Code | None = None) -> None:
         """Run `init` and start the agent. The first host makes the key."""
         key = Path(self.lab.path(host, KEY))
         if self.key:
@@ -58,7 +59,7 @@ class Site(Cluster):
             key.write_bytes(self.key)
         self.ctl(host, "init", CONFIG, "--keygen", *options)
         self.key = key.read_bytes()
-        self[host].start_with("--config", CONFIG)
+        self[host].start_with("--config", CONFIG, code=code)
 
     def set_up_with_web(self, host: int, *options: str) -> None:
         self.set_up(host, *options)
@@ -290,3 +291,46 @@ def test_a_new_host_reuses_a_name_and_another_one_an_address(site):
 
     site.wait_for_addresses(1, web="10.77.0.3")
     until(lambda: site[1].alive() == {"h1", "h2", "new"}, "all three")
+
+
+@pytest.mark.parametrize("release", [None, in_soak(LAST)], ids=["today", "from the last release"])
+def test_a_renamed_host_keeps_its_instances_and_their_maintenance(site, tmp_path, release):
+    """A running client keeps its handles. The former name returns with its key."""
+    code = release and Code(checkout(release, tmp_path), release.version)
+    host, key = site[2], Path(site.lab.path(2, f"{STATE}/node.key"))
+    services = Path(site.lab.path(2, "/run/services.d"))
+    services.mkdir()
+    (services / "web.toml").write_text('[[service]]\nname = "web"\nport = 80\n')
+    site.set_up(1, "--bind", "10.77.0.1", code=code)
+    site.set_up(2, "--join", "10.77.0.1", code=code)
+    site.wait_until_known()
+    site.ctl(2, "register", "db", "--pid", str(site.lab.popen(2, ["sleep", "infinity"]).pid))
+    site.ctl(2, "register", "nas", "--static")
+    site.ctl(2, "maint", "on", "web")
+    handles = host.disco.register("app"), host.disco.track("room", "ann")
+    first_key = key.read_bytes()
+
+    def restart_as(node, **wanted):
+        def listed():
+            return {it.service: it.state for it in site[1].disco.list(node=node, all=True)}
+
+        site.lab.run(2, ["hostname", node])
+        host.stop_agent()
+        host.start_with("--config", CONFIG)
+        until(host.is_ready, "the agent")
+        watched(lambda: listed() == wanted, PROMISED)
+        assert listed() == wanted
+
+    restart_as("h2.example.net", db="passing", nas="passing", app="passing", web="maint")
+    assert key.read_bytes() != first_key
+    for handle in handles:
+        handle.close()
+    site.ctl(2, "deregister", "nas")
+    site.ctl(2, "maint", "on")
+
+    restart_as("h2", db="maint", web="maint")
+    assert key.read_bytes() == first_key
+    assert not host.disco.presence("room")
+    site.ctl(2, "maint", "off", "--node-only")
+    states = {it.service: it.state for it in host.disco.list(node="h2", all=True)}
+    assert states == {"db": "passing", "web": "maint"}

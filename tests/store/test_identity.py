@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from discoagent.agent.stored.persistence import NO_BOOT
+from discoagent.agent.stored.rows import mark
 from discoagent.store import files
 from discoagent.store import store as module
 from discoagent.store.rows import Identity, KnownPeer
@@ -17,6 +19,7 @@ from tests.store.writer import US
 RENAMED = Identity("z", US.cluster)
 ELSEWHERE = Identity(US.node, "other")
 PEER = KnownPeer("127.0.0.1:1", "b", 1)
+BOOT = 77
 
 
 def recalled(directory: Path, whose: Identity) -> list[str]:
@@ -46,6 +49,65 @@ def test_a_renamed_node_finds_its_state_again(
     for _ in range(2):
         assert recalled(tmp_path, US) == ["mine"]
         assert recalled(tmp_path, other) == ["new"]
+
+
+def run_as(directory, whose, *names, boot=BOOT, is_host_name=True):
+    """Store these entries, if any, instead of those that a start finds; return the latter."""
+    store = opened(directory, whose, inherit_boot=boot if is_host_name else None)
+    if names:
+        life = module.StoredIncarnation(store.recalled.incarnation + 1, 7)
+        store.begin(life, [mark(1, boot=boot), *map(row, names)], PATIENCE)
+    store.close()
+    return [it.id for it in store.recalled.entries if it.name == "web"]
+
+
+@pytest.mark.parametrize(
+    ("whose", "stored_boot", "is_host_name", "found"),
+    [
+        (RENAMED, BOOT, True, ["mine"]),
+        (RENAMED, BOOT, False, []),
+        (RENAMED, BOOT + 1, True, []),
+        (RENAMED, None, True, []),
+        (RENAMED, None, False, []),
+        (RENAMED, NO_BOOT, True, []),
+        (ELSEWHERE, BOOT, True, []),
+    ],
+    ids=["renamed", "setting", "other boot", "no boot", "neither", "after a leave", "cluster"],
+)
+def test_only_a_host_that_was_renamed_in_this_boot_keeps_its_entries(
+    tmp_path, whose, stored_boot, is_host_name, found
+):
+    """Also if the first start under the new name ends while it waits for the network."""
+    run_as(tmp_path, US, "mine", boot=stored_boot)
+    (tmp_path / files.NODE_KEY).write_text("key")
+
+    for _ in range(2):
+        assert run_as(tmp_path, whose, is_host_name=is_host_name) == found
+    assert not (tmp_path / files.NODE_KEY).exists()
+
+
+@pytest.mark.parametrize("first_boot", [BOOT, BOOT - 1])
+def test_a_former_host_name_returns_with_its_key_and_the_latest_entries(tmp_path, first_boot):
+    store = begun(tmp_path / "first", mark(1, boot=first_boot))
+    store.keep({row("in the ledger").key: row("in the ledger")}, 2)
+    assert store.write_ahead() == 0
+    directory = shutil.copytree(tmp_path / "first", tmp_path / "killed")
+    store.close()
+    (directory / files.NODE_KEY).write_text("key")
+
+    assert run_as(directory, RENAMED, "later") == ["in the ledger"] * (first_boot == BOOT)
+
+    for _ in range(2):
+        assert run_as(directory, US) == ["later"]
+    assert (directory / files.NODE_KEY).read_text() == "key"
+
+
+def test_a_node_setting_that_is_taken_back_costs_no_entry(tmp_path):
+    """Its state is the latest, but it began empty."""
+    run_as(tmp_path, US, "mine")
+    run_as(tmp_path, RENAMED, "tried", is_host_name=False)
+
+    assert run_as(tmp_path, US) == ["mine"]
 
 
 def test_changes_in_the_ledger_come_along(tmp_path: Path) -> None:
