@@ -6,7 +6,7 @@ import errno
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from discoagent.endpoints import (
     Endpoint,
@@ -14,6 +14,7 @@ from discoagent.endpoints import (
     is_literal,
     is_loopback,
     is_wildcard,
+    parse_ip,
     preferred,
     resolve,
 )
@@ -28,6 +29,8 @@ BOOT_SECONDS = 30.0  # for which a missing address may hold up the boot
 # Addresses for documentation (RFC 5737, 3849). Nothing is sent: only the route is looked up.
 _ELSEWHERE = ("198.51.100.1", "2001:db8::1")
 _DISCARD_PORT = 9
+_IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # <linux/in6.h>
+_IFA_F_TEMPORARY = 1  # <linux/if_addr.h>
 
 
 class NoAddressError(Exception):
@@ -97,6 +100,30 @@ def lacks(host: str) -> bool:
     return False
 
 
+def is_temporary(host: str) -> bool:
+    """Return whether this is one of this host's IPv6 privacy addresses, which expire."""
+    found = _ipv6_address(host)
+    return found is not None and bool(found.flags & _IFA_F_TEMPORARY)
+
+
+class _Ipv6Address(NamedTuple):
+    interface: bytes
+    prefix: bytes  # the first 64 bits
+    flags: int
+
+
+def _ipv6_address(host: str) -> _Ipv6Address | None:
+    """Return what the kernel has on one of this host's IPv6 addresses."""
+    if ":" in host:
+        wanted = parse_ip(host).packed.hex().encode()
+        with contextlib.suppress(OSError):
+            for line in Path("/proc/net/if_inet6").read_bytes().splitlines():
+                address, interface, _, _, flags, *_ = line.split()
+                if address == wanted:
+                    return _Ipv6Address(interface, address[:16], int(flags, 16))
+    return None
+
+
 def source_towards(host: str, *, only_ipv4: bool) -> str | None:
     """Return this host's address on the route to an address, if that host can use it."""
     if only_ipv4 and ":" in host:
@@ -154,12 +181,20 @@ def _target(address: Endpoint) -> tuple[int, tuple[str | int, ...]]:
 
 
 def _source(host: str, *options: int) -> str | None:
-    """Return the source address of the route to an address. Nothing is sent."""
+    """Return the source address of the route to an address, if possible no temporary one.
+
+    Nothing is sent.
+    """
     family, target = _target(Endpoint(host, _DISCARD_PORT))
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             for option in options:
                 probe.setsockopt(socket.SOL_SOCKET, option, 1)
+            if family == socket.AF_INET6:
+                with contextlib.suppress(OSError):  # a sandbox may lack this option
+                    probe.setsockopt(
+                        socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC
+                    )
             probe.connect(target)
             return str(probe.getsockname()[0])
     except OSError:

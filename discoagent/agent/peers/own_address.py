@@ -1,6 +1,6 @@
 """The address that this agent advertises, over all its incarnations.
 
-This module has no rules. It collects the facts for `address_choice`, and remembers the result.
+This module collects the facts for the rules in `address_choice`, and remembers the result.
 """
 
 import asyncio
@@ -138,6 +138,10 @@ class OwnAddress:
         seeds = [it.host for it in self._seeds]
         distant = [it for it in seeds if not endpoints.is_loopback(it)]
         found = (host for host, at in self._found.items() if now - at < FOUND_SECONDS)
+        current = self._choice
+        if current and network.is_temporary(current.host):
+            current = None  # so that no rule keeps it
+        is_lost = current is not None and network.lacks(current.host)
         return Facts(
             bind=self._bind.host,
             advertise=config.advertise and endpoints.host_of(config.advertise),
@@ -154,8 +158,8 @@ class OwnAddress:
                 if (route := self._route(endpoints.host_of(endpoint)))
             ],
             found=list(filter(None, map(self._route, found))),
-            current=self._choice,
-            is_lost=self._choice is not None and network.lacks(self._choice.host),
+            current=current,
+            is_lost=is_lost,
             has_joined=self.has_joined,
             alone_for=None if peers.present else now - self._had_peer_at,
             listened_for=0.0 if self._listens_since is None else now - self._listens_since,

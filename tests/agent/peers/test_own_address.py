@@ -9,6 +9,7 @@ import pytest
 from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.config.config import Config
 from discoagent.endpoints import LOOKUP_TIMEOUT, Endpoint, parse
+from discoagent.system import network
 from discoagent.system.network import NoAddressError
 from tests.machines.probes import needs_ipv6
 
@@ -98,3 +99,16 @@ def test_ipv4_only_never_advertises_ipv6() -> None:
     except NoAddressError as error:
         assert default_source() is None
         assert "set `bind` to [::]:7800" in str(error)  # noqa: PT017
+
+
+@pytest.mark.parametrize("is_temporary", [False, True])
+def test_a_stored_address_is_kept_unless_it_is_temporary(monkeypatch, is_temporary):
+    monkeypatch.setattr(network, "source_towards", lambda *_, **__: "fd77::2")
+    monkeypatch.setattr(network, "lacks", lambda _: False)
+    monkeypatch.setattr(network, "is_temporary", lambda _: is_temporary)
+    config = Config(node="a", bind="[::]:7800")
+    address = OwnAddress(lambda: config, lambda: 0.0, stored="fd88::7", had_peers=True)
+
+    asyncio.run(address.choose_first({"b": "[fd77::1]:7800"}))
+
+    assert address.choice.host == ("fd77::2" if is_temporary else "fd88::7")
