@@ -106,6 +106,14 @@ def is_temporary(host: str) -> bool:
     return found is not None and bool(found.flags & _IFA_F_TEMPORARY)
 
 
+def share_network(one: str, other: str) -> bool:
+    """Return whether two addresses of this host are in one network, and on one interface."""
+    if ":" not in one:  # the route to such an address leaves from the first of its network
+        return ":" not in other and _source(one) == (_source(other) or other)
+    first, second = _ipv6_address(one), _ipv6_address(other)
+    return bool(first and second and first[:2] == second[:2])
+
+
 class _Ipv6Address(NamedTuple):
     interface: bytes
     prefix: bytes  # the first 64 bits

@@ -1,11 +1,14 @@
 """Hosts on which the kernel prefers a temporary or floating address, or binds to any address."""
 
+import sys
+
 import pytest
 
 from tests.lab.cluster import PORT, Cluster
 from tests.lab.waiting import until
 from tests.releases.known import RELEASES, checkout
 from tests.releases.running import Code
+from tests.soak import in_soak
 
 pytestmark = pytest.mark.lab
 
@@ -65,3 +68,55 @@ def test_an_upgrade_replaces_a_stored_temporary_address(pair, tmp_path, has_seed
     assert restart(pair, *join, code=old) == kernels_choice(pair, "fd77::1")
 
     assert restart(pair, *(join if has_seed else ())) == "fd77::2"
+
+
+@pytest.mark.parametrize("has_seed", [True, in_soak(False)])
+def test_a_node_keeps_its_address_beside_a_floating_one(pair, has_seed):
+    ip(pair, "route add default via fd77::fe")
+    join = ("--join", pair[1].endpoint) if has_seed else ()
+    if has_seed:
+        pair[1].start([])
+    assert restart(pair, *join) == "fd77::2"
+
+    ip(pair, "address add fd77::99/64 dev eth0 nodad")
+
+    assert (kernels_choice(pair, "fd77::1"), restart(pair, *join)) == ("fd77::99", "fd77::2")
+
+
+@pytest.mark.soak
+def test_likewise_in_ipv4(pair):
+    pair[1].endpoint, pair[2].endpoint = f"10.77.0.1:{PORT}", f"0.0.0.0:{PORT}"
+    join = ("--join", pair[1].endpoint)
+    pair[1].start([])
+    assert restart(pair, *join) == "10.77.0.2"
+
+    set_sysctl(pair, "ipv4/conf/eth0/promote_secondaries", 1)
+    changes = ("add 10.77.0.99", "delete 10.77.0.2", "add 10.77.0.2")
+    ip(pair, *(f"address {it}/24 dev eth0" for it in changes))
+
+    assert (kernels_choice(pair, "10.77.0.1"), restart(pair, *join)) == ("10.77.0.99", "10.77.0.2")
+
+
+def ask(pair, function, *cases):
+    """Return the cases for which a function of `network` is true on the second host."""
+    program = f"from discoagent.system.network import *\nfor it in {cases}: print({function}(*it))"
+    answers = pair.lab.run(2, [sys.executable, "-c", program]).split()
+    return [case for case, answer in zip(cases, answers, strict=True) if answer == "True"]
+
+
+def test_which_addresses_share_a_network(pair):
+    """Another interface is another network: its cable may be the only one that works."""
+    ip(
+        pair,
+        "link add wlan0 type veth peer name ap0",
+        "link set wlan0 up",
+        *(f"address add {it}/24 dev eth0" for it in ("10.77.0.22", "10.88.0.2")),
+        *(f"address add {it} dev eth0 nodad" for it in ("fd77::22/128", "fd88::2/64")),
+        "address add 10.77.0.33/24 dev wlan0",
+        "address add fd77::33/64 dev wlan0 nodad",
+    )
+    same = [("10.77.0.2", "10.77.0.22"), ("10.77.0.22", "10.77.0.2"), ("fd77::2", "fd77::22")]
+    apart = [("10.77.0.2", it) for it in ("10.88.0.2", "10.77.0.33", "fd77::2")]
+    apart += [("fd77::2", it) for it in ("fd88::2", "fd77::33", "10.77.0.2")]
+
+    assert ask(pair, "share_network", *same, *apart) == same

@@ -8,6 +8,7 @@ import contextlib
 import random
 import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import cache
 from itertools import islice
 from typing import NamedTuple
 
@@ -142,22 +143,35 @@ class OwnAddress:
         if current and network.is_temporary(current.host):
             current = None  # so that no rule keeps it
         is_lost = current is not None and network.lacks(current.host)
+
+        @cache
+        def steady(source: str) -> str:
+            """Within one network the kernel may prefer another address, such as a floating one."""
+            if current and not is_lost and network.share_network(current.host, source):
+                return current.host
+            return source
+
+        def route_to(host: str) -> Route | None:
+            route = self._route(host)
+            return route and route._replace(source=steady(route.source))
+
+        default = network.usual_source(only_ipv4=self._only_ipv4)
         return Facts(
             bind=self._bind.host,
             advertise=config.advertise and endpoints.host_of(config.advertise),
             has_seeds=bool(config.seeds),
             has_sources=bool(config.sources),
             has_beacon=any(isinstance(it, BeaconEntry) for it in config.sources),
-            default=network.usual_source(only_ipv4=self._only_ipv4),
+            default=default and steady(default),
             interfaces=_broadcast_addresses(),
-            seeds=list(filter(None, map(self._route, distant))),
+            seeds=list(filter(None, map(route_to, distant))),
             local_seed=self._local_source(distant or seeds),
             peers=[
                 Peer(route, node in peers.present, node in peers.reporting, node in self._obeyed)
                 for node, endpoint in peers.endpoints.items()
-                if (route := self._route(endpoints.host_of(endpoint)))
+                if (route := route_to(endpoints.host_of(endpoint)))
             ],
-            found=list(filter(None, map(self._route, found))),
+            found=list(filter(None, map(route_to, found))),
             current=current,
             is_lost=is_lost,
             has_joined=self.has_joined,
