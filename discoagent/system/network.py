@@ -31,6 +31,8 @@ _ELSEWHERE = ("198.51.100.1", "2001:db8::1")
 _DISCARD_PORT = 9
 _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC = 72, 2  # <linux/in6.h>
 _IFA_F_TEMPORARY = 1  # <linux/if_addr.h>
+# EACCES and EINVAL come from routes of the types `prohibit` and `blackhole`.
+_NOT_HERE = {errno.EADDRNOTAVAIL, errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL}
 
 
 class NoAddressError(Exception):
@@ -82,15 +84,13 @@ async def listenable(wanted: Endpoint, field: str) -> Endpoint:
         found = preferred(await resolve(wanted))
     except OSError as error:
         raise NoAddressError(f"{field} {wanted}: {error}") from None
-    if lacks(found.host):
+    if _refuses_bind(found.host):
         raise NoAddressError(f"{field} {wanted}: this host does not have the address {found.host}")
     return found
 
 
-def lacks(host: str) -> bool:
-    """Return whether no interface of this host has that address; False for a host name."""
-    if not is_literal(host):
-        return False
+def _refuses_bind(host: str) -> bool:
+    """Return whether a socket must wait for this address. With `ip_nonlocal_bind` none must."""
     family, address = _target(Endpoint(host, 0))
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
@@ -98,6 +98,27 @@ def lacks(host: str) -> bool:
     except OSError as error:
         return error.errno == errno.EADDRNOTAVAIL
     return False
+
+
+def lacks(host: str) -> bool:
+    """Return whether no interface of this host has that address; False for a host name.
+
+    It binds no socket, because `ip_nonlocal_bind` permits that for any address.
+    """
+    if not is_literal(host) or (address := parse_ip(host)).is_unspecified:
+        return False
+    if address.version == 6 and address.is_link_local and "%" not in host:
+        return False  # it cannot be looked up without its interface
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            if family == socket.AF_INET:  # this option finds an interface by its address
+                probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, address.packed)
+                return False
+            probe.connect(_target(Endpoint(host, _DISCARD_PORT))[1])
+            return parse_ip(probe.getsockname()[0]) != address  # RFC 6724, rule 1
+    except OSError as error:
+        return error.errno in _NOT_HERE
 
 
 def is_temporary(host: str) -> bool:

@@ -120,3 +120,54 @@ def test_which_addresses_share_a_network(pair):
     apart += [("fd77::2", it) for it in ("fd88::2", "fd77::33", "10.77.0.2")]
 
     assert ask(pair, "share_network", *same, *apart) == same
+
+
+@pytest.mark.parametrize("address", ["10.77.0.22", in_soak("[fd77::22]")])
+def test_ip_nonlocal_bind_lets_an_agent_start_before_its_address(pair, address):
+    for version in (4, 6):
+        set_sysctl(pair, f"ipv{version}/ip_nonlocal_bind", 1)
+    pair[2].endpoint = f"{address}:{PORT}"
+    pair[2].start([])
+
+    until(pair[2].is_ready, "the agent")
+
+
+@pytest.mark.parametrize("nonlocal_bind", [0, 1])
+def test_which_addresses_a_host_lacks(pair, nonlocal_bind):
+    for version in (4, 6):
+        set_sysctl(pair, f"ipv{version}/ip_nonlocal_bind", nonlocal_bind)
+    rejecting = ("blackhole", "unreachable", "prohibit")
+    ip(
+        pair,
+        "address add 10.77.0.22/24 dev eth0",
+        "address add fd77::22/64 dev eth0 nodad preferred_lft 0",
+        "address add fe80::2/64 dev eth0 nodad",
+        *(f"route add {kind} fd0{it}::/64" for it, kind in enumerate(rejecting)),
+    )
+    own = ["10.77.0.2", "10.77.0.22", "::ffff:10.77.0.2", "127.0.1.1", "0.0.0.0", "name"]
+    own += ["fd77::2", "fd77:0::22", "fe80::2%eth0", "fe80::2", "::1", "::"]
+    others = ["10.77.0.1", "10.99.0.1", "::ffff:10.77.0.1", "fd77::1", "fd99::1", "fe80::1%eth0"]
+    others += [f"fd0{it}::1" for it in range(len(rejecting))]
+
+    assert ask(pair, "lacks", *zip(own + others)) == list(zip(others))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("version", "peer", "own", "new"),
+    [
+        (4, "10.77.0.1", "10.77.0.2/24", "10.77.0.9/24"),
+        (6, "[fd77::1]", "fd77::2/64", "fd77::9/64"),
+    ],
+)
+def test_a_loss_is_noticed_with_ip_nonlocal_bind(pair, version, peer, own, new):
+    """The peer's agent is stopped, so that no report reveals the loss."""
+    set_sysctl(pair, f"ipv{version}/ip_nonlocal_bind", 1)
+    pair[1].endpoint = f"{peer}:{PORT}"
+    pair[1].start([])
+    before = restart(pair, "--join", pair[1].endpoint)
+    pair[1].stop_agent()
+
+    ip(pair, f"address delete {own} dev eth0", f"address add {new} dev eth0")
+
+    pair[2].agent.line(f"address has changed from {before} to {new.partition('/')[0]}")
