@@ -334,3 +334,22 @@ def test_a_renamed_host_keeps_its_instances_and_their_maintenance(site, tmp_path
     site.ctl(2, "maint", "off", "--node-only")
     states = {it.service: it.state for it in host.disco.list(node="h2", all=True)}
     assert states == {"db": "passing", "web": "maint"}
+
+
+@pytest.mark.soak
+def test_a_rolling_upgrade_and_a_rollback_move_no_chosen_address(site, tmp_path):
+    old = Code(checkout(LAST, tmp_path), LAST.version)
+    for host in (1, 2, 3):
+        site.ip(host, "route add default via 10.77.0.254")
+        site.set_up(host, *(["--join", "10.77.0.1"] if host > 1 else []), code=old)
+    site.wait_until_known()
+    site.start_apps("web")
+    since = time.monotonic()
+
+    for code in (None, old):
+        for host in site.hosts:
+            host.stop_agent()
+            host.start_with("--config", CONFIG, code=code)
+            site.wait_until_known()
+
+    assert not site.changes_within(5.0, since)
