@@ -233,6 +233,7 @@ class Files:
         """
         self._identity = identity
         self._inherit_boot = inherit_boot
+        self.former_node: str | None = None  # whose entries this process has inherited
         self.losses = Troubles("state")  # of the database file
         self._opened: tuple[int, int] | None = None  # device and inode of the open file
         self.path = directory / FILE_NAME
@@ -307,6 +308,7 @@ class Files:
         except BaseException:
             db.abandon()
             raise
+        self.former_node = whose.node
         _log.info("this host was renamed: the instances of node %s continue here", whose.node)
         return read
 

@@ -138,6 +138,11 @@ class Store(Reading):
         return self._files.path.parent if self._files is not None else None
 
     @property
+    def former_node(self) -> str | None:
+        """The host's name before a rename, if this process has inherited the entries."""
+        return self._files.former_node if self._files is not None else None
+
+    @property
     def away(self) -> bool:
         """True if there is no file to write to at the moment."""
         return self._db is None

@@ -325,7 +325,7 @@ def test_a_renamed_host_keeps_its_instances_and_their_maintenance(site, tmp_path
     assert key.read_bytes() != first_key
     for handle in handles:
         handle.close()
-    site.ctl(2, "deregister", "nas")
+    site.ctl(2, "deregister", "nas/nas@h2")  # as a handle does until it has reconnected
     site.ctl(2, "maint", "on")
 
     restart_as("h2", db="maint", web="maint")

@@ -49,6 +49,7 @@ class Recovery:
         self._keyring.begin(self._store.owns_directory, is_alone=not has_peers)
         if self._store.needs_rewrite:  # it may have returned during the wait for the network
             self._keyring.verify_node_key()
+        registry.local_state.former_node = self._store.former_node
         registry.local_state.interim = interim
         if interim is not None:
             self._driver.publish_to(self._note_in_interim)

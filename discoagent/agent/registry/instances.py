@@ -626,9 +626,9 @@ class Instances:
             raise
 
     def _of_this_node(self, target: Target, owner: bytes | None) -> Entry:
-        node = self._entries.node
+        node, former = self._entries.node, self._entries.local_state.former_node
         entry = None
-        if target.service is not None and target.node in (None, node):
+        if target.service is not None and target.node in (None, node, former):
             entry = self._entries.get((Kind.SERVICE, target.service, target.id))
         if entry is None:
             shown = self._queries.resolve(target, to_change=True)

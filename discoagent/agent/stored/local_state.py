@@ -68,4 +68,5 @@ class LocalState:
         self.private = PrivateOptions()
         self.node = StoredNode()
         self.rebooted = False  # they were restored from an earlier boot of the host
+        self.former_node: str | None = None  # the host's former name, which handles may still use
         self.interim: Interim | None = None  # while there may be a state that was not read
