@@ -3,8 +3,10 @@
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
+from math import inf
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from discoagent.core.entry import Kind
 from discoagent.core.peer import NEVER
 from discoagent.datacenters import limits
 from discoagent.datacenters.messages import Ask, Refusal, Refused, Update, ViewKey, Want
@@ -13,6 +15,9 @@ from discoagent.datacenters.table import Table, bytes_of
 from discoagent.datacenters.window import Page, SendWindow
 
 A = TypeVar("A", bound=Hashable)
+
+SHORT_PAGES = 3  # an update with more pages counts as a transfer, as that of a new view does
+TRANSFERS_SHARE = 0.25  # of a window that changes could fill
 
 
 class Answer(NamedTuple):
@@ -40,6 +45,7 @@ class Asker:
     wants: dict[ViewKey, Want] = field(default_factory=dict)
     pinned: dict[ViewKey, Table[Any]] = field(default_factory=dict)
     refused: set[ViewKey] = field(default_factory=set)
+    turns: dict[ViewKey, float] = field(default_factory=dict)  # when each view last had one
     window: SendWindow = field(default_factory=SendWindow)
 
 
@@ -133,6 +139,7 @@ class Server(Generic[A]):
     def _pin(self, name: A, asker: Asker, wanted: dict[ViewKey, None], now: float) -> None:
         for key in [it for it in asker.pinned if it not in wanted]:
             del asker.pinned[key], self._wanted_by[key][name]
+            asker.turns.pop(key, None)
             if not self._wanted_by[key]:
                 del self._wanted_by[key]
             self._shelf.unpin(key, now)
@@ -165,7 +172,7 @@ class Server(Generic[A]):
                 updates.append(table.update(want, now))
             elif want.view not in asker.window.in_flight:
                 behind.append(want)
-        pages = self._pages(behind, asker.window.room, limits.WANTS_MAX - len(updates), now)
+        pages = self._pages(asker, behind, limits.WANTS_MAX - len(updates), now)
         updates += (it.update for it in pages)
         final = {it.update.view: it.update for it in pages}.values()
         full = sum(it.last for it in final) < len(behind)
@@ -178,25 +185,73 @@ class Server(Generic[A]):
             asker.dated = now
         return Answer(ask, now - asker.arrived, tuple(updates), tuple(refused), dated)
 
-    def _pages(self, wants: list[Want], room: float, most: int, now: float) -> list[Page]:
-        """Return up to `most` pages of about `room` bytes in all.
+    def _pages(self, asker: Asker, wants: list[Want], most: int, now: float) -> list[Page]:
+        """Return up to `most` pages that about fill the asker's window.
 
-        Each view gets one page first, so that all make progress. A long transfer comes last, so it
-        delays no change.
+        Transfers, changes of services and changes of topics each get a share of it, and at least
+        one page, so none can starve the others.
         """
-        tables = self._shelf.tables
+        tables, room = self._shelf.tables, asker.window.room
+        pages: list[Page] = []
 
         def length(want: Want) -> int:
             return tables[want.view].size if want.cursor is None or want.page else 0
 
-        streams = [tables[it.view].updates(it, now) for it in sorted(wants, key=length)]
-        pages = []
-        for update in islice(chain((next(it) for it in streams), *streams), most):
-            pages.append(Page(update, bytes_of(update.changes)))
-            room -= pages[-1].size
-            if room < limits.PAGE_BYTES // 2:
-                break
+        def take(updates: Iterable[Update], share: float) -> list[Page]:
+            nonlocal room
+            first, left = len(pages), max(room * (1 - share), limits.PAGE_BYTES // 2)
+            for update in islice(updates, most - first):
+                pages.append(Page(update, bytes_of(update.changes)))
+                room -= pages[-1].size
+                if room < left:
+                    break
+            return pages[first:]
+
+        wants = sorted(wants, key=length)
+        streams = {it.view: tables[it.view].updates(it, now) for it in wants}
+        transfers, changes = _queues(wants, asker.turns)
+        fetched = [streams[it] for it in transfers]
+        first_pages = map(next, fetched)
+        take(chain(first_pages, *fetched), TRANSFERS_SHARE)
+        for place, views in enumerate(changes):
+            served = take((next(streams[it]) for it in views), 1 / (len(changes) - place))
+            if len(served) < len(views):
+                asker.turns.update(dict.fromkeys(_had_their_turn(served), now))
+        if room >= limits.PAGE_BYTES // 2:
+            take(chain(first_pages, *streams.values()), 1)
         return pages
+
+
+def _queues(
+    wants: list[Want], turns: dict[ViewKey, float]
+) -> tuple[list[ViewKey], list[list[ViewKey]]]:
+    """Return the queue of transfers, and a queue of changes for each kind, the shorter first."""
+    transfers: list[Want] = []
+    changes: dict[Kind, list[ViewKey]] = {}
+    for want in wants:
+        if want.cursor is None or want.page >= SHORT_PAGES:
+            transfers.append(want)
+        else:
+            changes.setdefault(want.view.kind, []).append(want.view)
+    # New views come first, then the transfer that is furthest: in turns, all could expire.
+    transfers.sort(key=lambda it: -it.page if it.page >= SHORT_PAGES else -inf)
+    for views in changes.values():
+        views.sort(key=lambda it: turns.get(it, NEVER))
+    return [it.view for it in transfers], sorted(changes.values(), key=len)
+
+
+def _had_their_turn(pages: list[Page]) -> Iterator[ViewKey]:
+    """Yield the views that go to the back of the queue after these pages of changes.
+
+    A view stays in front until its update is complete or counts as a transfer, or the other pages
+    could expire before its next turn. It also stays after an update of less than half the largest
+    page, so a quiet view does not wait for a round of the busy ones.
+    """
+    largest = max((it.size for it in pages), default=0)
+    for update, size in pages:
+        is_small = not update.page and 2 * size < largest
+        if (update.last and not is_small) or update.page + 1 == SHORT_PAGES:
+            yield update.view
 
 
 def _limited(ask: Ask, asker: Asker) -> Ask:

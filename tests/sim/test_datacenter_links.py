@@ -4,11 +4,12 @@ from math import inf
 
 import pytest
 
+from discoagent.core.entry import Kind
 from discoagent.core.limits import FIRST_WAIT
 from discoagent.datacenters import limits
 from discoagent.datacenters.view import Condition
-from discoagent.sim.datacenters.checks import RECOVERY
-from discoagent.sim.datacenters.profile import WanProfile
+from discoagent.sim.datacenters.checks import CHANGE_WITHIN, RECOVERY
+from discoagent.sim.datacenters.profile import Busy, WanProfile
 from discoagent.sim.datacenters.world import Datacenters
 
 LARGE = 350_000  # bytes, as 2,000 instances have
@@ -19,9 +20,9 @@ STEP = 0.01
 class Story:
     """A client of east/a watches the small service `web` of west, which also has `api`."""
 
-    def __init__(self, round_trip=0.08, rate=1e6, size=LARGE):
+    def __init__(self, round_trip=0.08, rate=1e6, size=LARGE, **changes):
         latency = round_trip / 2, round_trip / 2
-        wan = WanProfile(thorough=False, latency=latency, bits_per_second=rate)
+        wan = WanProfile(thorough=False, latency=latency, bits_per_second=rate, **changes)
         self.world = world = Datacenters(1, wan)
         self.east, self.west = world.sites["east"], world.sites["west"]
         self.link = world.bottlenecks["west", "east"]
@@ -151,3 +152,47 @@ def test_gateways_that_have_just_restarted_fail_a_query_early():
 
     assert story.query() == (None, pytest.approx(FIRST_WAIT, abs=2 * STEP))
     assert any(it.in_transfer for it in story.east.agents["g1"].federation.gateway.importer.shelf)
+
+
+# ---- more busy views than a window holds
+
+
+class Overloaded(Story):
+    """east/a also watches names on west/a, whose changes need several times the link.
+
+    A single pair of gateways has the rate that each of four has on 1 Mbit/s.
+    """
+
+    def __init__(self, kind=Kind.SERVICE, names=40, size=4_000, large=0):
+        super().__init__(rate=250_000, size=large, gateways=("g1",), busy=Busy(kind, names, size))
+        self.busy = [self.east.watch("a", "west", it, kind) for it in self.west.keep_busy("a", inf)]
+        self.world.run(8)
+
+
+@pytest.mark.parametrize("busy", [Kind.SERVICE, Kind.PRESENCE], ids=lambda it: it.name)
+def test_quiet_views_stay_fresh_beside_busy_ones(busy):
+    """They are on the busy node, so their positions move. The world's checks fail if stale."""
+    story = Overloaded(busy)
+    quiet = {it: story.east.watch("a", "west", "api2", it) for it in (Kind.SERVICE, Kind.PRESENCE)}
+    for number in range(1, 5):
+        for kind in quiet:  # only beside busy views of its own kind does a large change wait
+            size = 100 if kind is busy else 3_000
+            story.west.register("a", "api2", f"new{number}", kind=kind, owner="o" * size)
+        story.world.run(2 * CHANGE_WITHIN if number == 1 else CHANGE_WITHIN)
+        assert [len(it.rows) for it in quiet.values()] == [number, number]
+
+    now = story.east.agents["a"].clock()
+    assert Condition.STALE in {it.view.condition(now) for it in story.busy}
+
+
+def test_a_large_transfer_ends_beside_busy_views():
+    assert Overloaded(large=80_000).query()[0] == 80
+
+
+def test_busy_views_of_two_pages_all_get_their_turn(monkeypatch):
+    """A round of single pages would take longer than a transfer lives."""
+    monkeypatch.setattr(limits, "TRANSFER_LIFE", 1.5)
+    story = Overloaded(Kind.PRESENCE, names=30, size=8_000)
+    began = story.east.agents["a"].clock()
+
+    story.world.until(lambda: all(it.view.date > began for it in story.busy), 20)

@@ -11,7 +11,7 @@ from discoagent.datacenters.view import View
 from discoagent.sim.__main__ import main
 from discoagent.sim.datacenters import checks
 from discoagent.sim.datacenters.chaos import cause_chaos, run_seed
-from discoagent.sim.datacenters.profile import FAR_SEEDS, Failing, WanProfile
+from discoagent.sim.datacenters.profile import BUSY_SEEDS, FAR_SEEDS, Failing, WanProfile
 from discoagent.sim.datacenters.world import Datacenters
 from tests.soak import in_soak
 
@@ -50,6 +50,13 @@ def test_fifteen_hundred_worlds(failing: Failing, first: int) -> None:
 @pytest.mark.parametrize("worlds", [1, in_soak(50)])
 def test_far_and_narrow_worlds(failing: Failing, worlds: int) -> None:
     assert failures(run_seed(FAR_SEEDS + it, failing) for it in range(worlds)) == []
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("failing", Failing)
+def test_worlds_with_more_busy_views_than_a_window_holds(failing: Failing) -> None:
+    assert failures(run_seed(BUSY_SEEDS + it, failing) for it in range(25)) == []
 
 
 def test_one_at_a_time_always_leaves_a_healthy_path() -> None:

@@ -194,6 +194,9 @@ def cause_chaos(world: Datacenters) -> None:
     wan, end = world.wan, RECOVERY + world.wan.seconds
     world.start()
     sites = [SiteChaos(site, wan, end) for site in world.sites.values()]
+    if (kind := wan.busy.kind) is not None:
+        for name in world.sites["west"].keep_busy("a", until=end):
+            world.sites["east"].watch("a", "west", name, kind)
     for site in sites:
         site.populate()
     world.run(RECOVERY)

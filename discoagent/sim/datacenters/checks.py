@@ -59,7 +59,7 @@ class Checks:
         for event in events:
             _apply(agent, watch, event)
             ended_instances_do_not_return(agent, watch, site, event)
-            if event.entry is None and is_served(agent, site):
+            if event.entry is None and is_served(agent, site) and not watch.busy:
                 running_instances_stay(agent, watch, site, event)
         self._check_content(agent, watch, site)
 
@@ -71,16 +71,19 @@ class Checks:
             site = self._sites[watch.key.datacenter]
             views_are_as_old_as_they_seem(agent, watch.view, self._profile)
             self._check_content(agent, watch, site)
+            if watch.busy:
+                continue
             arriving = watch.view.is_arriving(agent.clock())
-            due = watch.opened + (LAST_PAGE if arriving else FIRST_ANSWER)
+            slack = self._profile.busy.slack
+            due = watch.opened + slack + (LAST_PAGE if arriving else FIRST_ANSWER)
             if self._profile.bulk and self._is_in_transfer(agent, watch.key):
                 self._transferred[agent.datacenter, watch.key] = site.now
             # A view's own dates and changes wait for its pages, which take several round trips.
             transferred = self._transferred.get((agent.datacenter, watch.key), -inf)
             is_due = site.now > max(due, transferred + CHANGE_WITHIN)
             if is_due and is_served(agent, site) and not self._is_returning(agent, watch.view):
-                served_views_are_fresh(agent, watch.view)
-                changes_arrive_in_time(agent, watch, site)
+                served_views_are_fresh(agent, watch.view, slack)
+                changes_arrive_in_time(agent, watch, site, slack)
             else:
                 watch.behind.clear()
 
@@ -211,7 +214,8 @@ def ended_instances_do_not_return(
     it = watch.view.slices.get((about.name, event.node), Slice())
     if serial in watch.buried:
         remembered = watch.buried[serial] is watch.view
-        if remembered or (it.state is State.STEADY and has_healthy_path(agent, site)):
+        is_current = has_healthy_path(agent, site) and not watch.busy
+        if remembered or (it.state is State.STEADY and is_current):
             raise failure(ended_instances_do_not_return, agent, f"{watch}: {event_in_words(event)}")
         del watch.buried[serial]
     before = event.before
@@ -224,9 +228,9 @@ def ended_instances_do_not_return(
 # ---- 3
 
 
-def served_views_are_fresh(agent: Agent, view: View) -> None:
+def served_views_are_fresh(agent: Agent, view: View, slack: float) -> None:
     """While one gateway on each side is healthy, no view is stale."""
-    if (condition := view.condition(agent.clock())) is not Condition.FRESH:
+    if (condition := view.condition(agent.clock() - slack)) is not Condition.FRESH:
         raise failure(served_views_are_fresh, agent, f"{view.key} is {condition.value}")
 
 
@@ -257,7 +261,7 @@ def _last_lacked(site: Site, gateway: Agent, serial: int) -> float:
     return max(gateway.dropped.get(serial, -inf), received if is_late else -inf)
 
 
-def changes_arrive_in_time(agent: Agent, watch: Watch, site: Site) -> None:
+def changes_arrive_in_time(agent: Agent, watch: Watch, site: Site, slack: float) -> None:
     """While one gateway on each side is healthy, a watcher soon sees each change and each death.
 
     A gateway that pauses times each silence anew, and a dead host is shown until it agrees.
@@ -271,7 +275,7 @@ def changes_arrive_in_time(agent: Agent, watch: Watch, site: Site) -> None:
             since = behind[place, entry] = watch.behind.get((place, entry), site.now)
             if owner.dark:
                 since = max(since, *(gateway.unreachable for gateway in site.gateways))
-            if site.now - since > (DEATH_WITHIN if owner.dark else CHANGE_WITHIN):
+            if site.now - since > slack + (DEATH_WITHIN if owner.dark else CHANGE_WITHIN):
                 detail = f"{watch}: {place} has been {entry} for {site.now - since:.1f} s"
                 raise failure(changes_arrive_in_time, agent, detail)
     watch.behind = behind

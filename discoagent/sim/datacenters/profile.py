@@ -5,12 +5,16 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from math import inf
+from typing import NamedTuple
 
+from discoagent.core.entry import Kind
 from discoagent.datacenters import limits
 from discoagent.sim.profile import BRISK, PATIENT, Profile, changed
 
 LAG_MAX = 3.0  # of a gateway or a link, in seconds
 FAR_SEEDS = 100_000  # from this seed on, the WAN is far or narrow
+BUSY_SEEDS = 200_000  # from this seed on, it is narrow, and busy views need more than it carries
+BUSY_ROUND = 10.0  # seconds in which that link carries a change of each busy view
 
 
 class Failing(StrEnum):
@@ -18,6 +22,18 @@ class Failing(StrEnum):
 
     ONE = "one"
     ALL = "all"
+
+
+class Busy(NamedTuple):
+    """So many names of one kind change all the time, each by `size` bytes a second.
+
+    The checks allow the other views to be late by `slack` seconds.
+    """
+
+    kind: Kind | None = None
+    names: int = 0
+    size: int = 0
+    slack: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +68,7 @@ class WanProfile:
     watchers: float = 0.0
     outage: float = 8.0
     bulk: int = 0
+    busy: Busy = field(default_factory=Busy)
     small: bool = False
     thorough: bool = True
 
@@ -122,6 +139,21 @@ class WanProfile:
         )
         if seed < FAR_SEEDS:
             return profile
+        if seed >= BUSY_SEEDS:
+            kind = rng.choice((Kind.SERVICE, Kind.PRESENCE))
+            return replace(
+                profile,
+                reads=one_way,
+                gateways=("g1", "g2"),
+                latency=(0.036, 0.04),
+                bits_per_second=1e6,
+                stale_after=4.0,
+                hide_after=60.0,
+                seconds=profile.seconds + 15,
+                busy=Busy(kind, *rng.choice(((60, 3_000), (30, 8_000), (12, 20_000))), BUSY_ROUND),
+                small=False,
+                thorough=False,
+            )
         far = rng.choice((0.04, 0.15, 0.3, 0.6, 0.7))
         return replace(
             profile,

@@ -19,7 +19,8 @@ from discoagent.sim.timeline import Timeline
 from discoagent.sim.world import World
 
 EXPORTS = ("[Ww]eb", "api*")  # services and topics; `db` is not exported
-BULK_ENTRY_BYTES = 1_000
+BUSY = "api-busy"  # how the busy names begin
+BULK_ENTRY_BYTES, BUSY_ENTRY_BYTES = 1_000, 4_000
 
 
 class Site(World):
@@ -98,9 +99,28 @@ class Site(World):
         for number in range(size // BULK_ENTRY_BYTES):
             self.register(node, service, f"bulk{number}", owner=f"{number:0{BULK_ENTRY_BYTES}}")
 
+    def keep_busy(self, node: str, until: float) -> list[str]:
+        """Replace the entries of the profile's busy names once a second; return these names."""
+        kind, names, size, _ = self._wan.busy
+        assert kind is not None
+        busy = [f"{BUSY}{number}" for number in range(names)]
+        ids = [f"busy{number}" for number in range(-(-size // BUSY_ENTRY_BYTES))]
+
+        def change(name: str) -> None:
+            if self.now < until:
+                self.at(1.0, partial(change, name))
+                for instance in ids if self.agents[node].awake else ():
+                    self.register(node, name, instance, kind=kind, owner="o" * (size // len(ids)))
+
+        for number, name in enumerate(busy):
+            self.at(number / names, partial(change, name))
+        return busy
+
     def watch(self, node: str, datacenter: str, name: str = "", kind: Kind = Kind.SERVICE) -> Watch:
         """Let a client of an agent watch one name of another datacenter, or all."""
-        return self.agents[node].watch(ViewKey.of(datacenter, kind, name))
+        watch = self.agents[node].watch(ViewKey.of(datacenter, kind, name))
+        watch.busy = name.startswith(BUSY) or (not name and kind is self._wan.busy.kind)
+        return watch
 
     # ---- faults
 

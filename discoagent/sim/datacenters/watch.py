@@ -25,11 +25,13 @@ class Watch:
     """`rows` are the result of its `events`. It is `live` while an agent sends it events.
 
     `view` is pinned in the present run of its agent, since `opened`. The rest is for the checks.
+    A `busy` view has more changes than its share of the link, so it may be stale or hidden.
     """
 
     key: ViewKey
     view: View | None = None
     opened: float = 0.0
+    busy: bool = False
     live: bool = False
     synced: bool = False  # it has had a snapshot, so the next one continues it
     rows: Rows = field(default_factory=dict)

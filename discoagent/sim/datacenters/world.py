@@ -15,6 +15,7 @@ from discoagent.sim.timeline import Progress, Timeline
 from discoagent.sim.world import Restore
 
 HEALS_WITHIN = 8.0  # once the faults have ended and each mesh agrees
+BUSY_ROUNDS = 4  # for each busy view and the view of all names: the update under way, and one more
 SILENT_AFTER = 5.0  # the last states have arrived by then
 SILENCE = 3.0
 ASKS_AT_REST = 1.5  # a second, of each source
@@ -93,7 +94,7 @@ class Datacenters(Timeline):
                     raise CheckFailed("agreement", "world", wrong)
             elif wrong := next(checks.differences(self.sites), None):
                 all_agree = self.now
-                if self.now - meshes_agree > HEALS_WITHIN:
+                if self.now - meshes_agree > HEALS_WITHIN + BUSY_ROUNDS * self.wan.busy.slack:
                     raise CheckFailed("views equal the exports", "world", wrong)
             elif self._is_transferring() and self.now - meshes_agree < checks.LAST_PAGE:
                 all_agree = self.now
