@@ -60,12 +60,12 @@ class SendWindow:
     def sent(
         self, pages: Sequence[Page], wants: Mapping[ViewKey, Want], now: float, *, full: bool
     ) -> None:
-        """Record an answer to these wants."""
+        """Record an answer to these wants. Of a full one, no page is to be sent twice."""
         if self._timed is None or not self.in_flight:
             deltas = sum(it.size for it in pages if it.update.base is not None)
             self._timed = _TimedAnswer(now, sum(it.size for it in pages), deltas, full)
         for update, size in pages:
-            if update.page or not update.last:
+            if full or update.page or not update.last:
                 key = update.view
                 before = self.in_flight[key].size if key in self.in_flight else 0
                 self.in_flight[key] = _InFlight(wants[key], now, before + size)

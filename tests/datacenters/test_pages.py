@@ -3,7 +3,7 @@
 import pytest
 
 from discoagent.datacenters import limits
-from discoagent.datacenters.messages import State, Want
+from discoagent.datacenters.messages import Ask, State, Want
 from discoagent.datacenters.view import Condition
 from tests.datacenters.test_polling import API, CAUSE, WEB, Hop
 
@@ -125,3 +125,19 @@ def test_new_states_of_several_pages_and_views_take_one_poll(hop):
     hop.rest()
 
     assert [view.date for view in views] == [1, 1]
+
+
+def test_a_whole_ask_gets_no_delta_of_the_full_answer_that_it_crossed(hop):
+    """The asker would drop it, and the answer for a new view would wait behind it."""
+    for key in (WEB, API):
+        hop.importer.shelf.pin(key, 0)
+    hop.rest()
+    for key in (WEB, API):
+        hop.put(key, "new", b"x" * 200)
+    ((_, first),) = hop.server.answers(0)
+    hop.server.asked("asker", Ask(first.ask.number + 1, first.ask.wants[:1]), 0)
+    hop.server.tick(limits.HOLD)
+    ((_, second),) = hop.server.answers(limits.HOLD)
+
+    assert [it.view for it in first.updates] == [WEB]
+    assert second.updates == ()
