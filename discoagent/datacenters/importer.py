@@ -11,6 +11,7 @@ from discoagent.datacenters import limits
 from discoagent.datacenters.merge import Source
 from discoagent.datacenters.messages import Ask, Refusal, Tell, ViewKey
 from discoagent.datacenters.shelf import Shelf
+from discoagent.datacenters.table import bytes_of
 from discoagent.datacenters.view import Terms, View
 
 ASKS_KEPT = 64  # that may still be answered
@@ -72,6 +73,7 @@ class Importer:
         self._epochs = epochs
         self._numbers = iter(range(next(epochs), 2**53))
         self._sources: dict[str, list[Source]] = {}
+        self._new: dict[ViewKey, View] = {}  # of a gateway, that had no date at the last answer
 
     def use(self, sources: Collection[Source], now: float) -> None:
         """Ask these sources from now on."""
@@ -154,6 +156,7 @@ class Importer:
                 views.append(view)
             else:  # so that the next Ask has all views, and thereby withdraws this one
                 poll.wants = UNLIKE
+        self._note_queued(source, tell, now)
         return _refreshed(dict.fromkeys(views), now)
 
     def tick(self, now: float) -> list[Changed]:
@@ -163,6 +166,16 @@ class Importer:
                 self.hurry(source)
         self._note_answering(now)
         return _refreshed((it for it in self.shelf if not it.rests(now)), now)
+
+    def _note_queued(self, source: Source, tell: Tell, now: float) -> None:
+        """A large answer with current data shows that the new views wait for the link."""
+        self._new = {key: view for key, view in self._new.items() if view.date == NEVER}
+        horizon = self.terms.stale_after
+        current = (it for it in tell.updates if it.age is not None and it.age < horizon)
+        if self._new and sum(bytes_of(it.changes) for it in current) >= limits.PAGE_BYTES:
+            for key, view in self._new.items():
+                if key.datacenter == source[0]:
+                    view.queued(source, now)
 
     def _resume(self, source: Source, now: float) -> None:
         poll = self.polls[source]
@@ -191,9 +204,12 @@ class Importer:
         for source in sources:
             poll = self.polls[source]
             poll.due, poll.wants = True, UNLIKE
+        if self._of_gateway:
+            self._new[key] = view
         return view
 
     def _ended(self, view: View) -> None:
+        self._new.pop(view.key, None)
         view.charge(-view.weight)
 
 

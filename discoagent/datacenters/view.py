@@ -151,6 +151,13 @@ class View(MergedTable):
         """Note that a source does not serve the view. Its copy ages."""
         self._readings[source].refusal = reason
 
+    def queued(self, source: Source, now: float) -> None:
+        """Count it as progress if the snapshot of a remote source waits behind other views."""
+        reading = self._readings[source]
+        if reading.cursor is None and reading.refusal is None and not self.failed(now):
+            reading.progressed = now
+            self.wake()
+
     def told(self, source: Source, update: Update, sent: float, now: float) -> None:
         """Process an update that left its source at the time `sent`, or later (rule 2)."""
         reading = self._readings[source]

@@ -185,6 +185,21 @@ def test_quiet_views_stay_fresh_beside_busy_ones(busy):
     assert Condition.STALE in {it.view.condition(now) for it in story.busy}
 
 
+def test_a_first_query_waits_behind_other_new_views():
+    """Smaller ones come first, and take longer than `FIRST_WAIT`."""
+    story = Overloaded()
+    for number in range(8):
+        story.west.register_bulk("b", f"api{number}", 3_000)
+    story.west.register_bulk("b", "api", 4_000)
+    story.world.run(0.5)
+    for number in range(8):
+        story.east.watch("b", "west", f"api{number}").busy = True  # so they may be late
+    found, seconds = story.query()
+
+    assert found == 4
+    assert seconds > FIRST_WAIT
+
+
 def test_a_large_transfer_ends_beside_busy_views():
     assert Overloaded(large=80_000).query()[0] == 80
 
