@@ -16,7 +16,7 @@ from discoagent.sim.world import Restore
 
 HEALS_WITHIN = 8.0  # once the faults have ended and each mesh agrees
 BUSY_ROUNDS = 4  # for each busy view and the view of all names: the update under way, and one more
-SILENT_AFTER = 5.0  # the last states have arrived by then
+SILENT_AFTER = 5.0  # the last states have arrived by then, after the last step of a chain
 SILENCE = 3.0
 ASKS_AT_REST = 1.5  # a second, of each source
 ASKS_AT_REST_FAR = 2.0  # behind a far WAN, gateways also pass on each new date at once
@@ -87,7 +87,8 @@ class Datacenters(Timeline):
         timing, began = self.profile.timing, self.now
         within = timing.restart_grace + timing.down_after + BACK_OFF_MAX + 10
         meshes_agree = all_agree = began
-        while self.now - all_agree < SILENT_AFTER:
+        clocks, stepped = self._clocks(), began
+        while self.now - max(all_agree, stepped) < SILENT_AFTER:
             if wrong := next(filter(None, map(agreement, self.sites.values())), None):
                 meshes_agree = all_agree = self.now
                 if self.now - began > within:
@@ -99,7 +100,12 @@ class Datacenters(Timeline):
             elif self._is_transferring() and self.now - meshes_agree < checks.LAST_PAGE:
                 all_agree = self.now
             self.run(0.5)
+            if clocks != (clocks := self._clocks()) and self.now - began < within:
+                stepped = self.now
         return all_agree - began
+
+    def _clocks(self) -> list[int]:
+        return [it.life.clock for it in self.agents if it.life is not None]
 
     def _is_transferring(self) -> bool:
         """Return whether a gateway still fetches what the agents have from another one."""
