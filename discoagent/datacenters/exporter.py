@@ -17,6 +17,7 @@ from discoagent.datacenters.table import Slice, Table
 
 Export = Table[Slice]
 UNEXPORTED = Cause(CauseWord.UNEXPORTED, b"", 0)
+CLOCK_HOLD = 5.0  # seconds between two updates of a node's slices that have only a new clock
 
 
 class Exporter:
@@ -38,7 +39,8 @@ class Exporter:
         self._steadiness = Steadiness(replica, now)
         self._matches: dict[Kind, Callable[[str], object]] = {}
         self._filled: dict[str, dict[tuple[Export, SliceKey], None]] = {}  # slices with entries
-        self._described: dict[str, Standing | None] = {}  # of their nodes, at the last tick
+        self._described: dict[str, Standing | None] = {}  # of their nodes, as all slices have it
+        self._held_until: dict[str, float] = {}  # of nodes whose clock was updated lately
         self._spellings: dict[str, set[str]] = {}  # of services, other than in lower case
         for name in replica.names(Kind.SERVICE):
             self._spelt(name, present=True)
@@ -81,16 +83,27 @@ class Exporter:
         """Update the positions and states of all slices, and only then the dates."""
         steadiness = self._steadiness
         steadiness.tick(now, ready=ready)
-        before, self._described = self._described, {it: steadiness.of(it) for it in self._filled}
-        for node, standing in list(self._described.items()):
-            if node not in before or standing != before[node]:
-                self._describe(list(self._filled[node]), now)
-                self._described[node] = standing
+        self._held_until = {node: at for node, at in self._held_until.items() if at > now}
+        for node, slices in list(self._filled.items()):
+            standing = steadiness.of(node)
+            if self._differs_by_clock_at_most(node, standing):
+                if standing == self._described[node] or node in self._held_until:
+                    continue
+                self._held_until[node] = now + CLOCK_HOLD
+            self._describe(list(slices), now)
+            self._described[node] = standing
         for table in self.shelf:
             resumes = steadiness.date - table.date > limits.ASK_AGAIN
             if resumes or (table.steady_date == NEVER != steadiness.steady_date):
                 table.wake()
             table.date, table.steady_date = steadiness.date, steadiness.steady_date
+
+    def _differs_by_clock_at_most(self, node: str, standing: Standing | None) -> bool:
+        """Return whether all slices of a node have this incarnation, state and host."""
+        before = self._described.get(node)
+        if before is None or standing is None:
+            return node in self._described and before is standing
+        return (before.position[0], *before[1:]) == (standing.position[0], *standing[1:])
 
     def _spelt(self, service: str, *, present: bool) -> None:
         """Note that a service has an instance, or has lost one."""
@@ -127,8 +140,10 @@ class Exporter:
     def _describe(self, slices: Iterable[tuple[Export, SliceKey]], now: float) -> None:
         for table, key in slices:
             it, node = table.slices[key], key[1]
-            standing = self._steadiness.of(node) or Standing(it.position, State.GONE, b"")
-            self._described.pop(node, None)
+            standing = self._steadiness.of(node)
+            if not self._differs_by_clock_at_most(node, standing):
+                self._described.pop(node, None)  # so the next tick makes its slices agree
+            standing = standing or Standing(it.position, State.GONE, b"")
             if it.entries:
                 self._filled.setdefault(node, {})[table, key] = None
             else:
@@ -141,6 +156,7 @@ class Exporter:
         filled.pop((table, key), None)
         if not filled:
             self._filled.pop(key[1], None)
+            self._described.pop(key[1], None)
 
     def _unexport(self, table: Export, key: SliceKey) -> None:
         for entry_id in list(table.slices[key].entries):

@@ -9,6 +9,8 @@ import pytest
 
 from discoagent.core.entry import Kind
 from discoagent.datacenters import limits
+from discoagent.datacenters.exporter import CLOCK_HOLD
+from discoagent.datacenters.messages import State
 from discoagent.datacenters.view import Condition
 from discoagent.sim import Profile, Restore
 from discoagent.sim.datacenters.checks import RECOVERY
@@ -171,6 +173,39 @@ def test_a_gateway_that_skipped_the_life_of_an_instance() -> None:
     world.run(4)
 
     assert told(watch) == ["+ web/brief@a registered", "- web/brief@a unknown"]
+
+
+def test_changes_that_are_not_exported_cross_the_wan_rarely() -> None:
+    """Rule 8: they move only the clock, and the last one still arrives."""
+    world, _, west, watch = two()
+    gateway = west.agents["g1"]
+    before = gateway.sent["changes"]
+    for _ in range(20):
+        west.register("a", "db", "d1")
+        world.run(1)
+    world.run(CLOCK_HOLD + 1)
+
+    assert gateway.sent["changes"] - before == 2 * (1 + 20 / CLOCK_HOLD)  # to two gateways
+    assert watch.view.slices["web", "a"].position[1] == west.agents["a"].life.clock
+
+
+def test_only_the_clock_is_held_back() -> None:
+    """Rule 8: an entry, a state and an incarnation each arrive while a clock would wait."""
+    world, _, west, watch = two()
+    shown = watch.view.slices["web", "a"]
+    west.register("a", "db", "d1")
+    world.until(lambda: shown.position[1] == west.agents["a"].life.clock, within=1.5)
+    west.register("a", "web", "w3")
+    world.until(lambda: "web/w3@a" in watch.shown, within=0.1)
+    incarnation = shown.position[0]
+    west.stop("a")
+    west.start("a")
+
+    world.until(lambda: shown.position[0] > incarnation, within=2.5)
+    west.register("a", "db", "d2")
+    world.run(0.5)
+    west.pause("a", 10)
+    world.until(lambda: shown.state is State.DOUBTFUL, within=4)
 
 
 def test_an_empty_copy_keeps_no_slice_visible() -> None:

@@ -101,6 +101,26 @@ def positions_travel_only_with_entries(patch: pytest.MonkeyPatch) -> None:
     rewrite(patch, Table, "describe", "self._note(key, _MOVED)", "pass")
 
 
+@mutants.caught_by(stories.test_changes_that_are_not_exported_cross_the_wan_rarely)
+def each_clock_is_sent(patch: pytest.MonkeyPatch) -> None:
+    """No update is held back."""
+    rewrite(patch, Exporter, "tick", " or node in self._held_until", "")
+
+
+@mutants.caught_by(stories.test_changes_that_are_not_exported_cross_the_wan_rarely)
+def a_clock_is_held_for_ever(patch: pytest.MonkeyPatch) -> None:
+    """Only the first change of a node is sent."""
+    rewrite(patch, Exporter, "tick", " if at > now", "")
+
+
+@mutants.caught_by(stories.test_only_the_clock_is_held_back)
+def any_standing_is_held(patch: pytest.MonkeyPatch) -> None:
+    """A new state or incarnation waits like a clock."""
+    rewrite(
+        patch, Exporter, "_differs_by_clock_at_most", "return (before", "return True or (before"
+    )
+
+
 @mutants.caught_by(stories.test_half_a_handover_replaces_nothing)
 def a_handover_has_a_position(patch: pytest.MonkeyPatch) -> None:
     """The new incarnation counts before it is settled."""

@@ -16,7 +16,7 @@ from discoagent.sim.world import Restore
 
 HEALS_WITHIN = 8.0  # once the faults have ended and each mesh agrees
 BUSY_ROUNDS = 4  # for each busy view and the view of all names: the update under way, and one more
-SILENT_AFTER = 5.0  # the last states have arrived by then, after the last step of a chain
+SILENT_AFTER = 10.0  # after the last step of a chain: its clock may be held for half of that
 SILENCE = 3.0
 ASKS_AT_REST = 1.5  # a second, of each source
 ASKS_AT_REST_FAR = 2.0  # behind a far WAN, gateways also pass on each new date at once
