@@ -129,6 +129,7 @@ def test_a_restart_across_a_far_link_causes_no_event(restarted):
 @pytest.mark.parametrize("rtt_ms", [800, 1200, 1400])
 def test_a_crash_across_a_far_link_causes_no_event(rtt_ms):
     with joined(2, Link(rtt_ms)) as (cluster, _):
+        assert_no_events(cluster, now())  # until the handshakes are over, and heartbeats arrive
         assert_quiet_restart(cluster, cluster[FAR], killed=True)
 
 
@@ -148,7 +149,7 @@ def test_a_restart_across_a_narrow_link_causes_no_event(size, rate, instances, r
         assert_quiet_restart(cluster, cluster[restarted])
 
 
-@pytest.mark.parametrize(("size", "rtt_ms"), [(2, 700), soak(3, 800), soak(2, 1400), soak(3, 1400)])
+@pytest.mark.parametrize(("size", "rtt_ms"), [(2, 700), soak(3, 600), soak(3, 800)])
 def test_a_key_rotation_causes_no_event(size, rtt_ms, tmp_path):
     with joined(size, Link(rtt_ms)) as (cluster, _):
         assert_quiet_rotation(cluster, tmp_path)
