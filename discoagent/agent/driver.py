@@ -177,6 +177,10 @@ class Driver:
 
     # ---- the mesh
 
+    def repeat_first_hellos(self) -> None:
+        """Repeat the first Hellos before their timeout."""
+        self._perform(self.replica.repeat_first_hellos(self.now()))
+
     def greet(self, endpoints: Iterable[str]) -> None:
         """Send a Hello to each endpoint at which no present peer is known."""
         self._perform(self.replica.seeds(endpoints, self.now()))

@@ -34,6 +34,10 @@ class FirstHellos:
         """Note the end of a connection."""
         self._connected.pop(endpoint, None)
 
+    def is_connected(self, endpoint: str) -> bool:
+        """Return whether there is a connection to this endpoint."""
+        return endpoint in self._connected
+
     def next(self) -> str | None:
         """Return the endpoint that gets a Hello now, if any."""
         if self._lists_are_short():

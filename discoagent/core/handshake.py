@@ -105,6 +105,12 @@ class Handshake:
             self._repeated[pending.number] = pending
         return self._say(endpoint, now)
 
+    def repeat_first(self, now: float) -> list[Effect]:
+        """Repeat the unanswered Hellos that have reached a peer, unless one has welcomed us."""
+        pending = [at for at, it in self._said.items() if it.number and at not in self._invited]
+        due = [] if self.welcomed else filter(self._first.is_connected, pending)
+        return [effect for endpoint in due for effect in self.again(endpoint, now)]
+
     def invite(self, endpoint: str, now: float) -> list[Effect]:
         """Send a Hello for an operator. This agent continues even if its node name is refused."""
         effects = self.again(endpoint, now)

@@ -223,6 +223,11 @@ class Replica:
         self._witness(now)
         return self._handshake.greet(endpoints, self._clock.now)
 
+    def repeat_first_hellos(self, now: float) -> list[Effect]:
+        """Repeat the first Hellos before their timeout. Call it after a change of address."""
+        self._witness(now)
+        return self._handshake.repeat_first(self._clock.now)
+
     def seed_unreachable(self, endpoint: str) -> None:
         """Record that a dial of a seed has failed: its Hello will get no late answer."""
         self._handshake.unreachable(endpoint)

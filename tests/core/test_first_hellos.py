@@ -83,6 +83,17 @@ def test_in_a_small_cluster_each_peer_that_greets_it_is_asked(handshake):
     assert greeted_by(handshake, FORMER[:8]) == FORMER[:8]
 
 
+def test_only_hellos_that_have_reached_a_peer_are_repeated_early(handshake):
+    handshake.greet(FORMER[:2], 0.0)
+    handshake.invite(FORMER[2], 0.0)
+    for endpoint in FORMER[1:3]:
+        handshake.link_up(endpoint, 0.01)
+    assert greeted_at(handshake.repeat_first(1.0)) == [FORMER[1]]
+
+    handshake.welcomed = True
+    assert handshake.repeat_first(2.0) == []
+
+
 def test_deferred_hellos_wait_but_the_first_ones_do_not(handshake):
     handshake.is_deferred = True
     assert greeted_at(handshake.greet(FORMER, 0.0)) == FORMER[:3]

@@ -249,6 +249,7 @@ def test_no_complete_answer_lacks_a_service_during_a_move(site, tmp_path, releas
 
     until(has_moved, "the new address")
     site.wait_for_addresses(1, db="10.77.0.1", web="10.77.0.22")
+    assert not [line for line in site[1].agent.lines if "-> down" in line]
 
 
 def test_a_vpn_restarts_and_then_fails(site):

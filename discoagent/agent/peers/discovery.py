@@ -21,6 +21,7 @@ from discoagent.store.rows import KnownPeer
 
 LATE = 1.0  # seconds added for nodes that started at the same time
 LOOK_AGAIN = 1.0  # seconds between two checks of missing former peers
+MOVED_REPEAT = 1.0  # seconds between two first Hellos after a change of address
 ALONE_AFTER_MAX = 16.0  # seconds of waiting for the first Welcome, however far the peers are
 
 _log = logging.getLogger("discoagent")
@@ -100,6 +101,16 @@ class Discovery:
         else:
             self._be_ready()
         await self._seeds.run()
+
+    async def announce_move(self) -> None:
+        """Repeat the first Hellos until the agent is ready.
+
+        Peers accept a new address only once the former one is suspect. The regular repetition may
+        come after `down_after`, when they have removed this node's instances.
+        """
+        while not self.readiness.ready:
+            await asyncio.sleep(MOVED_REPEAT)
+            self._driver.repeat_first_hellos()
 
     def close(self) -> None:
         """Stop all timers."""

@@ -22,6 +22,7 @@ from discoagent.agent.peers.seeds import JoinOutcome
 from discoagent.agent.peers.stalls import Stalls
 from discoagent.agent.peers.transfers import Transfers
 from discoagent.agent.registry.local_registry import LocalRegistry
+from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import Config
 from discoagent.core.effects import (
     Answer,
@@ -84,6 +85,7 @@ class Peers:
         self._socket, self._keyring = context.socket, context.keyring
         self._events, self._messaging, self._checker = events, messaging, registry.checking
         self._address, self._may_rise = address, may_rise
+        self._has_moved = advertised_host(former.entries) not in (None, address.choice.host)
         self._discovery = Discovery(
             loop=context.loop,
             driver=driver,
@@ -172,6 +174,8 @@ class Peers:
         """Start contacting the seeds, and greet the endpoints in `found`."""
         self.use_join()
         self._lifecycle.spawn(self._discovery.run())
+        if self._has_moved:
+            self._lifecycle.spawn(self._discovery.announce_move())
         if found:
             self._driver.greet(found)
 
