@@ -197,9 +197,10 @@ def cause_chaos(world: Datacenters) -> None:
     if (kind := wan.busy.kind) is not None:
         for name in world.sites["west"].keep_busy("a", until=end):
             world.sites["east"].watch("a", "west", name, kind)
+        world.run(RECOVERY / 2)  # the link is full before the other views begin
     for site in sites:
         site.populate()
-    world.run(RECOVERY)
+    world.run(RECOVERY - world.now)
     for site in sites:
         site.begin()
     if wan.failing is Failing.ALL and world.random.random() < 0.5:

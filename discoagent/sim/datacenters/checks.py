@@ -59,7 +59,9 @@ class Checks:
         for event in events:
             _apply(agent, watch, event)
             ended_instances_do_not_return(agent, watch, site, event)
-            if event.entry is None and is_served(agent, site) and not watch.busy:
+            # Beside busy views, a healthy path needs longer to bring its copy.
+            loaded_by = RECOVERY + self._profile.busy.slack
+            if event.entry is None and is_served(agent, site, loaded_by) and not watch.busy:
                 running_instances_stay(agent, watch, site, event)
         self._check_content(agent, watch, site)
 
@@ -115,18 +117,18 @@ class Checks:
 # ---- health
 
 
-def is_healthy(agent: Agent) -> bool:
-    """Return whether an agent has had no fault for `RECOVERY`, apart from those of the WAN."""
+def is_healthy(agent: Agent, recovery: float = RECOVERY) -> bool:
+    """Return whether an agent has had no fault for `recovery`, apart from those of the WAN."""
     calm_since = max(agent.troubled_until, agent.unreachable)
-    return agent.awake and agent.world.now - calm_since >= RECOVERY
+    return agent.awake and agent.world.now - calm_since >= recovery
 
 
-def is_served(agent: Agent, remote: Site) -> bool:
+def is_served(agent: Agent, remote: Site, recovery: float = RECOVERY) -> bool:
     """Return whether an agent is healthy, and has a healthy path to a datacenter."""
-    return is_healthy(agent) and has_healthy_path(agent, remote)
+    return is_healthy(agent) and has_healthy_path(agent, remote, recovery)
 
 
-def has_healthy_path(agent: Agent, remote: Site) -> bool:
+def has_healthy_path(agent: Agent, remote: Site, recovery: float = RECOVERY) -> bool:
     """Return whether a gateway on each side is healthy, and the link between the two.
 
     After a fault a mesh may need long to find a gateway again. Its recovery begins then.
@@ -134,12 +136,12 @@ def has_healthy_path(agent: Agent, remote: Site) -> bool:
     return any(
         link.reader.datacenter == agent.datacenter
         and link.source.host is gateway
-        and remote.now - link.troubled_until >= RECOVERY
+        and remote.now - link.troubled_until >= recovery
         and remote.now - agent.missed.get(link.reader.host.name, -inf) >= RECOVERY
         and isinstance(link.reader.host, Agent)
-        and is_healthy(link.reader.host)
+        and is_healthy(link.reader.host, recovery)
         for gateway in remote.gateways
-        if is_healthy(gateway)
+        if is_healthy(gateway, recovery)
         for link in gateway.wan
     )
 
