@@ -54,8 +54,12 @@ class SendWindow:
 
     @property
     def room(self) -> float:
-        """The bytes of changes that the next answer may have. Small ones always get through."""
-        return max(self._size - sum(it.size for it in self.in_flight.values()), limits.WINDOW_MIN)
+        """The bytes of changes that the next answer may have.
+
+        A small answer may follow a full one. Further ones wait, or a burst of Asks floods the link.
+        """
+        room = self._size - sum(it.size for it in self.in_flight.values())
+        return max(room, limits.WINDOW_MIN) if room > -2 * limits.WINDOW_MIN else 0.0
 
     def sent(
         self, pages: Sequence[Page], wants: Mapping[ViewKey, Want], now: float, *, full: bool

@@ -200,6 +200,17 @@ def test_a_first_query_waits_behind_other_new_views():
     assert seconds > FIRST_WAIT
 
 
+def test_a_burst_of_new_views_does_not_flood_the_link():
+    """Each new view causes an Ask at once. The world's checks fail if `web` becomes stale."""
+    story = Overloaded()
+    for number in range(30):
+        story.east.watch("b", "west", f"api{number}").busy = True  # so they may be late
+        story.world.run(0.02)
+    story.world.run(10)
+
+    assert story.query("web")[0] == 1
+
+
 def test_a_large_transfer_ends_beside_busy_views():
     assert Overloaded(large=80_000).query()[0] == 80
 

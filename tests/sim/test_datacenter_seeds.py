@@ -56,10 +56,7 @@ def test_far_and_narrow_worlds(failing: Failing, worlds: int) -> None:
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("failing", Failing)
 def test_worlds_with_more_busy_views_than_a_window_holds(failing: Failing) -> None:
-    """The world that is left out meets a documented limit: a burst of Asks for new views."""
-    seeds = (BUSY_SEEDS + it for it in range(25) if (failing, it) != (Failing.ALL, 12))
-
-    assert failures(run_seed(seed, failing) for seed in seeds) == []
+    assert failures(run_seed(BUSY_SEEDS + it, failing) for it in range(25)) == []
 
 
 def test_one_at_a_time_always_leaves_a_healthy_path() -> None:
