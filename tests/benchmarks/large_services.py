@@ -12,7 +12,7 @@ import dns.message
 
 from tests.agent.harness import Cluster
 from tests.benchmarks.kit import load
-from tests.benchmarks.kit.processes import ran, resident
+from tests.benchmarks.kit.processes import ran, ran_since, resident
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.doors.dns_door import DnsDoor
 
@@ -86,4 +86,4 @@ def _cost(door: DnsDoor, queries: list[bytes]) -> float:
                 assert client.recv(8_192)[3] & 0xF in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
             if at < len(queries):
                 client.send(queries[at])
-        return (ran(door.process.pid) - before) / len(queries) * 1e6
+        return ran_since(door.process.pid, before) / len(queries) * 1e6

@@ -18,7 +18,7 @@ from discoagent.store.files import FILE_NAME
 from discoagent.store.rows import pack_events, unpack_events
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.benchmarks.kit import load
-from tests.benchmarks.kit.processes import ran
+from tests.benchmarks.kit.processes import ran, ran_since
 from tests.benchmarks.kit.report import at_most, row, title
 from tests.releases.known import RELEASES, checkout
 
@@ -86,7 +86,7 @@ def costs(directory: Path, rounds: int) -> dict[str, float]:
         def cost(query: Callable[[Disco], object]) -> float:
             before = ran(agent.pid)
             assert query(disco) is not None
-            return (ran(agent.pid) - before) * 1000
+            return ran_since(agent.pid, before) * 1000
 
         return {
             name: statistics.median(cost(query) for _ in range(rounds))

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from tests.agent.harness import Cluster
 from tests.benchmarks.kit import load
-from tests.benchmarks.kit.processes import load_of, ran, resident
+from tests.benchmarks.kit.processes import load_of, ran, ran_since, resident
 from tests.benchmarks.kit.report import at_most, in_turns, row, times, title
 from tests.doors.dns_door import DnsDoor
 from tests.doors.xds.ads import Ads
@@ -125,7 +125,7 @@ class Bench:
         before = ran(pid)
         self.delay()
         wait_until(lambda: load_of([pid], 0.02) < 1)
-        return (ran(pid) - before) * 1_000
+        return ran_since(pid, before) * 1_000
 
     def cost_of_writing(self) -> float:
         """Return the milliseconds for which a thread runs to send a response for each stream."""

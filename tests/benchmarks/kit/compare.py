@@ -23,7 +23,7 @@ from discoagent.store.rows import Identity, StoredIncarnation
 from discoagent.store.store import Store
 from tests.benchmarks.kit import lister, load
 from tests.benchmarks.kit.hosts import PATIENCE, Client
-from tests.benchmarks.kit.processes import load_of, ran, resident
+from tests.benchmarks.kit.processes import load_of, ran, ran_since, resident
 from tests.benchmarks.kit.release import baseline
 from tests.benchmarks.kit.report import Machine, row, title
 from tests.processes import Running, isolated
@@ -129,7 +129,7 @@ class Registrar:
             for frame in frames:
                 load.done(self._asker.ask(frame))
                 load.pause(pause)
-        return {"µs of CPU time": (ran(self._pid) - before) / count * 1e6}
+        return {"µs of CPU time": ran_since(self._pid, before) / count * 1e6}
 
 
 def _times(began: float, processor: float) -> Costs:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.benchmarks.kit.load import pause
+from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
 
@@ -50,6 +51,15 @@ def ran(pid: int) -> float:
     """Return for how many seconds all threads of a process ran together."""
     tasks = Path(f"/proc/{pid}/task").glob("*/schedstat")
     return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
+
+
+def ran_since(pid: int, before: float) -> float:
+    """Return the seconds of some work that a process has just done; `before` is from `ran`.
+
+    The kernel counts a running thread's time only at its ticks, so short work may not show yet.
+    """
+    wait_until(lambda: ran(pid) != before)
+    return ran(pid) - before
 
 
 def main_thread_ran(pid: int) -> float:
