@@ -69,7 +69,7 @@ def heartbeats_tell_no_clock(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_repair.test_a_busy_owner_is_scanned)
-@mutants.found_in_world(seed=5, check="events change something")
+@mutants.found_in_world(seed=5, check="chains are their owners history")
 def last_page_without_names(patch: pytest.MonkeyPatch) -> None:
     """The last page of a scan removes no entries that ended during the scan."""
     patch.setattr(sync.SnapshotAssembly, "state", lambda self, _live: dict(self.entries))
@@ -202,7 +202,7 @@ def our_own_pause_counts(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_silence.test_a_split_that_outlasts_forgetting)
-@mutants.found_in_world(seed=18, check="agreement")
+@mutants.found_in_world(seed=28, check="agreement")
 def the_forgotten_are_banned(patch: pytest.MonkeyPatch) -> None:
     """A forgotten incarnation cannot return even with a message of its own."""
     patch.setattr(
@@ -237,7 +237,7 @@ def a_late_heartbeat_revives_who_left(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(seeds_from(3))
-@mutants.found_in_world(seed=3, check="additions have reasons")
+@mutants.found_in_world(seed=59, check="additions have reasons")
 def a_report_revives_the_down(patch: pytest.MonkeyPatch) -> None:
     """Any report brings back a node that is down, however old its last sign is."""
 

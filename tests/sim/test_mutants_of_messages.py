@@ -27,7 +27,7 @@ def scenario(name: str) -> None:
 
 
 @mutants.caught_by(test_stories.test_a_stopped_process_raises_no_alarm)
-@mutants.found_in_world(seed=10, check="verdicts have reasons")
+@mutants.found_in_world(seed=6, check="agreement")
 def a_refusal_outweighs_a_later_sign(patch: pytest.MonkeyPatch) -> None:
     """A refused connection counts even if a heartbeat arrived after it."""
 
@@ -41,7 +41,7 @@ def a_refusal_outweighs_a_later_sign(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutants.caught_by(test_silence.test_a_host_dies_while_answers_are_slow)
-@mutants.found_in_world(seed=10, check="silence")
+@mutants.found_in_world(seed=11, check="silence")
 def ages_are_dated_by_arrival(patch: pytest.MonkeyPatch) -> None:
     """The age in a report counts from its arrival, and any heartbeat number counts as new."""
 
