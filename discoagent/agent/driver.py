@@ -94,7 +94,7 @@ class Driver:
         self.replica = replica
         self.now = clock.now
         self.wall_ms = clock.wall_ms
-        self.log = EffectLog(clock.now, self.lately_overloaded, replica.has_greeted)
+        self.log = EffectLog(clock.now, self.lately_overloaded, replica.has_heard)
         self.received: Counter[str] = Counter()
         self._handlers: defaultdict[type, list[Callable[[Any], object]]] = defaultdict(list)
         self._publishers: list[Callable[[list[EntryEvent]], object]] = []

@@ -561,10 +561,10 @@ class Replica:
         record = peer.node.chain.record
         return PeerView(peer.replica, peer.endpoint, peer.state, record.features if record else ())
 
-    def has_greeted(self, node: str) -> bool:
-        """Return whether this agent or that peer has answered a Hello of the other."""
+    def has_heard(self, node: str) -> bool:
+        """Return whether a heartbeat of a peer's current incarnation has arrived here."""
         peer = self._members.peers.get(node)
-        return peer is not None and peer.welcomed
+        return peer is not None and peer.arrived > 0
 
     def nodes_with(self, feature: str) -> list[str]:
         """Return the known nodes whose records have a feature, also those that are down."""

@@ -71,9 +71,9 @@ class EffectLog:
         self,
         now: Callable[[], float],
         lately_overloaded: Callable[[], bool],
-        has_greeted: Callable[[str], bool] = lambda _: True,
+        has_heard: Callable[[str], bool] = lambda _: True,
     ) -> None:
-        self.states = StateLog(now, has_greeted)
+        self.states = StateLog(now, has_heard)
         # Gets each refused Hello first, and returns whether it has dealt with it.
         self.takes_refusal: Callable[[HelloRefused], bool] = lambda _: False
         self._lately_overloaded = lately_overloaded

@@ -28,9 +28,9 @@ _log = logging.getLogger("discoagent")
 class StateLog:
     """The state log of one incarnation. `now` returns the time in seconds."""
 
-    def __init__(self, now: Callable[[], float], has_greeted: Callable[[str], bool]) -> None:
+    def __init__(self, now: Callable[[], float], has_heard: Callable[[str], bool]) -> None:
         self._now = now
-        self._has_greeted = has_greeted
+        self._has_heard = has_heard
         self._overloaded = False
         self._warned = False  # of the present overload
         self._warned_at = -inf
@@ -41,8 +41,8 @@ class StateLog:
     def changed(self, effect: StateChanged) -> None:
         """Log a change of a peer's state."""
         node = effect.replica.node
-        # During a start, a healthy peer is silent until this agent has had time to greet it.
-        is_suspect = effect.after is NodeState.SUSPECT and self._has_greeted(node)
+        # During a start, a healthy peer is silent until this agent has connected to it.
+        is_suspect = effect.after is NodeState.SUSPECT and self._has_heard(node)
         level = logging.WARNING if is_suspect or effect.after is NodeState.DOWN else logging.INFO
         if effect.before in _NEW_OR_PRESENT and effect.after in _NEW_OR_PRESENT:
             if effect.before is not None and not self._overloaded:

@@ -137,7 +137,7 @@ def test_a_refusal_ends_with_time_and_with_the_incarnation(log, clock):
     assert shown() == []
 
 
-def test_a_peer_that_was_not_greeted_is_a_warning_only_when_it_is_down(clock, caplog):
+def test_a_peer_that_was_never_heard_is_a_warning_only_when_it_is_down(clock, caplog):
     caplog.set_level(logging.WARNING, "discoagent")
     log = EffectLog(clock, lambda: False, "b".__eq__)
     for node in "bc":
