@@ -271,7 +271,7 @@ class FailureDetector:
         Calm ticks read a heartbeat later, so its silence begins later. Probes and verdicts make up
         for that: they do not wait for a regular tick.
         """
-        self.calm = all(map(_is_settled, doubtful))
+        self.calm = all(map(_allows_calm, doubtful))
         limit = self._patience if self.calm else self._members.timing.down_after
         heard = set(map(_HEARD, self._members.peers.values() if self.calm else doubtful))
         heard.discard(self._void_before)  # a silence that our pause restarted did not begin late
@@ -582,7 +582,7 @@ class FailureDetector:
         return max(end, self.guard.bound(peer)) if self.guard.isolated else end
 
 
-def _is_settled(peer: Peer) -> bool:
+def _allows_calm(peer: Peer) -> bool:
     """Return whether a peer needs no short ticks. A silent host does, or splits heal later."""
     is_stopped = peer.state is NodeState.DOWN and peer.port is DialOutcome.REFUSED
     return is_stopped or peer.state is NodeState.LEFT

@@ -172,8 +172,8 @@ class Server(Generic[A]):
                 updates.append(table.update(want, now))
             elif want.view not in asker.window.in_flight:
                 behind.append(want)
-        most = limits.WANTS_MAX - len(updates) if asker.window.room else 0
-        pages = self._pages(asker, behind, most, now)
+        most = limits.WANTS_MAX - len(updates)
+        pages = self._pages(asker, behind, most, now) if asker.window.room else []
         updates += (it.update for it in pages)
         final = {it.update.view: it.update for it in pages}.values()
         full = sum(it.last for it in final) < len(behind)

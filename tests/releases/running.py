@@ -1,7 +1,6 @@
 """Runs the agent, `discoctl` and an application from the code of a release, or from today's."""
 
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -12,7 +11,7 @@ from pathlib import Path
 
 import discoagent
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import NO_DOORS, Raw, scratch_directory
+from tests.agent.harness import NO_DOORS, Raw, own_loopback, scratch_directory
 from tests.processes import Running, clean_environment, isolated
 from tests.releases.known import ROOT
 from tests.waiting import DEADLINE, wait_until
@@ -75,9 +74,7 @@ class Host:
         self.node = node
         self.socket = str(site.directory / f"{node}.sock")
         self.state = site.directory / f"{node}.state"
-        # An address of this process alone, so that no other test takes the port during a restart.
-        high, middle, low = os.getpid().to_bytes(3, "big")
-        self.bind = f"127.{1 + high}.{middle}.{low}:0"
+        self.bind = f"{own_loopback()}:0"
         self._site = site
 
     def start(self, code, *flags):

@@ -58,8 +58,7 @@ def ran_since(pid: int, before: float) -> float:
 
     The kernel counts a running thread's time only at its ticks, so short work may not show yet.
     """
-    wait_until(lambda: ran(pid) != before)
-    return ran(pid) - before
+    return wait_until(lambda: ran(pid) - before)
 
 
 def main_thread_ran(pid: int) -> float:
