@@ -19,9 +19,8 @@ def with_tiny_slices(seed: int) -> Profile:
     return replace(profile, nodes=3, presence=8.0, cuts=0.5, crashes=0.2, knobs=knobs)
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(3), *(in_soak(range(it, it + 10)) for it in range(3, 43, 10))], ids=str
-)
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("seeds", [range(3), in_soak(range(3, 43))], ids=str)
 def test_no_check_fails(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     original, interrupted = VisibleIndex.show, []
 
