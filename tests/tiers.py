@@ -227,6 +227,7 @@ DEAR = {
     "phoenix/test_grace.py": ("test_a_killed_owner_a_reload_and_a_move_never_remove_the_key",),
     "phoenix/test_shared_listeners.py": ("test_only_the_policy_refuses_a_further_join",),
     "portability/test_other_systems.py": (),
+    "releases/test_bundle.py": (),
     "releases/test_surface.py": (),
     "scenarios/test_scenarios.py": (),
     "sim/test_addresses.py": (),

@@ -75,7 +75,7 @@ GROUPS: dict[str, dict[str, str]] = {
         "history": "history:history",
         "at": "history:at",
         "doctor": "doctor:doctor",
-        "bundle": "doctor:bundle",
+        "bundle": "bundle:bundle",
         "monitor": "operate:monitor",
         "log-level": "operate:log_level",
         "metrics": "export:metrics",
@@ -257,7 +257,8 @@ class Discoctl(BaseCommand, click.Group):
         output.print_error(
             known,
             chosen=options.format or asked or os.environ.get("DISCO_OUTPUT"),
-            quiet=options.quiet or quiet,
+            # In `render`, --quiet takes a duration, and must not hide its own usage error.
+            quiet=(options.quiet or quiet) and not known.message.startswith("--quiet:"),
         )
         return known.code
 

@@ -1,18 +1,10 @@
-"""Diagnosis of the agent on this host: `doctor` checks its setup, `bundle` packs its state."""
+"""`doctor` checks the setup of the agent on this host."""
 
-import io
 import os
 import stat
 import subprocess
-import sys
-import tarfile
-import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any
-
-import click
 
 from discoagent import __version__
 from discoagent.api.socket_path import (
@@ -26,10 +18,8 @@ from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, subcommand
 from discoagent.cli.views import Column, TableView, plain
 from discoagent.client import Diagnosis, Disco
-from discoagent.client.versions import versions
 from discoagent.errors import AgentUnavailable, DiscoError, Refused, TimeoutExpired
-from discoagent.model.instance import Instance, Json
-from discoagent.system import accounts, output_files
+from discoagent.system import accounts
 from discoagent.system.unit_files import AGENT, Unit
 from discoagent.system.verdicts import Verdict, run_check, split_remedy
 
@@ -211,85 +201,3 @@ def _group(gid: int) -> str:
         if (group := accounts.group_with(gid)) is not None:
             return group.gr_name
     return str(gid)
-
-
-HIDDEN = "(hidden)"
-OF_A_CHECK = (
-    "kind",
-    "state",
-    "flapping",
-    "interval_ms",
-)  # the rest may be secret
-Part = Callable[[Disco], Any]
-
-
-@subcommand(
-    "bundle",
-    example="discoctl bundle\ndiscoctl bundle - | tar tz",
-    exits={6: "FILE exists already; it is not changed"},
-)
-@click.argument("file", required=False, metavar="[FILE]")
-def bundle(options: GlobalOptions, file: str | None) -> int:
-    """Pack the state of the agent into one file for a bug report.
-
-    The file is a gzipped tar with the status, metrics, settings, members, instances and findings of
-    `discoctl doctor`. It contains no keys, no meta values, and neither commands nor output of
-    health checks.
-
-    FILE is discoagent-NODE-TIME.tar.gz by default, and must not exist yet; `-` writes to stdout.
-    """
-    printer = options.printer()
-    with options.disco() as disco:
-        node = disco.ping()["node"]
-        parts = {name: _taken(part, disco) for name, part in PARTS.items()}
-    stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-    path = file or f"discoagent-{node}-{stamp}.tar.gz"
-    packed = _packed(f"discoagent-{node}-{stamp}", parts)
-    if path == "-":
-        sys.stdout.buffer.write(packed)
-        return 0
-    output_files.create(path, packed, mode=0o600)  # only operators may see the settings
-    printer.value({"file": path, "bytes": len(packed)}, [("", path)])
-    return 0
-
-
-def _taken(part: Part, disco: Disco) -> str:
-    """Return one part as text; if the agent cannot give it, the error."""
-    try:
-        value = part(disco)
-    except DiscoError as error:
-        value = {"error": error.message}
-    return value if isinstance(value, str) else output.dump(value, indent=2)
-
-
-def _redacted(instance: Instance) -> Json:
-    value = instance.to_json()
-    checks = [{key: check[key] for key in OF_A_CHECK} for check in value["checks"]]
-    return {**value, "meta": dict.fromkeys(value["meta"], HIDDEN), "checks": checks}
-
-
-def _listed(disco: Disco) -> list[Json]:
-    return [_redacted(instance) for instance in disco.list(all=True)]
-
-
-PARTS: dict[str, Part] = {
-    "versions.json": lambda disco: {**versions()._asdict(), "agent": disco.status()["version"]},
-    "status.json": lambda disco: disco.status(),
-    "settings.json": lambda disco: disco.settings(),
-    "members.json": lambda disco: [member.to_json() for member in disco.members()],
-    "services.json": lambda disco: disco.services(),
-    "instances.json": _listed,
-    "doctor.json": lambda disco: [found._asdict() for found in disco.examine()],
-    "metrics.txt": lambda disco: disco.metrics(),
-}
-
-
-def _packed(directory: str, parts: dict[str, str]) -> bytes:
-    raw = io.BytesIO()
-    with tarfile.open(fileobj=raw, mode="w:gz") as tar:
-        for name, text in parts.items():
-            content = text.encode()
-            member = tarfile.TarInfo(f"{directory}/{name}")
-            member.size, member.mode, member.mtime = len(content), 0o600, int(time.time())
-            tar.addfile(member, io.BytesIO(content))
-    return raw.getvalue()
