@@ -1,6 +1,5 @@
-"""The examples for nginx and haproxy, by DNS, template and watch, with these programs."""
+"""The examples for nginx and haproxy, by DNS and template, with these programs."""
 
-import os
 import random
 import re
 import socket
@@ -34,10 +33,6 @@ error_log stderr;
 worker_processes 1;
 events {{}}
 http {{ access_log off; include {include}; }}
-"""
-SITE = """
-server {{ listen 8004; location / {{ proxy_pass http://web; }} }}
-include {upstream};
 """
 HAPROXY = """
 defaults
@@ -199,24 +194,20 @@ def with_a_lost_name(host: ProgramHost) -> Iterator[None]:
 
 
 def test_haproxy_with_a_name_that_does_not_resolve(host: ProgramHost) -> None:
-    """The files of the template and of the script load, and the other instances answer."""
-    out, main, backend = (host.directory / f"lost-{it}.cfg" for it in ("out", "main", "backend"))
-    main.write_text(HAPROXY)
+    """The template's file loads, and the other instances answer."""
+    out = host.directory / "lost-out.cfg"
     render = [*RENDER, str(EXAMPLES / "haproxy" / "haproxy.cfg.j2"), str(out), "--once"]
-    check = f"haproxy -c -f {main} -f {backend}"
     with with_a_lost_name(host):
-        host.lab.run(1, follow("haproxy/backend.sh", backend, "true", "--count", "0"))
-        host.lab.run(1, check.split())
         host.lab.run(1, [*render, "--check", "haproxy -c -f {}"])
         with host.running("haproxy", "-db", "-f", str(out)):
             wait_until(lambda: host.answers(8001) == {f"{it}:8080" for it in BACKENDS})
 
     assert " [::1]:8080 " in out.read_text()
-    assert " named.test:8080 " in backend.read_text()
+    assert " named.test:8080 " in out.read_text()
 
 
 def test_nginx_with_a_name_that_does_not_resolve(host: ProgramHost) -> None:
-    """Template and script leave the instance out; the template has it once the name resolves."""
+    """The template leaves the instance out until its name resolves."""
     out, main = host.directory / "lost.conf", host.directory / "lost-main.conf"
     main.write_text(NGINX.format(directory=host.directory, include=out))
     check = ["nginx", "-t", "-c", str(main)]
@@ -225,21 +216,17 @@ def test_nginx_with_a_name_that_does_not_resolve(host: ProgramHost) -> None:
     def servers() -> set[str]:
         return set(re.findall(r"(?m)^ +server ([^ ;]+)", out.read_text()))
 
-    with with_a_lost_name(host):
-        host.lab.run(1, follow("nginx/upstream.sh", out, "true", "--count", "0"))
+    template = str(EXAMPLES / "nginx" / "web.conf.j2")
+    with with_a_lost_name(host), host.running(*RENDER, template, str(out)):
+        wait_until(lambda: "# left out: gone.test:8080 does not resolve" in out.read_text())
         host.lab.run(1, check)
         assert servers() == others
+        logs = [it.read_text() for it in host.directory.glob("*.log")]
+        assert any("gone.test does not resolve" in it for it in logs)
 
-        with host.running(*RENDER, str(EXAMPLES / "nginx" / "web.conf.j2"), str(out)):
-            wait_until(lambda: "# left out: gone.test:8080 does not resolve" in out.read_text())
-            host.lab.run(1, check)
-            assert servers() == others
-            logs = [it.read_text() for it in host.directory.glob("*.log")]
-            assert any("gone.test does not resolve" in it for it in logs)
-
-            host.bind("127.0.0.1 localhost\n127.0.0.3 named.test gone.test\n", "/etc/hosts")
-            wait_until(lambda: servers() == {*others, "gone.test:8080"})
-            host.lab.run(1, check)
+        host.bind("127.0.0.1 localhost\n127.0.0.3 named.test gone.test\n", "/etc/hosts")
+        wait_until(lambda: servers() == {*others, "gone.test:8080"})
+        host.lab.run(1, check)
 
 
 def test_nginx_by_template_under_load(host: ProgramHost) -> None:
@@ -320,60 +307,12 @@ def test_nginx_keeps_its_servers_beside_a_lone_agent_and_follows_after_a_failed_
                 assert host.answers(8000) == {one}
 
 
-def follow(script: str, out: Path, reload: str, *flags: str) -> list[str]:
-    """Return the command that runs a script for the usable instances, as the example shows it."""
-    path = f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}"
-    watch = ["env", path, "discoctl", "watch", "web", "--usable", *flags]
-    return [*watch, "--", str(EXAMPLES / script), str(out), "sh", "-c", reload]
-
-
-def usable_ones_arrive(host: ProgramHost, port: int) -> None:
-    """Check that a proxy has exactly the instances that clients can connect to."""
-    one, two = (f"{address}:8080" for address in BACKENDS)
-    with (
-        host.disco.register("web", port=8080, address=BACKENDS[0], id="one", ttl="1h"),
-        host.disco.register("web", port=8080, address=BACKENDS[1], id="two", ttl="1h"),
-    ):
-        wait_until(lambda: host.answers(port) == {one, two})
-        host.disco.maint(on=True, id="two", reason="disk")
-        wait_until(lambda: host.answers(port) == {one})
-        host.disco.maint(on=False, id="two")
-        wait_until(lambda: host.answers(port) == {one, two})
-
-
-def test_nginx_by_watch(host: ProgramHost) -> None:
-    """The script writes the upstream, and nginx reloads it at each change."""
-    site, upstream = host.directory / "site.conf", host.directory / "upstream.conf"
-    site.write_text(SITE.format(upstream=upstream))
-    host.lab.run(1, follow("nginx/upstream.sh", upstream, "true", "--count", "0"))
-    with nginx(host, site) as reload:
-        wait_until(lambda: host.get(8004) == "status 502")
-        with host.running(*follow("nginx/upstream.sh", upstream, reload)):
-            usable_ones_arrive(host, 8004)
-
-
-def test_haproxy_by_watch(host: ProgramHost) -> None:
-    """The script writes the backend, and haproxy reloads it at each change."""
-    main, backend = host.directory / "main.cfg", host.directory / "backend.cfg"
-    pid = host.directory / "haproxy.pid"
-    main.write_text(HAPROXY)
-    host.lab.run(1, follow("haproxy/backend.sh", backend, "true", "--count", "0"))
-    reload = f"kill -USR2 $(head -1 {pid})"
-    with host.running("haproxy", "-W", "-db", "-p", str(pid), "-f", str(main), "-f", str(backend)):
-        wait_until(lambda: host.get(8005) == "status 503")
-        with host.running(*follow("haproxy/backend.sh", backend, reload)):
-            usable_ones_arrive(host, 8005)
-
-
 @contextmanager
 def proxy(host: ProgramHost, example: str) -> Iterator[int]:
     """Run the proxy of an example for the present instances; the value is its port."""
     out = host.directory / "proxy.cfg"
     if example.endswith(".j2"):
         host.lab.run(1, [*RENDER, "--once", str(EXAMPLES / example), str(out)])
-    elif example.endswith(".sh"):
-        host.lab.run(1, follow(example, out, "true", "--count", "0"))
-        out.write_text(HAPROXY + out.read_text())
     else:
         out = EXAMPLES / example
     port = int(re.findall(r"(?:listen |bind :)(\d+)", out.read_text())[0])
@@ -421,7 +360,7 @@ def test_a_canary_gets_its_share(host: ProgramHost, example: str, unit: int) -> 
     assert 8 <= found[canary] <= 12
 
 
-@pytest.mark.parametrize("example", ["haproxy.cfg.j2", "haproxy-dns.cfg", "backend.sh"])
+@pytest.mark.parametrize("example", ["haproxy.cfg.j2", "haproxy-dns.cfg"])
 def test_errors_take_out_one_server_but_not_most(host: ProgramHost, example: str) -> None:
     """Without a server, haproxy itself would answer with 503."""
     with ExitStack() as stack:
