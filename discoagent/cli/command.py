@@ -8,7 +8,7 @@ import contextlib
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Never, TypeVar
 
 import click
@@ -16,7 +16,7 @@ import click
 from discoagent.cli import output
 from discoagent.cli.output import Printer
 from discoagent.cli.views import When, span
-from discoagent.errors import InvalidRequest, shorten
+from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model import duration
 from discoagent.portability import require_linux
 
@@ -99,11 +99,11 @@ class GlobalOptions:
         return self.printer("table" if sys.stdout.isatty() else "jsonl")
 
 
-def usual_timeout() -> float:
+def usual_timeout(default: float = TIMEOUT) -> float:
     """Return the seconds that one answer of the agent may take if no option sets them."""
     text = os.environ.get("DISCO_TIMEOUT")
     if not text:
-        return TIMEOUT
+        return default
     try:
         return _positive_duration(text)
     except ValueError as error:
@@ -431,6 +431,26 @@ def outdated(datacenter: str | None, seconds: float) -> str:
     else:
         reason = f"datacenter {datacenter} is silent"
     return f"{reason}: the answer may be {span(1000 * seconds)} old"
+
+
+def warn_if_alone(options: GlobalOptions, disco: "Disco") -> None:
+    """Print a remark if the agent has not reached its cluster. This resets `disco.partial`."""
+    with contextlib.suppress(DiscoError):  # the remark must not change the command's result
+        if not options.quiet and disco.status()["alone"]:
+            output.info("the agent is alone, so it knows only this host; see `discoctl doctor`")
+
+
+@contextlib.contextmanager
+def catalog_client(options: GlobalOptions, *, waits: bool = False) -> Iterator["Disco"]:
+    """Yield a client for a query, and warn after the answer if the agent is alone."""
+    with options.disco(waits=waits) as disco:
+        try:
+            yield disco
+        except NoInstance:
+            warn_if_alone(options, disco)
+            raise
+        if options.moment is None:
+            warn_if_alone(options, disco)
 
 
 def finish(printer: Printer, disco: "Disco", code: int = 0) -> int:

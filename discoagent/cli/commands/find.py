@@ -14,6 +14,7 @@ from discoagent.cli.command import (
     PARTIAL,
     GlobalOptions,
     among,
+    catalog_client,
     completes,
     dc_option,
     filter_option,
@@ -101,7 +102,7 @@ def list_command(
     if dc is not None and options.moment is not None:
         usage("--dc: the event log has only this datacenter; run `discoctl at` there", "dc")
     counts_hidden = printer.format in ("table", "wide") and not everything
-    with options.disco() as disco:
+    with catalog_client(options) as disco:
         moment = options.moment
         asked_for = partial(disco.list, dc=dc) if moment is None else partial(disco.at, moment)
         found = asked_for(
@@ -152,7 +153,7 @@ def _distance(disco: "Disco") -> Callable[[Instance], float]:
 def services(options: GlobalOptions, dc: str | None) -> int:
     """List the services, with the number of instances by state."""
     printer = options.printer()
-    with options.disco() as disco:
+    with catalog_client(options) as disco:
         printer.many(disco.services(dc=dc), SERVICES)
         return finish(printer, disco)
 
@@ -238,7 +239,7 @@ def resolve(
         return any(set(tags) <= set(it.tags) for it in resolvable(instances))
 
     printer = options.printer()
-    with options.disco(waits=wait is not None) as disco:
+    with catalog_client(options, waits=wait is not None) as disco:
         if wait is not None:
             from discoagent.cli.commands.watch import wait_remote, wait_until
 
@@ -334,6 +335,6 @@ def get(options: GlobalOptions, id: str, dc: str | None) -> int:  # noqa: A002
     INSTANCE.
     """
     printer = options.printer()
-    with options.disco() as disco:
+    with catalog_client(options) as disco:
         printer.instance(disco.get(id, dc=dc))
         return finish(printer, disco)

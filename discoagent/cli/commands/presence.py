@@ -10,6 +10,7 @@ from discoagent.cli.command import (
     NOT_READY_OR_SILENT,
     PAIR,
     GlobalOptions,
+    catalog_client,
     completes,
     dc_option,
     finish,
@@ -49,7 +50,7 @@ def presence(options: GlobalOptions, topic: str | None, key: str | None, dc: str
     if key is not None and topic is None:
         usage("--key needs a TOPIC: discoctl presence TOPIC --key KEY", "key")
     printer = options.printer()
-    with options.disco() as disco:
+    with catalog_client(options) as disco:
         if topic is None:
             printer.many(disco.presence(dc=dc), TOPICS)
             return finish(printer, disco)

@@ -22,6 +22,7 @@ from discoagent.cli.command import (
     outdated,
     subcommand,
     usage,
+    warn_if_alone,
     whole_number,
 )
 from discoagent.cli.output import dump, info
@@ -282,8 +283,8 @@ def wait_until(
             if subject is not None and node not in (None, subject.node):
                 continue
             complete = found.apply(event)
-            if event.kind == "synced" and node is not None and not found.all():
-                _warn_of_unknown_node(options, disco, node)
+            if event.kind == "synced" and patience is None:  # `resolve` warns after its answer
+                _warn_of_gaps(options, disco, None if found.all() else node)
             if complete and met(found.all()):
                 break
     except PatienceOverError:
@@ -302,10 +303,11 @@ def wait_until(
     return found.all()
 
 
-def _warn_of_unknown_node(options: GlobalOptions, disco: "Disco", node: str) -> None:
-    """Report a likely typo. It is no error, because the node may still join."""
+def _warn_of_gaps(options: GlobalOptions, disco: "Disco", node: str | None) -> None:
+    """Report an agent that is alone, and an unknown node. Neither is an error: nodes may join."""
+    warn_if_alone(options, disco)
     with suppress(AgentUnavailable):
-        if all(it.node != node for it in disco.members()):
+        if node is not None and all(it.node != node for it in disco.members()):
             info(f"there is no node {node}; `discoctl members` lists all", quiet=options.quiet)
 
 
