@@ -147,7 +147,7 @@ def connect(paths: list[str], timeout: float) -> tuple[str, socket.socket]:
                 kind="permission",
             )
     tried = ", ".join(f"{path} ({_words(fault)})" for path, fault in faults)
-    raise AgentUnavailable(f"no agent listens: tried {tried}; start discoagent or set --socket")
+    raise AgentUnavailable(f"no agent listens: tried {tried}; start discoagent or set DISCO_SOCKET")
 
 
 def _connected(path: str, timeout: float) -> socket.socket | int:

@@ -26,7 +26,7 @@ from tests.waiting import wait_until
 
 FILE = Path(__file__).with_name("mistakes.txt")
 NOBODY = 65_534
-CHANGING = r"(?<=now it is )\S+|(?<=last seen )\S+(?= s ago)|(?<=\(pid )[^)]+"
+CHANGING = r"(?<=begins at )[^;]+|(?<=now it is )\S+|(?<=last seen )\S+(?= s ago)|(?<=\(pid )[^)]+"
 _prompt = re.compile(r"(nobody)?\$ (.*)")
 
 

@@ -219,7 +219,7 @@ def _of_service(record: LogReader, service: str) -> History:
     """Return the events of all present and former instances. Raises NoInstance if there is none."""
     history = record.history(Wanted(frozenset({service})), None, include_existing=True)
     if not history.events:
-        raise NoInstance(f"{service}: the event log has no service of this name", field="service")
+        raise NoInstance(_not_logged(service, "service", history), field="service")
     return history
 
 
@@ -247,9 +247,15 @@ def _of_one(record: LogReader, target: Target, me: str) -> tuple[History, list[M
         text = _ambiguity(target, [last[it] for it in order])
         raise type(error)(text, kind=error.kind, field=error.field) from None
     if name is None:
-        raise NoInstance(f"{target}: the event log has no instance of this name", field="id")
+        raise NoInstance(_not_logged(str(target), "instance", history), field="id")
     others = [_match(last[it]) for it in order if it != name]
     return History([it for it in history.events if _name_of(it) == name], history.begins_ms), others
+
+
+def _not_logged(name: str, kind: str, history: History) -> str:
+    """Return the error for an unknown name, which may have existed before the log's beginning."""
+    begins = rfc3339(history.begins_ms)
+    return f"{name}: the event log has no {kind} of this name; the log begins at {begins}"
 
 
 def _ambiguity(target: Target, last_events: Sequence[LoggedEvent]) -> str:

@@ -15,6 +15,7 @@ from discoagent.cli.command import (
     completes,
     finish,
     subcommand,
+    usual_timeout,
 )
 from discoagent.cli.commands.find import list_command
 from discoagent.cli.output import Printer
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from discoagent.model.results import WhyResult
 
 
+HISTORY_TIMEOUT = 30.0  # the agent reads the whole log before it sends the first page
 _AGO = re.compile(r"-\.?\d")
 
 
@@ -70,7 +72,10 @@ def history(
 
     Times are those of the node where the event happened; `seen_at` in -o json is the time on this
     node. Changes made while this agent was not running may have the cause `unknown`.
+
+    The default of --timeout is 30s for this command.
     """
+    options.timeout = options.timeout or usual_timeout(HISTORY_TIMEOUT)
     printer = options.printer()
     with options.disco() as disco:
         events = disco.history(id, since=since, service=service)
@@ -215,29 +220,41 @@ def _why_instance(printer: Printer, disco: "Disco", name: str) -> int:
     except NoInstance as error:
         if is_instance(name) or error.kind == "ambiguous":
             raise
+        _, semicolon, log_begins = error.message.partition(";")
         raise NoInstance(
-            f"{name}: there is neither a node nor an instance of this name; "
+            f"{name}: there is neither a node nor an instance of this name{semicolon}{log_begins}; "
             "`discoctl services` and `discoctl members` list the names",
             field="id",
         ) from None
     if printer.format in ("table", "wide"):
         last = events[-1]
         state = last.instance.state if last.instance else "removed"
-        printer.block(_because(events, printer.when), state)
+        printer.block(_because(events, printer.when, is_older=disco.missing is not None), state)
     printer.events(events)
     _name_others(printer, disco, name)
     return finish(printer, disco)
 
 
-def _because(events: Sequence[Event], when: When) -> Iterator[tuple[str, str]]:
-    """Yield the state of an instance and its last event as (label, text)."""
+def _because(events: Sequence[Event], when: When, *, is_older: bool) -> Iterator[tuple[str, str]]:
+    """Yield the state of an instance and its last event as (label, text).
+
+    If the instance `is_older` than the event log, its `added` event is synthetic and has no time.
+    """
     last = events[-1]
     about = last.instance or last.before
     assert about is not None
     state = f"is {about.state} since" if last.instance else "ended" if not when.utc else "ended at"
     began = next(filter(_changes_state, reversed(events)), events[0])
-    yield "", f"{about.name} {state} {when.ago(began.at)}"
+    if is_older and began.kind == "added":
+        yield "", f"{about.name} is {about.state}; that state is older than the event log"
+        yield "Registered", when.ago(about.registered_at)
+    else:
+        yield "", f"{about.name} {state} {when.ago(began.at)}"
     reason = views.why(about, when) if last.instance and about.reason else None
+    if is_older and last.kind == "added":
+        if reason:
+            yield "Because", reason
+        return
     reasons = "; ".join(filter(None, (_ended_mode(last), reason)))
     yield "Because", reasons or f"{last.kind}, {last.cause}"
     # A later event that has left the reason as it was has another actor.

@@ -113,9 +113,8 @@ def test_an_unknown_id(there: str, ask: Ask) -> None:
     """An id that no instance has or had is an error; an instance without recent events is none."""
     history, why = ask("history", "nope"), ask("why", "nope")
 
-    assert (history.code, history.err) == (
-        *(1, "discoctl: nope: the event log has no instance of this name\n"),
-    )
+    assert history.code == 1
+    assert history.err.startswith("discoctl: nope: the event log has no instance of this name; ")
     assert why.code == 1
     assert "neither a node nor an instance" in why.err
     assert ask("history", "web/1", "--since", "1ms") == (0, "", "")
@@ -157,6 +156,56 @@ def test_the_record_begins_later(there: str, ask: Ask) -> None:
         assert answer.code == 5
         assert "the event log of this agent begins later, at 20" in answer.err
     assert len(ask("history", "--since", "1h", "-o", "json").json) == 3
+
+
+def test_an_unknown_name_may_be_older_than_the_log(agent, ask):
+    begins = re.search(r"at (20\S+Z)", ask("history", "--since", "1h").err)[1]
+
+    for line in ("why db", "why db@a", "history db", "history --service db"):
+        answer = ask(*line.split())
+        assert answer.code == 1
+        assert f"the log begins at {begins}" in answer.err
+
+
+def test_why_does_not_date_a_state_by_its_first_sight(agent, own_disco, ask):
+    registered = own_disco.register("db", port=1, static=True).instance.registered_at
+    with Agent("b", agent.directory) as late, Disco(late.socket) as disco:
+        late.start(agent.endpoint)
+
+        def why(condition):
+            wait_until(lambda: disco.list(all=True, filter=condition))
+            return ask("why", "db", "--utc", "--socket", late.socket)
+
+        first = why("port == 1")
+        ask("update", "db", "--port", "2")
+        updated = why("port == 2")
+        ask("maint", "on", "db")
+        changed = why('state == "maint"')
+
+    for answer in (first, updated):
+        assert answer.code == 5
+        assert "db/db-1@a is passing; that state is older than the event log\n" in answer.out
+        assert f"Registered: {registered}" in answer.out
+    assert "Because" not in first.out
+    assert "db/db-1@a is maint since 20" in changed.out
+
+
+@pytest.mark.parametrize(
+    ("line", "variable", "seconds"),
+    [("history", "", 30), ("history", "7s", 7), ("history --timeout 9s", "7s", 9), ("list", "", 2)],
+)
+def test_only_history_has_a_longer_default_timeout(ask, monkeypatch, line, variable, seconds):
+    timeouts, create = [], Disco.__init__
+
+    def record(disco, socket, *, timeout):
+        timeouts.append(timeout)
+        create(disco, socket, timeout=timeout)
+
+    monkeypatch.setattr(Disco, "__init__", record)
+    monkeypatch.setenv("DISCO_TIMEOUT", variable)
+    ask(*line.split())
+
+    assert timeouts == [seconds]
 
 
 def test_while_the_agent_was_away(tmp_path: Path, ask: Ask) -> None:
