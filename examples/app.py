@@ -8,6 +8,7 @@ within milliseconds.
 """
 
 import argparse
+from contextlib import suppress
 
 from discoagent import Disco
 
@@ -20,7 +21,7 @@ def main() -> None:
     parser.add_argument("--needs", default="db", help="service to follow")
     wanted = parser.parse_args()
 
-    with Disco() as disco:
+    with suppress(KeyboardInterrupt), Disco() as disco:
         registration = disco.register(wanted.name, port=wanted.port, meta={"needs": wanted.needs})
         print(f"registered {registration.instance.name}", flush=True)
         usable: dict[str, str] = {}

@@ -111,6 +111,11 @@ def test_why_a_check_of_another_host_is_pending(browser: "Browser") -> None:
             page.locator("#services .cell").click()
             expect(page.locator("#detail .story").first).to_contain_text("connection refused")
 
+            critical = check._replace(initial="critical").packed()
+            with cluster["b"].raw() as raw:
+                raw.ask("register", service="web", checks=[critical], lifetime=["static"])
+            expect(page.locator("#events")).to_contain_text("still critical: tcp: connection")
+
 
 def test_the_keyboard_reaches_all(host: Host, page: "Page") -> None:
     """`/` filters, arrows move, Enter opens, Esc goes back to where the focus was."""

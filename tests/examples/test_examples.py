@@ -137,6 +137,13 @@ def test_an_application_registers_and_follows(environ: dict[str, str]) -> None:
         assert next(events).kind == "removed"
 
 
+def test_ctrl_c_ends_the_application_cleanly(environ):
+    with Running([sys.executable, str(ROOT / "examples" / "app.py")], environ) as running:
+        running.line("^db is at no address$")
+        running.signal(signal.SIGINT)
+        assert running.code() == 0
+
+
 @pytest.mark.doors
 def test_a_node_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) -> None:
     """It registers over the local socket, is found and answers; killed, it is gone."""

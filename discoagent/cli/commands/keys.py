@@ -41,7 +41,7 @@ NODE_KEYS: TableView[JsonView] = TableView(
 WHERE_TO = "copy a cluster key to each host, and a WAN key to the gateways only"
 ABSENT = {"down": "is down", "left": "has left"}
 DONE = {
-    "install": "is installed on all reachable nodes",
+    "install": "is installed here, and was sent to all reachable nodes",
     "use": "is in use",
     "remove": "is removed",
 }
