@@ -123,11 +123,13 @@ class PresenceApp:
             for phase in ("startup", "shutdown"):
                 await receive()
                 await send({"type": f"lifespan.{phase}.complete"})
-        else:
+        elif scope["type"] == "http":
             self._refusals.no_websocket()
             headers = [(b"content-type", b"text/plain"), (b"upgrade", b"websocket")]
             await send({"type": "http.response.start", "status": 426, "headers": headers})
             await send({"type": "http.response.body", "body": b"this needs a WebSocket\n"})
+        else:  # ASGI requires this, or the server would assume support for that protocol
+            raise ValueError(f"PresenceApp does not support the ASGI scope type {scope['type']!r}")
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         if (await receive())["type"] != "websocket.connect":

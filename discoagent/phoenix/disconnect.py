@@ -27,9 +27,10 @@ def disconnect(disco: AsyncDisco, socket_id: object) -> Coroutine[Any, Any, None
 @overload
 def disconnect(disco: "Disco", socket_id: object) -> None: ...
 def disconnect(disco: "AsyncDisco | Disco", socket_id: object) -> Coroutine[Any, Any, None] | None:
-    """Close every socket with this id in the datacenter. End the login first: clients reconnect.
+    """Close every socket with this id in the datacenter.
 
-    It returns when the agent has the logout.
+    Clients reconnect at once. So the end of the login must already be committed, and visible in
+    any replica or cache that `on_connect` reads. The call returns when the agent has the logout.
 
     Args:
         disco: a client. With an AsyncDisco, await the result.

@@ -424,6 +424,14 @@ async def test_a_request_without_a_websocket_is_told_so():
     assert sent.get_nowait()["status"] == 426
 
 
+async def test_an_unknown_scope_type_raises():
+    sent = asyncio.Queue()
+    with pytest.raises(ValueError, match="scope type 'webtransport'"):
+        await PresenceApp(authorize)({"type": "webtransport"}, asyncio.Queue().get, sent.put)
+
+    assert sent.empty()
+
+
 class Gate:
     """An `authorize` that notes the name of each call, and waits until the gate is open."""
 

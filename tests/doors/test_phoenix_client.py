@@ -5,13 +5,14 @@ import re
 import shutil
 import signal
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from queue import Queue
 
 import pytest
 
 from tests.doors.door import HttpDoor
+from tests.doors.programs import get
 from tests.house.project import PACKAGE
 from tests.npm import environment_with
 from tests.ports import free_port
@@ -25,6 +26,7 @@ CLIENT = str(Path(__file__).with_name("presence_client.js"))
 CHAT = str(Path(__file__).with_name("chat_client.js"))
 CROWD = str(Path(__file__).with_name("presence_crowd.js"))
 NGINX_PROGRAM = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+GUIDE = (PACKAGE / "manual" / "presence.md").read_text(encoding="utf-8")
 NGINX = """
 daemon off;
 master_process off;
@@ -37,7 +39,7 @@ http {{
     proxy_temp_path {directory}/temp;
     scgi_temp_path {directory}/temp;
     uwsgi_temp_path {directory}/temp;
-    server {{ listen 127.0.0.1:{port}; {places} }}
+    {site}
 }}
 """
 
@@ -111,8 +113,7 @@ def test_behind_nginx_the_log_names_the_header_that_is_missing(host, tmp_path):
     websockets = pytest.importorskip("websockets")
     from websockets.sync.client import connect
 
-    manual = (PACKAGE / "manual" / "presence.md").read_text(encoding="utf-8")
-    advised = re.search(r"```nginx\n(proxy_http_version[^`]*)```", manual)[1]
+    advised = re.search(r"proxy_http_version[^}]*", GUIDE)[0]
     settings = {
         "advised": advised,
         "default": advised.replace("proxy_set_header Host $http_host;", ""),
@@ -136,7 +137,8 @@ def test_behind_nginx_the_log_names_the_header_that_is_missing(host, tmp_path):
         places = [
             f"location /{k} {{ proxy_pass http://{behind}; {v} }}" for k, v in settings.items()
         ]
-        config.write_text(NGINX.format(directory=tmp_path, port=port, places="\n".join(places)))
+        site = f"server {{ listen 127.0.0.1:{port}; {' '.join(places)} }}"
+        config.write_text(NGINX.format(directory=tmp_path, site=site))
         with Running([NGINX_PROGRAM, "-e", "stderr", "-c", str(config)]):
             wait_until(lambda: status("advised"))
             assert [status(it) for it in settings] == [101, 403, 403, 426]
@@ -146,6 +148,45 @@ def test_behind_nginx_the_log_names_the_header_that_is_missing(host, tmp_path):
                 f"Origin 'http://127.0.0.1:{port}' does not match Host '{seen}'; .*http_host"
             )
         server.line("pass the headers Upgrade and Connection on")
+
+
+@pytest.mark.skipif(not NGINX_PROGRAM, reason="missing: nginx")
+def test_a_rolling_deployment_behind_the_guides_nginx_gives_no_502(host, tmp_path):
+    pytest.importorskip("websockets")
+    from websockets.sync.client import connect
+
+    port, config, backends = free_port(), tmp_path / "nginx.conf", [free_port(), free_port()]
+    site = re.search(r"```nginx\n([^`]*)```", GUIDE)[1]
+    site = site.replace("listen 80;", f"listen 127.0.0.1:{port};")
+    site, count = re.subn(
+        r"10.0.0.(\d):8000", lambda it: f"127.0.0.1:{backends[int(it[1]) - 1]}", site
+    )
+    assert count == len(backends)
+    config.write_text(NGINX.format(directory=tmp_path, site=site))
+    argv = [sys.executable, "-m", "uvicorn", "tests.doors.presence_server:mounted", "--port"]
+    environ = {"DISCO_SOCKET": host.agent.socket, "TOKEN": ""}
+
+    def start(backend):
+        server = stack.enter_context(Running([*argv, str(backend)], environ))
+        server.line("running on http")
+        return server
+
+    def open_tabs():
+        for _ in range(4):  # `connect` raises for a 502
+            url = f"ws://127.0.0.1:{port}/socket/websocket"
+            stack.enter_context(connect(url, origin=f"http://127.0.0.1:{port}"))
+        assert "FastAPI" in get(port, "/openapi.json")
+
+    with ExitStack() as stack:
+        servers = [start(it) for it in backends]
+        stack.enter_context(Running([NGINX_PROGRAM, "-e", "stderr", "-c", str(config)]))
+        wait_until(lambda: "FastAPI" in str(get(port, "/openapi.json")))
+        open_tabs()
+        for server, backend in zip(servers, backends, strict=True):
+            server.signal(signal.SIGTERM)
+            server.code()
+            open_tabs()
+            start(backend)
 
 
 def test_bad_sockets_under_uvicorn_cost_only_themselves(host):

@@ -4,6 +4,7 @@ import re
 import socket
 import subprocess
 import sys
+from functools import partial
 from importlib.util import find_spec
 
 import pytest
@@ -25,7 +26,9 @@ SETTINGS = """
 INSTALLED_APPS.insert(0, "daphne")
 ASGI_APPLICATION = "mysite.asgi.application"
 """
+ATOMIC = 'DATABASES["default"]["ATOMIC_REQUESTS"] = True\n'
 URLS = """
+import time
 from django.contrib.auth import login, models
 from django.http import HttpResponse
 from django.urls import path
@@ -37,7 +40,12 @@ def sign_in(request):
     login(request, models.User.objects.get_or_create(username=request.GET["name"])[0])
     return HttpResponse()
 
-urlpatterns = [path("login", sign_in), path("logout", sign_out)]
+def slow_sign_out(request):
+    response = sign_out(request)
+    time.sleep(1)  # further work, during which a tab would reconnect before the commit
+    return response
+
+urlpatterns = [path("login", sign_in), path("logout", slow_sign_out)]
 """
 POST = """async path => {
   const headers = {"X-CSRFToken": document.cookie.match(/csrftoken=(\\w+)/)?.[1]};
@@ -66,7 +74,7 @@ def fastapi_project(directory):
     return ["-m", "uvicorn", "--app-dir", str(directory), "app:app", "--port"]
 
 
-def django_project(directory):
+def django_project(directory, more_settings=""):
     manage = str(directory / "manage.py")
     subprocess.run(
         [sys.executable, "-m", "django", "startproject", "mysite", directory], check=True
@@ -74,7 +82,7 @@ def django_project(directory):
     write_files(directory)
     (directory / "mysite/urls.py").write_text(URLS)
     with (directory / "mysite/settings.py").open("a") as settings:
-        settings.write(SETTINGS)
+        settings.write(SETTINGS + more_settings)
     subprocess.run([sys.executable, manage, "migrate", "-v0"], check=True)
     return [manage, "runserver", "--noreload"]
 
@@ -86,8 +94,12 @@ def is_listening(port):
 
 @pytest.mark.parametrize(
     ("project", "key"),
-    [(fastapi_project, "alice"), (django_project, "1")],
-    ids=["FastAPI", "Django"],
+    [
+        (fastapi_project, "alice"),
+        (django_project, "1"),
+        (partial(django_project, more_settings=ATOMIC), "1"),
+    ],
+    ids=["FastAPI", "Django", "ATOMIC_REQUESTS"],
 )
 def test_from_sign_in_to_sign_out(browser, agent, phoenix_js, tmp_path, *, project, key):
     for module in ("daphne", "fastapi", "uvicorn", "websockets"):
