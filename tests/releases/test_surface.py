@@ -71,8 +71,8 @@ def test_the_recorder_finds_every_kind(present):
 
 
 def test_the_recorder_knows_each_module_that_the_reference_lists():
-    reference = (ROOT / "discoagent/manual/reference.md").read_text(encoding="utf-8")
-    listed = re.findall(r"(?m)^\| `(discoagent[\w.]*)` \|", reference.partition("\n## Python\n")[2])
+    reference = (ROOT / "discoagent/manual/python-reference.md").read_text(encoding="utf-8")
+    listed = re.findall(r"(?m)^\| `(discoagent[\w.]*)` \|", reference)
 
     assert {*listed} == {*surface.MODULES, *(it.rpartition(".")[0] for it in surface.IMPORTS)}
 

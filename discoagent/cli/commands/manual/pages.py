@@ -17,6 +17,7 @@ KINDS = {
     "reference": (
         *("services-reference", "checks-reference", "agent-reference", CONFIGURATION, OUTPUTS),
         *(
+            "python-reference",
             "presence-reference",
             "render-reference",
             "containers-reference",
@@ -40,6 +41,7 @@ _FORMER_TITLES = (
     "local-api#the-local-api",
     "protocol#the-protocol",
     "reference#causes-filters-metrics-and-python-names",
+    "reference#names-causes-filters-metrics-and-python",
     "render-reference#look-up-the-templates-and-rules-of-discoctl-render",
     "xds#xds-reference",
 )
@@ -127,6 +129,8 @@ def find_section(page: str, anchor: str) -> Section | None:
     anchor = anchor_of(anchor)
     found = [it for it in known if it.anchor == anchor]
     found = found or [it for it in known if it.anchor.startswith(f"{anchor}-")]
+    if not found and page == "reference":  # links of earlier releases to its Python sections
+        return find_section("python-reference", anchor)
     return found[0] if len(found) == 1 else None
 
 
