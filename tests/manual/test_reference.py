@@ -97,6 +97,7 @@ LIMITS = {
     "strangers from one host": "STRANGERS_PER_HOST_MAX",
     "connections from one host that are no longer strangers": "ASKERS_PER_HOST_MAX",
     "time without a valid message; then the connection is closed": "mesh/SILENT_ASKER_SECONDS",
+    "keys in a key file": "model/KEYS_MAX",
     "installed cluster keys": "KEYS_INSTALLED_MAX",
     "time until a quarantined node is tried again": "QUARANTINE",
     "views of an agent": "VIEWS_MAX",

@@ -14,7 +14,8 @@ HEADINGS = {"intro": "Introduction", "guide": "Guides", "reference": "Reference"
 INDEX = """# The manual
 
 On a host with discoagent, `discoctl manual PAGE` shows a page, and `discoctl manual WORD` searches
-all pages. The HTTP API also has an [OpenAPI document](openapi.json).
+all pages. The options are in `man discoctl` and each command's `--help`.
+The HTTP API also has an [OpenAPI document](openapi.json).
 """
 
 

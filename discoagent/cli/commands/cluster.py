@@ -39,7 +39,7 @@ def members(options: GlobalOptions) -> int:
     alive       its heartbeats arrive
     suspect     no heartbeat for a while; its instances stay usable
     restarting  its agent stopped, its host did not; its instances stay usable
-    down        neither the agent nor its host answers; its instances are hidden
+    down        host silent, or agent away for restart_grace; instances hidden
     left        it left the cluster
     """
     printer = options.printer()

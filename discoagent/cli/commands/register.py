@@ -111,7 +111,10 @@ def instance_options(function: F) -> F:
                 "tcp,interval=5s,timeout=2s,rise=1,fall=2; repeat it for several.",
             ),
             click.option(
-                "--verify", is_flag=True, help="Refuse unless the process listens on --port."
+                "--verify",
+                is_flag=True,
+                help="Keep it pending until the process listens on --port. `register` refuses a "
+                "process that listens only on other ports.",
             ),
             click.option(
                 "--replace",
@@ -438,8 +441,8 @@ def drain(options: GlobalOptions, *, id: str | None, wait: bool, dry_run: bool, 
     The instance gets the state draining: clients no longer find it, and it can complete its current
     requests before you stop it. Without ID the command applies to all instances of this node.
 
-    Static instances, leases and those of service files stay draining over a reboot, until --undo.
-    An instance that is in maintenance stays in it.
+    Static instances and those of service files stay draining over a reboot, until --undo. A clean
+    reboot ends all leases. An instance that is in maintenance stays in it.
     """
     printer = options.printer()
     if undo and dry_run:

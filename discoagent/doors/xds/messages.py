@@ -34,7 +34,7 @@ Address = tuple[str, int]
 
 _ROUTER_FILTER = message(5, string(1, "router"), typed(4, _ROUTER))  # http_filters
 _CLUSTER_SETTINGS = (
-    integer(2, 3)  # type: EDS. Round robin is the default policy.
+    integer(2, 3)  # The type is EDS. Round robin is the default policy.
     + message(3, message(1, message(3), integer(6, 2)))  # eds_cluster_config: by ADS, version 3
     # circuit_breakers: connections, pending requests and requests, which are 1,024 by default
     + message(10, message(1, *(wrapped(it, _UNLIMITED) for it in (2, 3, 4))))
