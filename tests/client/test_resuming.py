@@ -6,11 +6,12 @@ import time
 import pytest
 
 from discoagent.aio import AsyncDisco
+from discoagent.api.protocol import Status
 from discoagent.client._async import resuming
 from discoagent.client._async.connection import AsyncConnection
 from discoagent.client._sync.connection import RETRY_SECONDS
 from discoagent.client.keys import LOGOUT_TOPIC
-from discoagent.errors import TimeoutExpired
+from discoagent.errors import AgentUnavailable, TimeoutExpired
 from tests.agent.harness import Cluster
 from tests.agent.sites import Sites
 from tests.client.withheld import Withheld
@@ -155,3 +156,22 @@ async def test_the_turn_of_another_datacenter_ends_without_an_answer(cluster, mo
 
         await until(lambda: links.count(True) == len(withheld.streams) == 3)
     await asyncio.gather(*events)
+
+
+async def test_a_listener_survives_an_agent_that_stops_while_it_resumes(cluster, monkeypatch):
+    links = []
+    async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
+        listener = await disco.listen("t", on_link=links.append)
+        withheld = Withheld(monkeypatch, lambda _: True)
+        cluster["a"].kill()
+        cluster.start("a")
+        (first,) = read([listener])
+        await until(lambda: any(withheld.streams.values()))
+        (replies,) = withheld.streams.values()
+        refusal = AgentUnavailable("the agent is stopping: try again in a moment")
+        replies[:] = [replies[0]._replace(status=Status.ERROR, body=refusal.to_json())]
+        withheld.release()
+
+        assert ((await first).kind, links) == ("missed", [False, True])
+        await disco.broadcast("t", "hello")
+        assert (await anext(listener)).event == "hello"
