@@ -15,6 +15,7 @@ from discoagent.datacenters.table import bytes_of
 from discoagent.datacenters.view import Terms, View
 
 ASKS_KEPT = 64  # that may still be answered
+WANTS_IN_FLIGHT_MAX = 256  # on the WAN; further new views wait for an answer
 ROUND_TRIPS_KEPT = 8
 UNLIKE = -1  # as the number of wants in the last Ask: it had other views than there are
 
@@ -201,9 +202,13 @@ class Importer:
         view = View(key, next(self._epochs), self.terms, now)
         sources = self._sources_of(key.datacenter)
         view.use(sources)
+        known = len(self.shelf.of_datacenter.get(key.datacenter, ())) if self._of_gateway else 0
         for source in sources:
             poll = self.polls[source]
-            poll.due, poll.wants = True, UNLIKE
+            # An Ask for a new view repeats all others, so a series of them would flood the WAN.
+            # The oldest open Ask may be held. The rest are answered at once, and the next follows.
+            poll.due |= (len(poll.asked) - 1) * known < WANTS_IN_FLIGHT_MAX
+            poll.wants = UNLIKE
         if self._of_gateway:
             self._new[key] = view
         return view

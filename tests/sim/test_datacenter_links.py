@@ -91,6 +91,19 @@ def test_asks_for_other_names_repeat_no_page():
     assert story.copies_sent() < 1.15
 
 
+def test_a_series_of_new_views_does_not_flood_the_link():
+    """Each Ask with a new view repeats all others. The world's checks fail if `web` is stale."""
+    story = Story(rate=256e3, size=1_000)
+    watches = []
+    for number in range(120):
+        watches.append(story.east.watch("a", "west", f"new{number}"))
+        story.world.run(0.02)
+    story.world.run(FIRST_WAIT)
+
+    now = story.east.agents["a"].clock()
+    assert {it.view.condition(now) for it in watches} == {Condition.FRESH}
+
+
 @pytest.mark.parametrize(
     ("round_trip", "size", "round_trips"), [(0.08, 25_000, 1), (1.4, 5_000, 1), (1.2, LARGE, 6)]
 )
