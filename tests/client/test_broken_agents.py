@@ -168,6 +168,17 @@ def test_a_slow_answer_to_one_thread_delays_no_other(path: str, connect: Connect
     assert isinstance(errors[0], AgentUnavailable)
 
 
+@pytest.mark.parametrize("partial", [False, True])
+def test_resolve_says_if_an_empty_answer_is_partial(path, connect, partial):
+    def handler(operation, number, arguments):
+        return [(number, 0, {"partial": partial})]
+
+    with Stub(path, handler), connect(path) as disco, pytest.raises(NoInstance) as raised:
+        disco.resolve("web")
+
+    assert ("not ready yet" in str(raised.value)) == partial
+
+
 def test_partial_is_set_for_the_thread_that_asked(path: str, connect: Connect) -> None:
     def handler(operation: str, number: int, arguments: dict[str, Any]) -> Iterable[Reply]:
         return [(number, 0, {"services": [], "partial": True})]

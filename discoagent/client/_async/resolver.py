@@ -11,7 +11,7 @@ from discoagent.client import answers, calls, choice, reports
 from discoagent.client._async.connection import AsyncConnectionPool
 from discoagent.client.answers import Answer, Listing, Recent
 from discoagent.client.session import Call, Session
-from discoagent.errors import AgentUnavailable, TimeoutExpired
+from discoagent.errors import AgentUnavailable, NoInstance, TimeoutExpired
 from discoagent.model.instance import Instance, Member
 
 S = TypeVar("S", bound=Sized)
@@ -88,6 +88,9 @@ class AsyncResolver:
         if choices.usable and not prefer and not near and hashed is None:
             return choices.best.draw(random.random())  # noqa: S311 - no secret
         unasked = self.pool.quality.unreachable
+        if not choices.usable and self.pool.quality.partial:
+            none = choice.none_usable(service, unasked)
+            raise NoInstance(f"{none}; the agent is not ready yet, so other nodes may have one")
         return choice.resolved(
             service, choices.usable, prefer, members, near=near, key=hashed, unreachable=unasked
         )

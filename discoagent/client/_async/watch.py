@@ -145,10 +145,9 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
             reply = stream.take()
         if reply is not None:
             self._make_room(stream)
-            try:
+            is_open = False
+            with suppress(AgentUnavailable):  # a stopping agent refuses the request
                 is_open = self._progress.receive(reply, time.monotonic())
-            except AgentUnavailable:  # a stopping agent has refused the request
-                is_open = False
             if not is_open:
                 self._lose()
         elif stream.lost is not None:
