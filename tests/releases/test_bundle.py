@@ -4,6 +4,8 @@ import base64
 import json
 import re
 import tarfile
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,7 @@ from tests.ports import free_address
 from tests.processes import Running
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 JOIN = [
     "exec=true --token s3cret-argument",
@@ -45,6 +47,8 @@ INVALID = {
     "url.toml": '[[service]]\nname = "a"\ncheck = [{ http = "htp://host/?key=s3cret-url" }]',
     "text.toml": '[[service]]\nname = "b"\ncheck = ["exce:true s3cret-text"]',
     "quote.toml": '[[service]]\nname = "c"\ncheck = [{ exec = "true \'s3cret-unclosed" }]',
+    "node.toml": '[[check]]\nid = "z"\nhttp = "/health?key=s3cret-no-host"',
+    "port.json": '{"service": {"name": "e", "check": {"http": "/s3cret-port", "interval": "5s"}}}',
     "consul.json": '{"service": {"name": "d", "check": "true s3cret-consul"}}',
 }
 
@@ -54,6 +58,14 @@ def has_all_failures(host):
     states = {it["state"] for it in checks["checks"] + checks["node_checks"]}
     errors = [it["error"] for it in host.ask("status")["join"][2:]]
     return states == {"critical"} and all(errors)
+
+
+def send_invalid_check(door):
+    headers = {"Authorization": "Bearer s3cret-token-of-the-door"}
+    body = json.dumps({"check": "mysqladmin -ps3cret-refused"})
+    with closing(HTTPConnection(door, timeout=DEADLINE)) as connection:
+        connection.request("PUT", "/v1/instances/web/web/checks/c", body, headers)
+        assert connection.getresponse().status == 400
 
 
 def bundle_of(host, path):
@@ -84,6 +96,8 @@ def test_no_secret_is_in_the_bundle(request, release):
         argv = [*code.command("discoagent-http"), "--config", str(config), "--socket", host.socket]
         host.start(code)
         site.enter_context(Running(argv, code.environment)).line("^ready ")
+        send_invalid_check(door)
+        wait_until(lambda: "refused PUT" in str(host.ask("examine")))
         wait_until(lambda: has_all_failures(host))
         config.write_text(f'join = ["exce=s3cret-typo; s3cret-after-semicolon"]\n{http}')
 
@@ -101,3 +115,4 @@ def test_no_secret_is_in_the_bundle(request, release):
     assert "exec=sh: it failed (exit code 3): (hidden)" in parts["doctor.json"]
     assert [name for name in INVALID if name not in parts["doctor.json"]] == []
     assert "would not start again" in parts["doctor.json"]
+    assert "service 'd': Check: must be an object, not (hidden)" in parts["doctor.json"]

@@ -25,10 +25,19 @@ from discoagent.system import output_files
 HIDDEN = "(hidden)"
 PUBLIC_CHECK_FIELDS = ("kind", "state", "flapping", "interval_ms")
 EXEC = "exec="
-# Findings with these subjects may quote a rejected value from a file or a container's label.
-QUOTING_SUBJECTS = ("services", "files", "restart", "discoagent-containers")
-# A long value is clipped and has no closing quote, so this takes all text after the opening one.
-_QUOTED = re.compile(r"""(?<!\w)['"].*""", re.DOTALL)
+# Findings with these subjects may quote a value from a file, a request or a container's label.
+QUOTING_SUBJECTS = (
+    *("services", "files", "restart", "requests", "lookup"),
+    *("discoagent-http", "discoagent-containers"),
+)
+# A long value is clipped and has no closing quote, so all text from its start on is hidden.
+_QUOTED = re.compile(
+    r"""(?: (?<!\w) (?<!service[ ]) (?<!`[ ]of[ ]) ['"]  # except the name of a service
+          | \b (?:https?|tcp|grpc|exec) :\S              # a check
+          | (?<=the[ ]agent[ ]cannot[ ]look[ ]up[ ])     # the host of a check
+        ) .*""",
+    re.DOTALL | re.VERBOSE,
+)
 _JOIN_OUTCOME = re.compile(r": ((?:it|its|cannot|this host) .*)", re.DOTALL)
 Part = Callable[[Disco], Any]
 
