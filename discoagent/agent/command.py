@@ -141,7 +141,7 @@ class Daemon(click.Command):
 @click.option(
     "--check-config",
     is_flag=True,
-    help="Print all that would make a start or a reload fail, and exit. Run by root for "
+    help="Check the settings, files and permissions, and exit. Run by root for "
     "/etc/discoagent, it checks the agent and each installed door with the rights of its unit.",
 )
 @click.version_option(__version__, prog_name="discoagent", message="%(prog)s %(version)s")

@@ -249,8 +249,9 @@ def global_options(formats: Sequence[str]) -> list[click.Option]:
         click.Option(
             ["--timeout"],
             type=DURATION,
-            help="Wait at most this long for an answer, such as 500ms; for watch, listen, wait and "
-            "--wait: for the whole command.  [env: DISCO_TIMEOUT; default: 2s]",
+            help="Wait at most this long for an answer, such as 500ms; for watch, listen, monitor, "
+            "wait and --wait: for the whole command. The default and the variable limit only each "
+            "answer.  [env: DISCO_TIMEOUT; default: 2s]",
         ),
         click.Option(
             ["-o", "--output", "format"],

@@ -88,7 +88,7 @@ def command(
         ),
         click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error."),
         click.option(
-            "--check-config", is_flag=True, help="Print all that would make a start fail, and exit."
+            "--check-config", is_flag=True, help="Check the settings and files, and exit."
         ),
         click.version_option(__version__, prog_name=name, message="%(prog)s %(version)s"),
     )

@@ -128,8 +128,8 @@ class Listener:
             if (found := accounts.group_named(group, patience)) is not None:
                 os.lchown(path, -1, found.gr_gid)
             else:
-                text = "socket: there is no group %r, so only uid %d, its group and root can use %s"
-                _log.info(text, group, os.geteuid(), path)
+                text = "socket: there is no group %r, so %s belongs to uid %d and its group"
+                _log.info(text, group, path, os.geteuid())
         except accounts.UnansweredError as error:
             self._awaits_group = True
             text = f"socket: cannot give {path} to its group yet: {error.strerror}"

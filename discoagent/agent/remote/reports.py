@@ -86,7 +86,8 @@ def why_outdated(view: View, federation: Federation, now: float) -> tuple[str, s
         return "its entries are still being fetched", "if that lasts, ask for single names"
     if error := next((it.error for it in federation.directory.listed() if it.name == dc), ""):
         return error, remedy_for(error)
-    return "its gateways have no current data yet", f"run `discoctl doctor` on the gateways of {dc}"
+    remedy = f"run `discoctl doctor` on the gateways of {dc}, and check whether the WAN is full"
+    return "its gateways have no current data yet", remedy
 
 
 def _unknown(dc: str, federation: Federation, now: float) -> str:

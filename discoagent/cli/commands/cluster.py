@@ -10,6 +10,7 @@ from discoagent.cli.command import (
     NOT_READY,
     PARTIAL,
     GlobalOptions,
+    catalog_client,
     completes,
     finish,
     subcommand,
@@ -83,7 +84,8 @@ def datacenters(options: GlobalOptions) -> int:
     metavar="[DURATION]",
     is_flag=False,
     flag_value=FOR_EVER,
-    help="Wait until the agent is ready, for up to DURATION if that is given.",
+    help="Wait until the agent is ready, for up to DURATION if that is given. Fails at once if no "
+    "agent listens.",
 )
 def status(options: GlobalOptions, wait_ready: float | None) -> int:
     """Show the state of the agent on this host.
@@ -135,7 +137,7 @@ def converged(options: GlobalOptions, wait: float | None) -> int:
     """
     printer = options.printer()
     bound = options.timeout if wait is not None else None
-    with options.disco(waits=wait is not None) as disco:
+    with catalog_client(options, waits=wait is not None) as disco:
         found = disco.converged(wait if bound is None or wait is None else min(wait, bound))
         if bound is not None and wait is not None and bound < wait and not found["converged"]:
             raise TimeoutExpired(f"the nodes had not converged within {bound:g} s")

@@ -162,7 +162,7 @@ def services(options: GlobalOptions, dc: str | None) -> int:
     "resolve",
     example="discoctl resolve db\ndiscoctl resolve db --near --prefer zone=a\n"
     "discoctl resolve db --tag v2 --failover\ndiscoctl resolve cache --key user:7 --one\n"
-    "curl $(discoctl resolve web --one --wait 10s -o url)\n"
+    'curl "http://$(discoctl resolve web --one --wait 10s)"\n'
     'eval "$(discoctl resolve db -o env)"; psql -h "$DB_HOST" -p "$DB_PORT"',
     exits={
         1: "no usable instance has a port, or none appeared within --wait",

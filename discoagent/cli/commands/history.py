@@ -64,7 +64,8 @@ def history(
 
     The events come from the event log of this node's agent, oldest first, each with its time, cause
     and actor. ID may name an instance that no longer exists. The section [history] of the
-    configuration limits the length of the log.
+    configuration limits the length of the log. With ID or --service, an older instance appears as
+    `added` at the start of the log.
 
     If ID matches several instances, a service's present ones take precedence, and then the one of
     this node. The others are named on stderr, the latest event first, each with its state or the
@@ -132,7 +133,7 @@ def at(options: GlobalOptions, time: str) -> None:
     """List the instances that this agent listed at a past time.
 
     TIME is an RFC 3339 time, or a duration before now: -10m is ten minutes ago. It refers to the
-    clock of this node. All options of `discoctl list` work.
+    clock of this node. All options of `discoctl list` work, except --dc.
 
     The states `suspect` and `restarting` are not in the event log: such an instance appears with
     the state that its own agent gave it.
@@ -165,7 +166,7 @@ def why(options: GlobalOptions, what: str) -> int:
     """Explain why an instance or a node is in its state, or gone.
 
     For an instance: its events since it was last added, each with its time, cause and actor. They
-    come from the event log of this node's agent.
+    come from the event log of this node's agent. An older instance appears as `added` at its start.
 
     If ID matches several instances, a service's present ones take precedence, and then the one of
     this node. The others are named on stderr, the latest event first, each with its state or the

@@ -22,6 +22,7 @@ from discoagent.cli.command import (
     completes,
     subcommand,
     usage,
+    warn_if_alone,
     whole_number,
 )
 from discoagent.cli.output import Printer
@@ -136,7 +137,7 @@ def instance_options(function: F) -> F:
     "discoctl register web --port 8080 --pid $$ --wait-seen all --timeout 5s",
     exits={
         1: "process P is not running",
-        5: "registered, but too few nodes confirmed it (--wait-seen) within --timeout",
+        5: "registered, but too few nodes confirmed it (--wait-seen)",
         6: "a running owner has the id (see --replace), or --verify failed",
     },
     formats=output.INSTANCE,
@@ -204,6 +205,7 @@ def register(
             return 0
         left = None if options.timeout is None else options.timeout - (time.monotonic() - began)
         seen = disco.wait_seen(wait_seen, left)
+        warn_if_alone(options, disco)
     return _report_replication(printer, registration.instance, seen, wait_seen)
 
 
@@ -425,7 +427,7 @@ def maint(
     exits={
         1: "there is no such instance, or --dry-run: a service would lose its last usable one",
         4: NOT_HERE[4],
-        5: "done, but --timeout ended the wait for the other nodes",
+        5: "done, but a node did not confirm it (--wait)",
     },
     formats=output.INSTANCE,
 )
@@ -463,6 +465,7 @@ def drain(options: GlobalOptions, *, id: str | None, wait: bool, dry_run: bool, 
             return 0
         left = None if options.timeout is None else options.timeout - (time.monotonic() - began)
         missing = disco.wait_seen("all", left)["missing"]
+        warn_if_alone(options, disco)
     if missing:
         done = "no longer draining" if undo else "draining"
         printer.info(f"{done}, but these nodes have not confirmed it yet: {', '.join(missing)}")

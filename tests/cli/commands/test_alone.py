@@ -39,6 +39,14 @@ def test_only_the_remark_differs_from_an_agent_with_peers(ask, alone, a, line, c
     assert ask(*alone, "-q", *line.split()).err == ""
 
 
+def test_a_wait_for_other_nodes_says_that_there_are_none(ask, alone):
+    lines = ("converged", "register db --static --wait-seen all", "drain db --wait")
+    answers = [ask(*alone, *line.split()) for line in lines]
+    ask(*alone, "deregister", "db")
+
+    assert [(it.code, it.err.count(REMARK)) for it in answers] == [(0, 1)] * len(lines)
+
+
 def test_an_agent_with_nobody_to_join_has_no_remark(ask, agent):
     assert [line for line in CODES if REMARK in ask(*line.split()).err] == []
 

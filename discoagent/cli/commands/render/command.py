@@ -45,8 +45,8 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
         1: "--once: the template, the check or CMD of --exec failed",
         2: "invalid command line, OUT is no path for a file, or jinja2 is missing",
         4: "this user may not write OUT",
-        5: "--once: the agent was not ready, isolated or alone, or a datacenter was unreachable, "
-        "until --timeout was over",
+        5: "--once: the agent was not ready, isolated, or alone while OUT may list other nodes, or "
+        "a datacenter was unreachable, until --timeout was over",
         7: "--once: the disk of OUT is full, or fails",
     },
     formats=(),
