@@ -218,6 +218,7 @@ def test_nginx_with_a_name_that_does_not_resolve(host: ProgramHost) -> None:
 
     template = str(EXAMPLES / "nginx" / "web.conf.j2")
     with with_a_lost_name(host), host.running(*RENDER, template, str(out)):
+        wait_until(out.exists)
         wait_until(lambda: "# left out: gone.test:8080 does not resolve" in out.read_text())
         host.lab.run(1, check)
         assert servers() == others
