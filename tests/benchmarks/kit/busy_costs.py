@@ -7,11 +7,12 @@ import msgpack
 
 from discoagent.agent.stored.persistence import COMMIT_BURST, COMMIT_INTERVAL
 from discoagent.core.batching import BUSY_SECONDS, PAUSE_MAX
+from discoagent.datacenters.exporter import CLOCK_HOLD
 from tests.benchmarks.kit.busy_cluster import BusyCluster
 from tests.benchmarks.kit.load import Watcher, pause
 from tests.benchmarks.kit.mirror import reading
 from tests.benchmarks.kit.processes import ran, resident, written
-from tests.benchmarks.kit.steady import JOIN, PROBE, REGISTRATION, command
+from tests.benchmarks.kit.steady import JOIN, PROBE, PROBE_GAP, REGISTRATION, command
 
 PROMPT_COMMITS_PER_SECOND = 6  # a low estimate, so that the warm-up is long enough
 
@@ -42,10 +43,13 @@ def measure(cluster: BusyCluster, hosts: int, rate: float, seconds: float, probe
     after, took = _totals(cluster), time.monotonic() - began
     rates = [(last - first) / took for first, last in zip(before, after, strict=True)]
     memory = resident(cluster.agent.pid) / 2**20
+    # A gateway sends the hosts' clocks once in each hold, and once more after the load.
+    hold = CLOCK_HOLD if cluster.datacenter and seconds >= COMMIT_INTERVAL else 0.0
+    probes += round(hold / PROBE_GAP)
     # Joins come last: after its first topic watch, an agent of 0.9.0 stores presence events.
     busy = {kind: _delays(cluster, kind, probes, hosts) for kind in (REGISTRATION, JOIN)}
     command(cluster.generator, "rate", 0)
-    quiet_at = time.monotonic() + PAUSE_MAX + BUSY_SECONDS
+    quiet_at = time.monotonic() + PAUSE_MAX + BUSY_SECONDS + hold
     cluster.verify()
     pause(max(0, quiet_at - time.monotonic()))
     quiet = {kind: _delays(cluster, kind, probes // 2, 1) for kind in busy}
