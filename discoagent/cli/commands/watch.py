@@ -249,7 +249,8 @@ def wait(
     try:
         with options.disco(waits=True) as disco:
             if dc is None:
-                present = wait_until(options, disco, service, met, node=node)
+                warn = partial(_warn_of_gaps, options, disco, node)
+                present = wait_until(options, disco, service, met, node=node, on_synced=warn)
             else:
                 asked = calls.instances([service], node=node, all=True, dc=dc)
                 present = wait_remote(options, disco, service, met, asked=asked)
@@ -268,6 +269,7 @@ def wait_until(
     *,
     node: str | None = None,
     patience: float | None = None,
+    on_synced: Callable[[list[Instance]], None] = lambda _: None,
 ) -> list[Instance]:
     """Return the instances of a service once they meet a condition, or after `patience` seconds.
 
@@ -283,8 +285,8 @@ def wait_until(
             if subject is not None and node not in (None, subject.node):
                 continue
             complete = found.apply(event)
-            if event.kind == "synced" and patience is None:  # `resolve` warns after its answer
-                _warn_of_gaps(options, disco, None if found.all() else node)
+            if event.kind == "synced":
+                on_synced(found.all())
             if complete and met(found.all()):
                 break
     except PatienceOverError:
@@ -303,11 +305,13 @@ def wait_until(
     return found.all()
 
 
-def _warn_of_gaps(options: GlobalOptions, disco: "Disco", node: str | None) -> None:
+def _warn_of_gaps(
+    options: GlobalOptions, disco: "Disco", node: str | None, found: list[Instance]
+) -> None:
     """Report an agent that is alone, and an unknown node. Neither is an error: nodes may join."""
     warn_if_alone(options, disco)
     with suppress(AgentUnavailable):
-        if node is not None and all(it.node != node for it in disco.members()):
+        if node is not None and not found and all(it.node != node for it in disco.members()):
             info(f"there is no node {node}; `discoctl members` lists all", quiet=options.quiet)
 
 
