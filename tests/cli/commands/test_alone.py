@@ -4,7 +4,7 @@ import pytest
 
 from discoagent import Disco
 from discoagent.errors import AgentUnavailable, TimeoutExpired
-from tests.agent.harness import scratch_directory
+from tests.agent.harness import Cluster, scratch_directory
 from tests.cli.agents import Agent
 from tests.ports import free_address
 
@@ -29,9 +29,16 @@ def alone():
         yield "--socket", agent.socket
 
 
+@pytest.fixture(scope="module")
+def joined():
+    """Not the shared pair, which may hold the instances of other tests."""
+    with Cluster("a", "b") as cluster:
+        yield "--socket", cluster["a"].socket
+
+
 @pytest.mark.parametrize(("line", "code"), CODES.items())
-def test_only_the_remark_differs_from_an_agent_with_peers(ask, alone, a, line, code):
-    answer, usual = ask(*alone, *line.split()), ask("--socket", a.socket, *line.split())
+def test_only_the_remark_differs_from_an_agent_with_peers(ask, alone, joined, line, code):
+    answer, usual = ask(*alone, *line.split()), ask(*joined, *line.split())
 
     (remark,) = (it for it in answer.err.splitlines(keepends=True) if REMARK in it)
     assert "`discoctl doctor`" in remark
