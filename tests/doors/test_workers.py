@@ -90,8 +90,9 @@ class Site:
         """Let nginx have the port, and pass requests on with this directive."""
         if NGINX_PROGRAM is None:
             pytest.skip("needs nginx")
-        places, config = f"location / {{ {passing}; }}", self.directory / "nginx.conf"
-        config.write_text(NGINX.format(directory=self.directory, port=self.port, places=places))
+        config = self.directory / "nginx.conf"
+        site = f"server {{ listen 127.0.0.1:{self.port}; location / {{ {passing}; }} }}"
+        config.write_text(NGINX.format(directory=self.directory, site=site))
         self.undo.enter_context(Running([NGINX_PROGRAM, "-e", "stderr", "-c", str(config)]))
 
     def environ(self):
