@@ -14,6 +14,7 @@ from discoagent.client.keys import LOGOUT_TOPIC
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from tests.agent.harness import Cluster
 from tests.agent.sites import Sites
+from tests.client.stub import Stub, friendly
 from tests.client.withheld import Withheld
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, until
@@ -175,3 +176,16 @@ async def test_a_listener_survives_an_agent_that_stops_while_it_resumes(cluster,
         assert ((await first).kind, links) == ("missed", [False, True])
         await disco.broadcast("t", "hello")
         assert (await anext(listener)).event == "hello"
+
+
+async def test_a_watch_that_is_refused_at_a_limit_raises_instead_of_retrying(tmp_path):
+    def full(operation, number, arguments):
+        if operation == "watch":
+            return [(number, 1, AgentUnavailable("it is full", kind="limit").to_json())]
+        return friendly(operation, number, arguments)
+
+    path = str(tmp_path / "a.sock")
+    with Stub(path, full):
+        async with AsyncDisco(path, timeout=DEADLINE) as disco:
+            with pytest.raises(AgentUnavailable, match="it is full"):
+                await disco.watch().poll(DEADLINE)

@@ -10,6 +10,7 @@ from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
 from discoagent.client._async.resuming import ResumeQueue, Turn, queue_for
 from discoagent.client.rows import Rows
+from discoagent.client.session import Reply
 from discoagent.client.view import Progress, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
@@ -145,14 +146,20 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
             reply = stream.take()
         if reply is not None:
             self._make_room(stream)
-            is_open = False
-            with suppress(AgentUnavailable):  # a stopping agent refuses the request
-                is_open = self._progress.receive(reply, time.monotonic())
-            if not is_open:
+            if not self._receive(reply):
                 self._lose()
         elif stream.lost is not None:
             self._lose()
         return reply is not None
+
+    def _receive(self, reply: Reply) -> bool:
+        """Process a reply; return False if the agent is stopping. Raises its other errors."""
+        try:
+            return self._progress.receive(reply, time.monotonic())
+        except AgentUnavailable as error:
+            if error.kind == "limit":
+                raise
+            return False
 
     def _make_room(self, stream: Stream) -> None:
         if stream.lost is None and (batches := self._progress.room()):
