@@ -183,9 +183,11 @@ class Membership:
     def is_name_taken(self, replica: ReplicaId, endpoint: str, now: float) -> bool:
         """Return whether the name is in use at another endpoint. No incarnation ever moves."""
         peer = self.peers.get(replica.node)
-        if peer is None or peer.endpoint == endpoint or peer.state is not NodeState.ALIVE:
+        if peer is None or peer.endpoint == endpoint:
             return False
-        return now - peer.sign <= self.timing.suspect_after
+        # A suspect that has just answered a probe is alive again only at the next tick.
+        may_run = peer.state in (NodeState.ALIVE, NodeState.SUSPECT)
+        return may_run and now - peer.sign <= self.timing.suspect_after
 
     def _meet(
         self, replica: ReplicaId, endpoint: str, age: float, now: float, *, direct: bool

@@ -8,6 +8,7 @@ from discoagent.core.effects import NameConflict, NodeState, Send
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import Envelope, Hello, Refusal, RefusalKind
 from discoagent.sim import Profile, Restore, World
+from discoagent.sim.model import members_of
 from tests.sim.worlds import everywhere, state, three, told
 
 
@@ -168,6 +169,25 @@ def test_a_clone_with_the_same_incarnation(keys: bool) -> None:
     world.until(lambda: world.hosts[clone].name_refused or world.hosts["b"].name_refused, within=30)
     world.settle()
     assert world.shown("a") == world.shown("c")
+
+
+@pytest.mark.parametrize("full_disks", [False, True], ids=["higher", "same"])
+def test_a_suspect_that_answers_keeps_its_name_against_a_clone(full_disks):
+    """Its state changes only at the next tick, but the clone's Hello is answered at once."""
+    world = World(1, Profile(full_disks=full_disks))
+    world.start("a")
+    world.start("b")
+    world.run(5)
+    world.cut("b", "a")
+    peer = members_of(world.replica("a")).peers["b"]
+    world.until(lambda: world.hosts["a"].clock() - peer.sign > 1.5, within=2)
+    clone = world.hosts[world.clone("b", seeds=("a",))]
+    world.until(lambda: peer.state is NodeState.SUSPECT, within=2)
+    world.heal()
+
+    world.until(lambda: clone.name_refused, within=15)
+    world.settle()
+    assert world.hosts["b"].running
 
 
 def test_the_same_incarnation_at_a_new_address():
