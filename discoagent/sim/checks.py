@@ -10,7 +10,7 @@ from discoagent.core import limits
 from discoagent.core.effects import Effect, Emit, EntryEvent, NodeState
 from discoagent.core.entry import Entry, Key, Kind
 from discoagent.core.node import Node
-from discoagent.core.peer import Peer
+from discoagent.core.peer import PRESENT, Peer
 from discoagent.core.replica import Replica
 from discoagent.sim.host import Cluster, Host
 from discoagent.sim.model import CheckFailed, ModelReplica, WatcherPosition, members_of, serial_of
@@ -411,7 +411,7 @@ def _disagrees(host: Host, replica: Replica, running: list[Host]) -> str | None:
             return f"{other.name} at {peer.node.chain.clock}, not {other.replica.own.clock}"
     names = {other.node for other in running}
     for peer in members.peers.values():
-        if peer.replica.node not in names and not peer.node.hidden:
+        if peer.replica.node not in names and peer.state in PRESENT:
             return f"{peer.replica} is gone, and {peer.state}"
     return None
 

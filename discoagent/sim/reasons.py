@@ -221,8 +221,8 @@ def the_dead_are_taken_down(step: Step) -> None:
 
     Pauses of the observer itself are not counted.
     """
-    ghosts = step.observer.ghosts
-    awake = step.world.now - step.host.stood_still
+    ghosts, host = step.observer.ghosts, step.host
+    awake = (host.paused_since if host.paused else step.world.now) - host.stood_still
     for peer in step.members.peers.values():
         name = peer.node.name
         if peer.node.hidden or _runs(step, peer.replica):

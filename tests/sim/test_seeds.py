@@ -16,7 +16,7 @@ from discoagent.sim.profile import CROWDS, Profile
 SEEDS = 5  # thousands more are in test_soak.py
 AT_ONCE = 5
 RARE = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_105, 30_224, 40_318)
-RARE_WITH_CLONES = (499, 902, 1_532, 2_515, 5_400, 9_775)
+RARE_WITH_CLONES = (499, 902, 1_532, 2_515, 4_311, 5_400, 9_775)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
 print(*[run_seed(seed).digest for seed in (9, 12, 66)])
@@ -47,6 +47,12 @@ def test_seeds_with_rare_faults(seed: int) -> None:
         profile = replace(profile, clones=0.0)
 
     assert run_seed(seed, profile=profile).failure is None
+
+
+@pytest.mark.parametrize("seed", [2_576, 8_192])
+def test_the_checks_allow_for_a_paused_observer(seed):
+    """In one world it still syncs with a dead, hidden peer; in the other it leaves while paused."""
+    assert run_seed(seed).failure is None
 
 
 def test_a_trace_depends_on_its_seed_alone() -> None:
