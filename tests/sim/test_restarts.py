@@ -192,3 +192,22 @@ def test_a_reboot_ends_what_ran_before() -> None:
     assert "web/b@b" not in world.shown("a")
     assert "db/fresh@b" in world.shown("a")
     world.settle()
+
+
+def test_a_grace_period_that_ends_during_a_first_sync():
+    """The seed lists a stopped peer, and then no longer serves it. The wait for it is bounded."""
+    world = World(1, Profile(latency=(0.1, 0.1)))
+    grace = world.profile.timing.restart_grace
+    for name in "abx":
+        world.start(name)
+        world.register(name, "web", name)
+    world.run(8)
+    world.stop("x")
+    world.run(grace - 0.05)
+
+    world.start("n", seeds=("a",))
+    world.run(1)
+
+    assert world.shown("n") == ["web/a@a", "web/b@b"]
+    assert not world.replica("n").ready
+    world.until(lambda: world.replica("n").ready, within=grace)
