@@ -196,12 +196,8 @@ def test_a_reboot_ends_what_ran_before() -> None:
 
 def test_a_grace_period_that_ends_during_a_first_sync():
     """The seed lists a stopped peer, and then no longer serves it. The wait for it is bounded."""
-    world = World(1, Profile(latency=(0.1, 0.1)))
+    world = three(profile=Profile(latency=(0.1, 0.1)), names="abx")
     grace = world.profile.timing.restart_grace
-    for name in "abx":
-        world.start(name)
-        world.register(name, "web", name)
-    world.run(8)
     world.stop("x")
     world.run(grace - 0.05)
 
