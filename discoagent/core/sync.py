@@ -200,19 +200,27 @@ class Sync:
         )
 
     def _server(self, name: str, missing: MissingRange, now: float) -> str | None:
-        """Choose the owner if it was active lately, else another peer that has not failed yet."""
+        """Choose the owner if it was active lately, else another peer that has not failed yet.
+
+        The chain of a stopped owner is given up when no holder is left, until the next report.
+        """
         members = self._members
         patience = members.timing.suspect_after
         owner = members.peers[name]
         direct = max(owner.heard, owner.answered)
         if now - direct <= patience and owner.state is NodeState.ALIVE:
             missing.holders = {name: None, **missing.holders}
+        has_holder = False
         for holder in missing.holders:
             peer = members.peers.get(holder)
-            if peer is None or holder in missing.failed_servers or peer.state not in PRESENT:
-                continue
-            return holder
+            if peer is not None and peer.state in PRESENT:
+                if holder not in missing.failed_servers:
+                    return holder
+                has_holder = True
         missing.failed_servers.clear()
+        if not has_holder and owner.state is NodeState.RESTARTING:
+            missing.goal = owner.node.chain.clock
+            return None
         missing.due = missing.paused_until = now + missing.pause
         missing.pause = min(2 * missing.pause, STRUCK_OUT_PAUSE_MAX)
         return None
@@ -325,9 +333,7 @@ class Sync:
             return []
         match part:
             case Absent():
-                if request.server == name:  # the owner's history ends here
-                    missing.goal = peer.node.chain.clock
-                missing.failed_servers.add(request.server)
+                _on_absent(peer, missing, request.server)
                 return []
             case Delta():
                 chain = peer.node.chain
@@ -427,6 +433,15 @@ class Sync:
         if peer is None or peer.replica != replica or peer.state not in PRESENT:
             return None
         return peer.node.chain
+
+
+def _on_absent(owner: Peer, missing: MissingRange, server: str) -> None:
+    """Process the answer that a server cannot serve a chain."""
+    if server == owner.replica.node:  # the owner's history ends here
+        missing.goal = owner.node.chain.clock
+    elif owner.state is NodeState.RESTARTING:  # its grace period may have ended at the server
+        missing.holders.pop(server, None)
+    missing.failed_servers.add(server)
 
 
 def _serve(chain: Chain, want: Want) -> Iterator[Part]:

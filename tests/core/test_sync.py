@@ -258,6 +258,42 @@ class TestBeingAnswered:
 
         assert sync.chunk(chunk(1, Absent(B)), C, 10.1) == [ask(D, 2, Want(B, 0))]
 
+    @pytest.fixture
+    def stopped(self, members, sync):
+        """A restarting b, which c and d have reported. The first request has gone to c."""
+        meet(members, C)
+        meet(members, D)
+        peer = meet(members, B, heard=False)
+        members.set_state(peer, NodeState.RESTARTING, "", 10.0)
+        sync.behind(peer, 3, "c", 10.0)
+        sync.behind(peer, 3, "d", 10.0)
+        assert sync.pump(10.0) == [ask(C, 1, Want(B, 0))]
+        return peer
+
+    def test_a_stopped_peer_that_no_holder_serves_is_given_up(self, sync, stopped):
+        assert sync.chunk(chunk(1, Absent(B)), C, 10.1) == [ask(D, 2, Want(B, 0))]
+        assert sync.chunk(chunk(2, Absent(B)), D, 10.2) == []
+        assert not sync.lacks("b")
+
+        sync.behind(stopped, 3, "c", 10.3)
+        assert sync.pump(10.3) == [ask(C, 3, Want(B, 0))]
+
+    @pytest.mark.usefixtures("stopped")
+    def test_a_holder_that_timed_out_may_still_serve_a_stopped_peer(self, sync):
+        assert sync.tick(10.0 + REQUEST_TIMEOUT) == [ask(D, 2, Want(B, 0))]
+        assert sync.chunk(chunk(2, Absent(B)), D, 12.0) == []
+
+        assert sync.lacks("b")
+        assert sync.tick(12.0 + STRUCK_OUT_PAUSE) == [ask(C, 3, Want(B, 0))]
+
+    @pytest.mark.usefixtures("stopped")
+    def test_a_stopped_peer_is_given_up_when_its_last_holder_goes_down(self, members, sync):
+        assert sync.chunk(chunk(1, Absent(B)), C, 10.1) == [ask(D, 2, Want(B, 0))]
+        members.hide(members.peers["d"], NodeState.DOWN, members.cause("node-down"), "", 11.0)
+
+        assert sync.tick(12.0) == []
+        assert not sync.lacks("b")
+
     def test_a_chain_that_did_not_fit_is_asked_for_again(
         self, members: Membership, sync: Sync
     ) -> None:

@@ -1,8 +1,9 @@
 """Stories of restarts: the handover from one incarnation to the next."""
 
+from discoagent.core.effects import NodeState
 from discoagent.sim import Knobs, Profile, Restore, World
 from discoagent.sim.profile import SHORT_GRACE
-from tests.sim.worlds import clock, three, told
+from tests.sim.worlds import clock, state, three, told
 
 
 def numbers(world: World, names: str) -> list[int]:
@@ -195,15 +196,24 @@ def test_a_reboot_ends_what_ran_before() -> None:
 
 
 def test_a_grace_period_that_ends_during_a_first_sync():
-    """The seed lists a stopped peer, and then no longer serves it. The wait for it is bounded."""
+    """The seed lists a stopped peer, and then no longer serves it. The newcomer does not wait."""
     world = three(profile=Profile(latency=(0.1, 0.1)), names="abx")
-    grace = world.profile.timing.restart_grace
     world.stop("x")
-    world.run(grace - 0.05)
+    world.run(world.profile.timing.restart_grace - 0.05)
 
     world.start("n", seeds=("a",))
-    world.run(1)
+    world.until(lambda: world.replica("n").ready, within=1)
 
+    assert state(world, "n", "x") is NodeState.RESTARTING
     assert world.shown("n") == ["web/a@a", "web/b@b"]
-    assert not world.replica("n").ready
-    world.until(lambda: world.replica("n").ready, within=grace)
+
+
+def test_a_first_sync_includes_a_stopped_peer_within_its_grace_period():
+    world = three(profile=Profile(latency=(0.1, 0.1)), names="abx")
+    world.stop("x")
+    world.run(5)
+
+    world.start("n", seeds=("a",))
+    world.until(lambda: world.replica("n").ready, within=1)
+
+    assert world.shown("n") == ["web/a@a", "web/b@b", "web/x@x"]
