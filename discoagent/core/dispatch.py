@@ -392,12 +392,16 @@ class Dispatcher:
         return self._apply_reports(about, asked, sender, now) + self._defended(sender, asked, now)
 
     def _defended(self, bearer: ReplicaId, asked: PendingQuestion, now: float) -> list[Effect]:
-        """Answer a pending claim to a node name, now that the node with that name has answered."""
+        """Refuse a pending claim to a node name, now that the node with that name has answered.
+
+        A late answer only drops the claim. The claimant may have ended; if not, it sends another.
+        """
         claim, peer = self._claims.get(bearer.node), self._members.peers.get(bearer.node)
         if claim is None or peer is None or peer.replica != bearer or asked.at < claim[2]:
             return []
         hello, claimant, _ = self._claims.pop(bearer.node)
-        return self._greeted(hello, claimant, now)
+        is_taken = self._members.is_name_taken(claimant, hello.endpoint, now)
+        return self._greeted(hello, claimant, now) if is_taken else []
 
     def _apply_reports(
         self,

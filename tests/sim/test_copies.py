@@ -6,10 +6,10 @@ import pytest
 
 from discoagent.core.effects import NameConflict, NodeState, Send
 from discoagent.core.entry import ReplicaId
-from discoagent.core.messages import Envelope, Hello, Refusal, RefusalKind
+from discoagent.core.messages import Envelope, Hello, Probe, Refusal, RefusalKind
 from discoagent.sim import Profile, Restore, World
 from discoagent.sim.model import members_of
-from tests.sim.worlds import everywhere, state, three, told
+from tests.sim.worlds import Interference, everywhere, state, three, told
 
 
 def show_only(world: World, node: str, *entries: str) -> None:
@@ -188,6 +188,34 @@ def test_a_suspect_that_answers_keeps_its_name_against_a_clone(full_disks):
     world.until(lambda: clone.name_refused, within=15)
     world.settle()
     assert world.hosts["b"].running
+
+
+def with_a_clone_that_has_ended(*, probe_is_lost):
+    """Freeze b, and run a clone of it for a moment. Its Hello waits at a for b's answer."""
+    world = three(names="ab")
+    if probe_is_lost:
+        Interference(world).keep("a", "b", lambda it: isinstance(it, Probe))
+    else:
+        world.pause("b", 3.4)
+    clone = world.clone("b", seeds=("a",))
+    world.run(0.4)
+    world.hosts[clone].dark = True
+    world.crash(clone)
+    return world
+
+
+@pytest.mark.parametrize("probe_is_lost", [False, True])
+def test_a_late_answer_does_not_give_the_name_to_a_clone_that_has_ended(probe_is_lost):
+    world = with_a_clone_that_has_ended(probe_is_lost=probe_is_lost)
+    original, before = world.replica("b").id, len(world.events("a"))
+    if probe_is_lost:
+        world.run(60)
+        world.pause("b", 4.0)
+
+    world.run(20)
+
+    assert world.replica("a").peer("b").replica == original
+    assert told(world, "a")[before:] == []
 
 
 def test_the_same_incarnation_at_a_new_address():
