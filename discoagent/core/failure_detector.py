@@ -364,7 +364,7 @@ class FailureDetector:
         timing = self._members.timing
         if now - peer.since > timing.restart_grace:
             return self._down(peer, "it announced a restart, and did not return", now)
-        if peer.refused > peer.since and now > self._host_gone_at(peer):
+        if peer.refused > peer.sign and now > self._host_gone_at(peer):
             return self._down(peer, HOST_GONE, now)
         return []
 
@@ -568,7 +568,7 @@ class FailureDetector:
         timing = self._members.timing
         if peer.state not in PRESENT:
             return peer.since + timing.forget_after
-        gone = peer.refused > (peer.since if peer.farewell else peer.sign)
+        gone = peer.refused > peer.sign
         if peer.farewell:
             end = peer.since + timing.restart_grace
         elif gone:

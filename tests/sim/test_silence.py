@@ -7,7 +7,7 @@ from statistics import mean
 import pytest
 
 from discoagent.core.effects import NodeState
-from discoagent.core.messages import Probe
+from discoagent.core.messages import Farewell, Probe
 from discoagent.core.timing import TICK, Timing
 from discoagent.sim import Knobs, Profile, World
 from discoagent.sim.model import members_of
@@ -132,6 +132,19 @@ def test_an_agent_is_killed_and_its_host_dies_later() -> None:
 
             world.run(world.profile.timing.down_after + 1.5)
             assert "web/c@c" not in world.shown("a") + world.shown("b")
+
+
+def test_a_refusal_overtakes_the_farewell_and_the_host_dies():
+    world = three()
+    Interference(world).delay("c", "a", lambda it: isinstance(it, Farewell), by=0.05)
+    world.stop("c")
+    world.run(0.1)
+    assert world.replica("a").why("c", world.hosts["a"].clock()).evidence.farewell
+    world.hosts["c"].dark = True
+
+    world.run(3.5)
+    assert world.replica("a").why("c", world.hosts["a"].clock()).due < 1
+    world.until(lambda: "web/c@c" not in world.shown("a"), within=1.5)
 
 
 def test_a_farewell_behind_a_wall() -> None:
