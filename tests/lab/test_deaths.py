@@ -1,10 +1,13 @@
 """Hosts and agents that die: seen by all within the promised time, each once, nothing else."""
 
 import itertools
+import socket
+from contextlib import ExitStack
 
 import pytest
 
-from tests.lab.cluster import demand_removed_alone, names, now, running
+from tests.lab.cluster import PORT, demand_removed_alone, names, now, running
+from tests.lab.netlab import NetLab
 from tests.lab.waiting import SLACK, until
 from tests.soak import in_soak
 
@@ -14,6 +17,7 @@ DOWN_AFTER = 4.0
 SHORT_GRACE = 5.0  # seconds in place of 15, where the test does not depend on it
 HEARTBEAT = 1.0
 KILLED = 0.5  # seconds until a killed agent is down where nothing is granted to it
+DIES_IN_A_HANDSHAKE = 8.0  # the bound in limits.md
 
 
 @pytest.mark.parametrize("last", [2, 5])
@@ -78,6 +82,23 @@ def test_an_agent_is_killed_and_then_its_host() -> None:
         for host in cluster.others(3):
             host.app.wait_for("removed", "web/web-80@h3", begin, DOWN_AFTER + 2 * SLACK)
         demand_removed_alone(cluster, [3], begin)
+
+
+def test_a_host_dies_during_a_handshake():
+    """Another program has taken the crashed agent's ports, so no handshake ever ends."""
+    with running(2) as cluster, ExitStack() as stack:
+        cluster[2].kill_agent()
+        for port in (PORT, PORT + 1):
+            listener = stack.enter_context(cluster.lab.socket(2))
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((NetLab.ipv4(2), port))
+            listener.listen()
+        stack.enter_context(listener.accept()[0])  # only a link connects to the heartbeat port
+        begin = now()
+        cluster.lose_power(2)
+
+        cluster[1].app.wait_for("removed", "web/web-80@h2", begin, DIES_IN_A_HANDSHAKE)
+        demand_removed_alone(cluster, [2], begin)
 
 
 def test_an_agent_that_hangs_for_ever() -> None:

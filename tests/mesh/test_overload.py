@@ -63,7 +63,12 @@ async def test_a_hello_wakes_a_link_that_was_never_connected():
             await a.until(lambda: a.transport.linked(b.endpoint))
 
 
-async def test_a_slow_handshake_is_neither_dialled_nor_begun_again():
+async def test_a_slow_handshake_is_not_begun_again_and_is_dialled_only_if_it_stalls(monkeypatch):
+    async def dial(_endpoint, _seconds):
+        return DialOutcome.SILENT
+
+    monkeypatch.setattr("discoagent.mesh.transport.dial", dial)
+    monkeypatch.setattr(links, "HANDSHAKE_ACK_SECONDS", DEADLINE)
     slow = Listeners(Endpoint("127.0.0.1", 0))
     endpoint, loop = str(slow.bound), asyncio.get_running_loop()
     try:
@@ -77,7 +82,11 @@ async def test_a_slow_handshake_is_neither_dialled_nor_begun_again():
                 a.transport.redial(endpoint)
 
                 assert a.transport.accepted(endpoint)
-                assert await a.transport.dial(endpoint) is DialOutcome.OPEN  # a dial finds it mute
+                assert await a.transport.dial(endpoint) is DialOutcome.OPEN
+
+                monkeypatch.setattr(links, "HANDSHAKE_ACK_SECONDS", 0.05)
+                await until(lambda: not link._connection.acknowledged_within(0.05))
+                assert await a.transport.dial(endpoint) is DialOutcome.SILENT
     finally:
         slow.close()
 
