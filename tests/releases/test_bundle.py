@@ -24,6 +24,7 @@ JOIN = [
     "exec=echo s3cret-stdout:x",
     "exec=TOKEN=s3cret-variable true",
     "exec='curl -H Token: s3cret-quoted'",
+    "exec=http://ops:s3cret-in-url@host/list",
 ]
 SERVICES = """
 [[check]]

@@ -106,8 +106,8 @@ def _member(member: Member) -> Json:
 
 
 def _program(first_word: str) -> str:
-    """Return `exec=PROGRAM`. By mistake, the word may be `TOKEN=value` or a whole command line."""
-    return EXEC + re.sub(r"(?s)([\s=]).*", rf"\1{HIDDEN}", first_word.removeprefix(EXEC))
+    """Return `exec=PROGRAM`. By mistake, the word may be `TOKEN=value`, a URL or a command line."""
+    return EXEC + re.sub(r"(?s)([\s=:]).*", rf"\1{HIDDEN}", first_word.removeprefix(EXEC))
 
 
 def _join_entry(entry: str) -> str:
