@@ -14,7 +14,7 @@ from typing import IO
 SYS_PIDFD_OPEN = 434  # the same on all architectures but Alpha and MIPS
 MFD_CLOEXEC = 1
 SO_PEERPIDFD = 77  # the same on all architectures but PA-RISC and SPARC
-_UCRED = struct.Struct("3i")  # unix(7)
+_UCRED = struct.Struct("iII")  # unix(7)
 
 
 def pidfd_open(pid: int) -> int:

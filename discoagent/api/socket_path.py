@@ -22,6 +22,7 @@ PATH_BYTES_MAX = 107  # sun_path holds 108 bytes with its NUL
 CLIENT_VARIABLE = "DISCO_SOCKET"
 SYSTEM_DIRECTORY = "/run/discoagent"
 SOCKET_NAME = "agent.sock"
+_SO_SNDTIMEO_NEW = 67  # takes 64-bit times, also where a long has 32 bits
 
 SocketPath = str | os.PathLike[str]
 
@@ -164,7 +165,8 @@ def _connected(path: str, timeout: float) -> socket.socket | int:
     try:
         # Not a timeout of Python: a non-blocking connect to a full backlog fails immediately.
         end.settimeout(None)
-        limit = struct.pack("ll", *divmod(max(int(timeout * 1e6), 1000), 1_000_000))
+        timeval = "qq" if socket.SO_SNDTIMEO == _SO_SNDTIMEO_NEW else "ll"
+        limit = struct.pack(timeval, *divmod(max(int(timeout * 1e6), 1000), 1_000_000))
         end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
         fault = end.connect_ex(path)
     except BaseException:

@@ -66,10 +66,13 @@ class Listeners:
         )
 
     def waiting(self) -> int:
-        """Return the number of connections that wait in the kernel until libzmq accepts them."""
+        """Return the number of connections that wait in the kernel until libzmq accepts them.
+
+        It is 0 under an emulator that truncates `TCP_INFO`.
+        """
         ends = (self.router, self.publisher)
         infos = (it.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _WAITING.size) for it in ends)
-        return sum(_WAITING.unpack(it)[0] for it in infos)
+        return sum(_WAITING.unpack(it)[0] for it in infos if len(it) == _WAITING.size)
 
     def close(self) -> None:
         """Close both; libzmq closes what it was lent."""

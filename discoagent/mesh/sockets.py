@@ -262,7 +262,9 @@ class TcpConnection(NamedTuple):
     def acknowledged_within(self, seconds: float) -> bool:
         """Return whether the peer's kernel has sent an acknowledgement in the last seconds."""
         info = self.info(_LAST_ACK + 4)
-        return bool(info) and struct.unpack_from("=I", info, _LAST_ACK)[0] <= seconds * 1000
+        if len(info) < _LAST_ACK + 4:  # it has ended, or an emulator truncates the structure
+            return False
+        return bool(struct.unpack_from("=I", info, _LAST_ACK)[0] <= seconds * 1000)
 
     def timeouts(self) -> int:
         """Return how often in a row the kernel has waited in vain for an acknowledgement."""

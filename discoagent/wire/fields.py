@@ -19,6 +19,9 @@ from discoagent.wire.interning import intern
 
 _PEEK_BYTES_MAX = 64 * 1024
 _FIRST_BUFFER_BYTES = 512  # it grows; the default of 1 MiB would be allocated for each frame
+# msgpack's pure Python unpacker applies its limits also to the headers that the codec opens or
+# skips. Without limits (-1), its memory is still proportional to the size of the frame.
+_CONTAINER_LENGTH_MAX = -1 if msgpack.Unpacker.__module__ == "msgpack.fallback" else 0
 
 
 T = TypeVar("T")
@@ -47,9 +50,9 @@ class Reader:
         unpacker = msgpack.Unpacker(
             read_size=_FIRST_BUFFER_BYTES,
             max_buffer_size=MESSAGE_BYTES_MAX,
-            max_array_len=0,
-            max_map_len=0,
-            max_ext_len=0,
+            max_array_len=_CONTAINER_LENGTH_MAX,
+            max_map_len=_CONTAINER_LENGTH_MAX,
+            max_ext_len=_CONTAINER_LENGTH_MAX,
         )
         unpacker.feed(packed)
         self._packed = packed
