@@ -29,6 +29,7 @@ write_preset() {
   [ "${version:-0}" -ge 254 ] && action=ignore || action=disable
   mkdir -p "${PRESET%/*}"
   sed "s/^ignore /$action /" $LIBRARIES/discoagent/units/discoagent.preset >$PRESET
+  flush $PRESET
 }
 
 # Also after an aborted upgrade or removal, because prerm has deleted the preset and the byte code.

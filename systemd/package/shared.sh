@@ -30,10 +30,14 @@ running() {
     cut -d ' ' -f 1
 }
 
+# dpkg syncs only the files that it unpacks, and nothing repairs ours after a power loss.
+flush() { sync -f "$1" || true; }
+
 # The units cannot write byte code, and would compile each module at each start. They work without it.
 compile() {
   /usr/lib/discoagent/bin/python -IB -m compileall -q "$LIBRARIES" ||
     say "not all modules were compiled, so the programs start more slowly"
+  flush "$LIBRARIES"
 }
 
 # dpkg does not know the byte code, and would leave its directories behind.
