@@ -70,6 +70,18 @@ def test_a_template_has_all_that_is_known(disco: Disco, ask: Ask, out: Path) -> 
     ]
 
 
+def test_several_tags_select_the_instances_that_have_all(disco: Disco, ask: Ask, out: Path) -> None:
+    tags = ("['v2', 'qa']", "('qa', 'v2')", "['V2', 'QA'] | map('lower')", "[]", "'v2'", "2")
+    ids = "{{{{ service('web', tag={}) | join(',', 'id') }}}};"
+    template(out).write_text("".join(map(ids.format, tags)))
+    disco.register("web", port=80, id="1", tags=["v2"], ttl="1h")
+    disco.register("web", port=81, id="2", tags=["qa", "eu", "v2"], ttl="1h")
+    disco.register("web", port=82, id="3", tags=["qa"], ttl="1h")
+
+    assert ask("render", template(out), out, "--once").code == 0
+    assert out.read_text() == "2;2;2;1,2,3;1,2;;"
+
+
 def test_the_same_text_is_no_change(disco: Disco, ask: Ask, out: Path) -> None:
     """Neither the file nor a program that reads it is touched; else permissions stay."""
     web = disco.register("web", port=80, address="10.0.0.1", ttl="1h")

@@ -211,7 +211,7 @@ class Template:
     def _service(
         self,
         name: str,
-        tag: str | None = None,
+        tag: str | Iterable[str] | None = None,
         node: str | None = None,
         all: bool = False,  # noqa: A002, FBT001, FBT002 - as templates call it
         dc: str | None = None,
@@ -220,10 +220,11 @@ class Template:
         instances = self._kept.get(key) or (
             self._instances.of(name) if dc is None else self._remote.of(dc, name)
         )
+        tags = set(tag) if isinstance(tag, Iterable) and not isinstance(tag, str) else {tag}
         found = [
             it
             for it in instances
-            if (all or it.usable) and tag in (None, *it.tags) and node in (None, it.node)
+            if (all or it.usable) and tags <= {None, *it.tags} and node in (None, it.node)
         ]
         self.used[key] = self.used.get(key, 0) + len(found)
         if found:
