@@ -217,7 +217,7 @@ def _answering_store(store: StateFacts) -> Iterator[Finding]:
         problem, fix = store.exposed
         advice = f"{fix}, before the next start of the agent, which refuses such a directory"
         yield Finding("state", State.PROBLEM, problem, advice)
-    elif store.trouble is not None and not full:
+    elif store.trouble is not None and not (full or store.lacks_inodes):
         yield Finding(
             "state",
             State.PROBLEM,
@@ -234,6 +234,15 @@ def _answering_store(store: StateFacts) -> Iterator[Finding]:
             + (f": {store.trouble}" if store.trouble else ""),
             "free some space: a restart loses changes that cannot be written; the agent retries by "
             "itself",
+        )
+    elif store.lacks_inodes:
+        yield Finding(
+            "disk",
+            State.PROBLEM,
+            f"the disk of {store.directory} has no inodes left"
+            + (f": {store.trouble}" if store.trouble else ""),
+            "delete some files to free inodes (see `df -i`): a restart loses changes that cannot "
+            "be written; the agent retries by itself",
         )
     elif store.free is not None:
         yield Finding(

@@ -281,12 +281,18 @@ async def _look_at(store: Store) -> StateFacts | None:
     if directory is None:
         return None
     try:
-        exposed, free = await _state_guard.run(lambda: (_exposed(directory), _free(directory)))
+        exposed, usage = await _state_guard.run(lambda: (_exposed(directory), _usage(directory)))
     except StallError:
         return StateFacts(str(directory), is_stalled=True)
-    is_stalled = bool(store.stalled_for)  # a frozen file system answers these questions
     return StateFacts(
-        str(directory), exposed, store.trouble, free, store.recall.unreadable, is_stalled
+        str(directory),
+        exposed,
+        store.trouble,
+        free=None if usage is None else usage.f_bavail * usage.f_frsize,
+        unreadable=store.recall.unreadable,
+        is_stalled=bool(store.stalled_for),  # a frozen file system answers these questions
+        # Some file systems, such as btrfs, count no inodes.
+        lacks_inodes=usage is not None and usage.f_files > 0 and usage.f_favail == 0,
     )
 
 
@@ -301,9 +307,8 @@ def _exposed(directory: Path) -> tuple[str, str] | None:
     return None
 
 
-def _free(directory: Path) -> int | None:
+def _usage(directory: Path) -> os.statvfs_result | None:
     try:
-        found = os.statvfs(directory)
+        return os.statvfs(directory)
     except OSError:
         return None
-    return found.f_bavail * found.f_frsize

@@ -62,7 +62,7 @@ class StateFacts(NamedTuple):
     `exposed` has the problem and the fix if other users may write to it; `trouble` is the error
     that prevents writing; `free` is the space on its disk in bytes, None if unknown.
     `unreadable` has a file that could not be read, with the cause. `is_stalled`: the disk does not
-    answer.
+    answer. `lacks_inodes`: no file can be created on it, whatever its space.
     """
 
     directory: str
@@ -71,6 +71,7 @@ class StateFacts(NamedTuple):
     free: int | None = None
     unreadable: str | None = None
     is_stalled: bool = False
+    lacks_inodes: bool = False
 
 
 class Facts(NamedTuple):

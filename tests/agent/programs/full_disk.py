@@ -8,15 +8,20 @@ import sys
 from pathlib import Path
 
 MOUNTED = """
-set -e
 mount -t tmpfs -o size=64k,mode=700 none "$0"
 cat /dev/zero > "$0"/filler 2> /dev/null || true
-exec "$@"
 """
 
-if __name__ == "__main__":
+
+def run_on(mounting: str) -> None:
+    """Become the agent, after shell commands that mount a disk at its state directory, `$0`."""
     flags = sys.argv[1:]
     directory = Path(flags[flags.index("--state-dir") + 1])
     directory.mkdir(mode=0o700, exist_ok=True)
     daemon = [sys.executable, "-m", "discoagent.agent", *flags]
-    os.execvp("unshare", ["unshare", "--mount", "sh", "-c", MOUNTED, str(directory), *daemon])
+    script = f'set -e\n{mounting}\nexec "$@"'
+    os.execvp("unshare", ["unshare", "--mount", "sh", "-c", script, str(directory), *daemon])
+
+
+if __name__ == "__main__":
+    run_on(MOUNTED)

@@ -195,6 +195,21 @@ def test_a_full_disk(ask: Ask, directory: Path) -> None:
         assert "discoagent_state_error 1\n" in ask("metrics", "--socket", agent.socket).out
 
 
+@pytest.mark.root("namespaces")
+def test_a_disk_without_inodes(ask: Ask, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A file system that counts no inodes also reports that none are free."""
+    monkeypatch.setenv("INODES", "0")
+    with start_agent(directory, program="tests.agent.programs.few_inodes") as agent:
+        assert ask("doctor", "--socket", agent.socket).code == 0
+
+    monkeypatch.setenv("INODES", "1")
+    with start_agent(directory, program="tests.agent.programs.few_inodes") as agent:
+        ((subject, (text, advice)),) = problems(ask, agent.socket).items()
+        assert subject == "disk"
+        assert f"the disk of {agent.state} has no inodes left" in text
+        assert "`df -i`" in advice
+
+
 def test_a_service_file_that_cannot_be_used(ask: Ask, directory: Path) -> None:
     """The problem has file, line and field, and ends with a correct file and `reload`."""
     (directory / "agent.toml").write_text("")
