@@ -345,7 +345,8 @@ def run_registered(
 ) -> int:
     """Run a command, registered for exactly as long as it runs; return its exit code.
 
-    If the agent rejects the first attempt to register, the command is stopped and the error raised.
+    If no thread can start, or the agent rejects the first attempt to register, the command is
+    stopped and the error raised.
     `delay` returns the seconds for which the first SIGTERM is held back.
     """
     try:
@@ -354,15 +355,15 @@ def run_registered(
         info(str(error), quiet=quiet)
         return error.code
     registration = ChildRegistration(register, child.pid, quiet=quiet)
-    registration.start()
 
     def check() -> None:
         registration.raise_rejection()
         _reap_orphans(child)
 
     try:
+        registration.start()
         ending = child.supervise(signals, check, delay)
-    except REJECTED:
+    except DiscoError:
         stop_all([child], signals)
         raise
     registration.end(ending)
@@ -406,8 +407,15 @@ class ChildRegistration:
             self._report_exit = self._register(self._pid)
 
     def start(self) -> None:
-        """Start to register, and retry until the agent is reachable."""
-        self._thread.start()
+        """Start to register, and retry until the agent is reachable. Raises DiscoError."""
+        try:
+            self._thread.start()
+        except RuntimeError as error:
+            raise DiscoError(
+                "cannot register the command, because the limit of tasks is reached: raise "
+                "TasksMax= or `ulimit -u`",
+                kind="limit",
+            ) from error
 
     def end(self, ending: Ending) -> None:
         """Report the end of the child. If that fails, the agent detects it as the cause `exit`."""

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TextIO, TypeVar
 
 import click
@@ -53,7 +54,8 @@ def end_with_reader() -> None:
 
     if sys.stdout is sys.__stdout__:  # not in a program that calls `main`
         signal.signal(signal.SIGPIPE, end)
-        threading.Thread(target=wait, daemon=True).start()
+        with suppress(RuntimeError):  # no thread can start; the next write notices it then
+            threading.Thread(target=wait, daemon=True).start()
 
 
 class Printer:

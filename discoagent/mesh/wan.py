@@ -70,7 +70,7 @@ class WanSockets:
         except DiscoError:
             self.close()
             raise
-        except (OSError, zmq.ZMQError) as error:
+        except (OSError, RuntimeError, zmq.ZMQError) as error:  # no descriptor or thread is left
             self.close()
             raise DiscoError(f"gateway.listen: cannot listen on {listen}: {error}") from error
 

@@ -101,13 +101,13 @@ class WanPort:
         self._wrong: dict[bytes, tuple[float, float]] = {}  # by host: its first and last wrong key
         self._listener = listen_alone(listen, "gateway.listen")
         self.bound = Endpoint(*self._listener.getsockname()[:2])
-        try:
+        with contextlib.ExitStack() as undo:
+            undo.callback(self._listener.close)
             self._authenticator = Authenticator(context, self._admits)
+            undo.callback(self._authenticator.close)
             self._authenticator.start()
             self._open()
-        except BaseException:
-            self._listener.close()
-            raise
+            undo.pop_all()
 
     @property
     def connections(self) -> int:

@@ -11,11 +11,12 @@ import pytest
 from discoagent import endpoints
 from discoagent.core.limits import WAN_FRAME_BYTES_MAX
 from discoagent.endpoints import Endpoint
-from discoagent.errors import Conflict
+from discoagent.errors import Conflict, DiscoError
 from discoagent.mesh.wan_faults import remedy_for
 from tests.machines.probes import needs_ipv6
 from tests.mesh.gateways import KEY, OTHER_KEY, Gateway, Relay
 from tests.mesh.peers import Peer, no_descriptor_left, peers
+from tests.ports import free_port
 from tests.waiting import until
 
 
@@ -56,6 +57,20 @@ async def test_frames_that_cannot_be_sent_are_counted():
 async def test_a_port_in_use():
     with Gateway() as first, pytest.raises(Conflict, match=r"gateway\.listen: .* already in use"):
         Gateway(port=first.bound.port)
+
+
+async def test_a_gateway_that_cannot_start_a_thread_leaves_nothing(monkeypatch):
+    def start(_):
+        raise RuntimeError("can't start new thread")
+
+    port = free_port()
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start)
+        with pytest.raises(DiscoError, match=r"gateway\.listen: .* can't start new thread"):
+            Gateway(port=port)
+    with Gateway(port=port) as gateway:
+        gateway.read(gateway.address)
+        await gateway.echo(gateway.address)
 
 
 async def test_links_are_added_and_removed():

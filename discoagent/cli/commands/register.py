@@ -559,8 +559,11 @@ class Draining:
         """Drain the instance; return the seconds until CMD is stopped: 0 if not registered."""
         if not self._registered.wait(UNDER_WAY_SECONDS):
             return 0.0
-        # In a thread, so that an agent that hangs does not delay signals.
-        Thread(target=self._drain, args=self._instance, daemon=True).start()
+        drain = partial(self._drain, *self._instance)
+        try:  # in a thread, so that an agent that hangs does not delay signals
+            Thread(target=drain, daemon=True).start()
+        except RuntimeError:  # CMD may have used up the limit of tasks
+            drain()
         return self._seconds
 
     def _drain(self, name: str, drain: "Drain") -> None:
