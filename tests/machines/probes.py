@@ -13,6 +13,7 @@ import pytest
 
 # The bits of capabilities(7) that tests name in the mark `root`.
 CAPABILITIES = {"CAP_DAC_READ_SEARCH": 2, "CAP_SYS_PTRACE": 19, "CAP_MKNOD": 27}
+LAST_PID = Path("/proc/sys/kernel/ns_last_pid")
 
 
 def _has_ipv6():
@@ -37,7 +38,10 @@ def own_group():
 
 
 def require_root(*privileges):
-    """Skip the test unless it can act as any user, and has these capabilities or `namespaces`."""
+    """Skip the test unless it can act as any user, and has these privileges.
+
+    Each is one of the `CAPABILITIES`, `namespaces` or `ns_last_pid`.
+    """
     for privilege in ("root", *privileges):
         if lacking := _lacking(privilege):
             pytest.skip(f"missing: {lacking}")
@@ -52,6 +56,12 @@ def _lacking(privilege):
     if privilege == "namespaces":  # seccomp or AppArmor may forbid them despite CAP_SYS_ADMIN
         works = _works("unshare", "--net", "--pid", "--fork", "--mount-proc", "true")
         return None if works else "unshare, or the right to create namespaces"
+    if privilege == "ns_last_pid":  # its mode allows more than the kernel does
+        try:
+            LAST_PID.write_text(LAST_PID.read_text())
+        except OSError:
+            return f"the right to write {LAST_PID}"
+        return None
     effective = Path("/proc/self/status").read_text().split("CapEff:")[1].split()[0]
     return None if int(effective, 16) >> CAPABILITIES[privilege] & 1 else privilege
 

@@ -8,7 +8,6 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import ParamSpec
 
 import pytest
@@ -18,9 +17,9 @@ from discoagent.client import Disco
 from discoagent.errors import Refused
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.local_world import World, a_process, end, in_world
+from tests.machines.probes import LAST_PID
 from tests.waiting import DEADLINE
 
-LAST_PID = Path("/proc/sys/kernel/ns_last_pid")
 TRIES = 10
 
 P = ParamSpec("P")
@@ -52,9 +51,7 @@ def chooses_pids(test: Callable[P, None]) -> Callable[P, None]:
                 print(f"once more: {taken}")
         pytest.fail(f"others took the pid {TRIES} times")
 
-    return pytest.mark.skipif(
-        not os.access(LAST_PID, os.W_OK), reason=f"needs root, and a writable {LAST_PID}"
-    )(pytest.mark.root(until_it_was_ours))
+    return pytest.mark.root("ns_last_pid")(until_it_was_ours)
 
 
 @chooses_pids

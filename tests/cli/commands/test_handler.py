@@ -11,6 +11,7 @@ import pytest
 
 from discoagent.cli import output
 from discoagent.cli.commands.broadcast import handler
+from tests.cli import ctl
 from tests.cli.ctl import ANSWER_SECONDS, ended, line, remark, started
 from tests.waiting import wait_until
 
@@ -25,8 +26,11 @@ def test_a_message_comes_by_stdin_and_environment(disco, monkeypatch):
     """No shell reads it, and it is UTF-8 even where the locale is ASCII."""
     for name, value in {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}.items():
         monkeypatch.setenv(name, value)
+    # There, Python 3.11 cannot read a .pth file with a non-ASCII path. -S skips those files.
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(sys.path))
+    monkeypatch.setattr(ctl, "ARGV", (sys.executable, "-S", *ctl.ARGV[1:]))
     topic, event, payload = "$(exit 1); *", "`exit` '木\" $HOME", {"text": "a\nb\0\x9b"}
-    command = (sys.executable, "-c", NOTING, "$DISCO_EVENT", "{}")
+    command = (sys.executable, "-S", "-c", NOTING, "$DISCO_EVENT", "{}")
     with started("listen", topic, "--count", "1", "--", *command) as listen:
         remark(listen)
         disco.broadcast(topic, event, payload)
