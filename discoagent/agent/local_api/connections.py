@@ -40,7 +40,9 @@ SLICE = 0.000_25  # seconds until the event loop polls again; a request may wait
 ANSWER_WITHIN = 0.005  # seconds while further requests wait: a write costs as much as a request
 ACCEPT_AGAIN = 0.1  # seconds until the next attempt if no file descriptor is left
 HANDSHAKE = 5.0  # seconds for the handshake of a client
-LAST_WORDS = 0.2  # seconds for the last answers when the agent stops
+LAST_WORDS = 0.2  # seconds for which a stopping agent writes its last answers if no client reads
+LAST_WORDS_MAX = 2.0  # the same while clients read
+LAST_BUFFER_BYTES = 4 * 1024 * 1024  # of each socket then; `net.core.wmem_max` caps it
 QUEUED_MAX = 64  # waiting long answers of a connection; then no further request is read
 STALLED = 2.0  # seconds without reading after which a client may be disconnected
 PARKED = 10.0  # the same for a watch without credit
@@ -462,8 +464,8 @@ class LocalSocket:
         elif connection.held or connection.reader.held:
             self._weigh(connection)
 
-    def _write(self, connection: LocalConnection) -> None:
-        """Send as much of the remaining data as the kernel has room for."""
+    def _write(self, connection: LocalConnection) -> int:
+        """Send as much of the remaining data as the kernel has room for; return its size."""
         assert self._loop is not None
         assert connection.unsent is not None
         try:
@@ -472,7 +474,7 @@ class LocalSocket:
             sent = 0
         except OSError:
             self._deafen(connection)
-            return
+            return 0
         blocked = connection.user.blocked
         connection.sent += sent
         if connection.sent == len(connection.unsent):
@@ -486,6 +488,7 @@ class LocalSocket:
             self._loop.add_writer(connection.socket, self._write, connection)
         if connection.held or connection.unsent is not None:
             self._weigh(connection)
+        return sent
 
     def _deafen(self, connection: LocalConnection) -> None:
         """Drop the answers for a client that is gone; its earlier requests are still processed."""
@@ -604,7 +607,7 @@ class LocalSocket:
     # -- the end
 
     def close(self) -> None:
-        """Send the last answers (for at most 0.2 s), then remove the socket and its lock."""
+        """Send the last answers (for at most 2 s), then remove the socket and its lock."""
         if self._loop is not None:
             self._stop_accepting()
             self._send_rest()
@@ -617,16 +620,23 @@ class LocalSocket:
 
     def _send_rest(self) -> None:
         """Write to all connections in turn, so that one that is full costs the others nothing."""
-        until = self._now() + LAST_WORDS
+        began = read_at = self._now()
         left = list(self._connections.values())
-        while (left := [it for it in left if self._send_some(it)]) and self._now() < until:
-            if all(it.unsent is not None for it in left):
+        for connection in left:  # a busy client can read from the kernel after the agent has gone
+            with contextlib.suppress(OSError):
+                connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LAST_BUFFER_BYTES)
+        while left:
+            tried_at = self._now()  # before the writes: a pause of ours is not a client's silence
+            if sum(self._write(it) for it in left if it.unsent is not None):
+                read_at = self._now()  # a full socket has room again
+            left = [it for it in left if self._send_some(it)]
+            if tried_at >= read_at + LAST_WORDS or self._now() >= began + LAST_WORDS_MAX:
+                return
+            if left and all(it.unsent is not None for it in left):
                 time.sleep(SLICE)
 
     def _send_some(self, connection: LocalConnection) -> bool:
         """Send a connection's next answers without waiting; return whether it has more."""
-        if connection.open and connection.unsent is not None:
-            self._write(connection)
         if connection.open and connection.unsent is None:
             if connection.streams:
                 self._pull(connection)

@@ -6,8 +6,9 @@ import json
 import os
 import signal
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager
 
 import msgpack
 import pytest
@@ -24,6 +25,7 @@ from tests.cli.ctl import remark, started
 from tests.doors.door import HttpDoor
 from tests.doors.event_streams import Stream
 from tests.phoenix.sockets import connected
+from tests.soak import in_soak
 from tests.waiting import DEADLINE, until, wait_until
 
 
@@ -220,8 +222,32 @@ def test_what_cannot_be_shown_to_be_complete_is_missed(fault):
         assert next(it for it in names(messages) if it != "large") == "agent-away"
 
 
+@pytest.mark.timeout(10 * DEADLINE)
+@pytest.mark.parametrize("count", [200, in_soak(15_000)])
+async def test_many_listeners_of_one_process_miss_nothing(count):
+    async def first_of(messages):
+        message = await anext(messages)
+        return message.event or f"missed: {message.cause}"
+
+    with Cluster("b") as cluster:
+        async with AsyncDisco(cluster["b"].socket) as disco, AsyncExitStack() as stack:
+            topics = [f"t{it}" for it in range(count)]
+            listeners = [await stack.enter_async_context(disco.listen(it)) for it in topics]
+            heard = asyncio.gather(*map(first_of, listeners))
+            stopped = cluster["b"]
+            await asyncio.to_thread(stopped.stop)
+            await asyncio.to_thread(cluster.start, "b")
+            for topic in topics:
+                await disco.broadcast(topic, "next")
+            found = dict(Counter(await heard))
+            log = "\n".join([*stopped.lines, *cluster["b"].lines])
+            assert found == {"next": count}, f"{found}\n{log}"
+
+
 async def test_a_full_socket_does_not_cost_the_others_their_last_rows(monkeypatch):
     monkeypatch.setattr(connections, "LAST_WORDS", DEADLINE)
+    monkeypatch.setattr(connections, "LAST_WORDS_MAX", DEADLINE)
+    monkeypatch.setattr(connections, "LAST_BUFFER_BYTES", 100_000)
     last, asked = [1, 0, {"": "x" * 1_000_000}], []
 
     def read(full, reading):
