@@ -77,6 +77,8 @@ DEAR = {
     "agent/peers/test_lost_presence_host.py": (),
     "agent/peers/test_mesh_fuzz.py": (),
     "agent/recovery/test_older_state.py": (),
+    "agent/recovery/test_random_renames.py": (),
+    "agent/recovery/test_renaming.py": ("test_the_latest_registration_wins_but_maintenance_stays",),
     "agent/recovery/test_restart.py": ("test_restarts_are_no_event",),
     "agent/recovery/test_restart_state.py": (),
     "agent/recovery/test_unread_state.py": (),

@@ -31,6 +31,7 @@ from discoagent.agent.keys.keyring import Keyring
 from discoagent.agent.lifecycle import AddressChanged
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.own_address import OwnAddress
+from discoagent.agent.recovery.renaming import continued
 from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
@@ -41,7 +42,7 @@ from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
 from discoagent.errors import AgentUnavailable, Conflict, DiscoError
 from discoagent.model.instance import Json
-from discoagent.store.files import StateDirectory, check_release
+from discoagent.store.files import Renaming, StateDirectory, check_release
 from discoagent.store.rows import Identity
 from discoagent.store.sqlite_version import require_sqlite
 from discoagent.store.store import CLOSE_SECONDS, Store
@@ -136,12 +137,13 @@ class Supervisor:
 
         # A renamed host keeps its instances. In another boot the state may be that of an image.
         is_host_name = self.config.node == socket.gethostname()
+        boot = name_hash(credentials.boot_id()) if is_host_name else None
         return Store(
             directory.path,
             Identity(self.config.node, self.config.cluster),
             wall_ms=self._clock.wall_ms,
             bounds=self.config.history,
-            inherit_boot=name_hash(credentials.boot_id()) if is_host_name else None,
+            renaming=Renaming(boot, continued),
             on_written=lambda number: tell(self._written, number),
             on_returned=returned,
         )

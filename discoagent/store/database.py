@@ -538,7 +538,8 @@ class Database:
         if us is not None and any("/" in name or "\0" in name for name in us):
             raise BrokenStoreError("the name of its node is damaged")  # it may become a path
         last = max((it.incarnation for it in incarnations), default=0)
-        return Read(us, last, number, entries, peers, incarnations)
+        versions = meta["versions"] if isinstance(meta.get("versions"), bytes) else b""
+        return Read(us, last, number, entries, peers, incarnations, versions)
 
     def _entries(self) -> dict[Key, StoredEntry]:
         entries: dict[Key, StoredEntry] = {}
@@ -595,6 +596,8 @@ class Database:
         life = self.life
         if batch.identity is not None:
             insert(self._db, "meta", list(batch.identity._asdict().items()))
+        if batch.versions:
+            insert(self._db, "meta", [("versions", batch.versions)])
         if batch.life is not None:
             life = batch.life.incarnation
             insert(self._db, "lives", [batch.life])

@@ -3,8 +3,8 @@
 agent.db           the database, with SQLite's own log beside it
 agent.ledger       recent changes that the database does not have yet
 agent.db.behind    a marker: the database lacks further changes
-@CLUSTER/@NODE/    the same files of another node name, which this node had before, or whose
-                   directory it was given by mistake; they are used again when that name returns
+@CLUSTER/@NODE/    the database of another node name, which this node had before, or whose
+                   directory it was given by mistake; it is used again when that name returns
 node.key           the node key, which belongs to the name of the database
 @CLUSTER/NODE.key  the node key of another name
 listeners          between a stop and the next start: what listeners need to resume
@@ -30,6 +30,7 @@ import sqlite3
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
 from discoagent import durable
 from discoagent.core.chain import MEMBER_KEY
@@ -215,6 +216,25 @@ def _key_beside(aside: Path) -> Path:
     return aside.with_name(f"{aside.name.removeprefix('@')}.key")
 
 
+def _make_aside(aside: Path) -> None:
+    for directory in (aside.parent, aside):
+        directory.mkdir(mode=0o700, exist_ok=True)
+
+
+class Renaming(NamedTuple):
+    """What passes between node names. By default nothing does.
+
+    The state that another name has written in `boot` is inherited. `merge` gets the state of this
+    name and the inherited one, if any, and returns the state to continue with.
+    """
+
+    boot: int | None = None
+    merge: Callable[[Read, Read | None], Read] = lambda own, _: own
+
+
+NO_RENAMING = Renaming()
+
+
 class Files:
     """The database, the ledger beside it, and the marker for missing changes."""
 
@@ -224,15 +244,16 @@ class Files:
         identity: Identity,
         wall_ms: Callable[[], int],
         bounds: Bounds = BOUNDS,
-        inherit_boot: int | None = None,
+        renaming: Renaming = NO_RENAMING,
     ) -> None:
         """Set the paths, without accessing them.
 
         `wall_ms` returns the time for the names of broken files; `bounds` are the limits of the
-        event log. Entries that another node name has stored in `inherit_boot` pass to this one.
+        event log.
         """
         self._identity = identity
-        self._inherit_boot = inherit_boot
+        self._renaming = renaming
+        self._home = directory  # where broken and replaced files are preserved
         self.former_node: str | None = None  # whose entries this process has inherited
         self.losses = Troubles("state")  # of the database file
         self._opened: tuple[int, int] | None = None  # device and inode of the open file
@@ -269,48 +290,45 @@ class Files:
         make_directory(self.path.parent)
         ledger.check_format(self._ledger)
         db, read = self._open_or_replace()
-        whose = read.identity
-        ours = self._aside(self._identity) / FILE_NAME
-        if whose == self._identity or (whose is None and not ours.exists()):
+        whose, ours = read.identity, self._files_of(self._identity)
+        if whose == self._identity or (whose is None and not ours.path.exists()):
             return db, read
-        db.close()
-        check_release(ours.parent)
-        check_node_key(_key_beside(ours.parent))
+        # All writes precede the moves, so a start that fails or ends here can be repeated.
+        with contextlib.closing(db):
+            check_release(ours.path.parent)
+            check_node_key(_key_beside(ours.path.parent))
+            if whose is not None:  # the ledger stays here, where this process may have it open
+                db.write(Batch.of_all(read.entries))
+        is_related = whose is not None and whose.cluster == self._identity.cluster
+        former = read if is_related and self._is_of_this_boot(read) else None
+        if ours.path.exists() or former is not None:
+            ours.prepare(former)
+        if former is not None:
+            self.mark_behind()  # after a rollback, this tells 0.11.0 that the entries have passed
         if whose is not None:
             self._set_other_aside(whose)
-        is_current = not ours.with_name(self._mark.name).exists()
-        if ours.exists():
-            self._take_back()
+        if ours.path.exists():
+            self._take_back(None if former is None else whose)
+        self._drop_oldest()  # only now, or it might be ours
         db, own = self._open_or_replace()
-        if whose is None or whose.cluster != self._identity.cluster:
-            return db, own
-        if self._is_of_this_boot(read) and not (is_current and self._is_of_this_boot(own)):
-            return db, self._inherit(db, read, whose)
-        return db, own._replace(peers=read.peers) if own.identity is None else own
+        return db, own._replace(peers=read.peers) if is_related and own.identity is None else own
 
     def _is_of_this_boot(self, read: Read) -> bool:
         mark = read.entries.get(MEMBER_KEY)
-        return mark is not None and mark.boot is not None and mark.boot == self._inherit_boot
+        return mark is not None and mark.boot is not None and mark.boot == self._renaming.boot
 
-    def _inherit(self, db: Database, former: Read, whose: Identity) -> Read:
-        """Replace our entries by those of the host's former name, and return the new contents.
-
-        They are written at once, because this start may end while it waits for the network.
-        """
-        batch = Batch.of_all(former.entries)  # with the number 0, which no ledger continues
-        batch.identity = self._identity
-        batch.peers = {it.endpoint: it for it in former.peers}
-        try:
-            self.mark_behind()  # their clock belongs to another chain
-            _touch(self._aside(whose) / self._mark.name)  # so our changes win if that name returns
-            db.write(batch)
-            read = db.read()
-        except BaseException:
-            db.abandon()
-            raise
-        self.former_node = whose.node
-        _log.info("this host was renamed: the instances of node %s continue here", whose.node)
-        return read
+    def prepare(self, former: Read | None) -> None:
+        """Write the state with which this name continues to its database, which is still aside."""
+        _make_aside(self.path.parent)
+        self.mark_behind()  # clients may have registered under the other name
+        db, own = self._open_or_replace()
+        with contextlib.closing(db):
+            if own.identity is not None or former is not None:
+                merged = self._renaming.merge(own, former)
+                batch = Batch.of_all(merged.entries)  # with the number 0, which no ledger continues
+                batch.identity, batch.versions = self._identity, merged.versions
+                batch.peers = {it.endpoint: it for it in former.peers} if former else {}
+                db.write(batch)
 
     def in_place(self) -> bool:
         """Return whether the open file is still the one at its path."""
@@ -360,7 +378,7 @@ class Files:
         Raises OSError if that fails, or if the file cannot be read and so may be intact.
         """
         self._check_readable()
-        text = f"{self.path} is broken ({error}): set aside as {self._rename('broken')}"
+        text = f"{self.path} is broken ({error}): set aside as {self.preserve('broken')}"
         self.losses.report("broken", text, "check the disk, and the static instances")
 
     def _check_readable(self) -> None:
@@ -375,28 +393,42 @@ class Files:
         """Rename a closed file that has taken the place of the one in use. Raises OSError."""
         text = f"{self.path} has another state than this agent wrote: set aside as "
         remedy = "to use it, stop the agent and rename it"
-        self.losses.report("replaced", text + self._rename("replaced"), remedy)
+        self.losses.report("replaced", text + self.preserve("replaced"), remedy)
 
-    def _rename(self, why: str) -> str:
-        """Give the database a name with the reason and the time, and return that."""
+    def preserve(self, why: str) -> str:
+        """Give the database a name with the reason and the time, and return that.
+
+        SQLite's log is renamed likewise, because it has the latest commits.
+        """
         seconds, ms = divmod(self._wall_ms(), 1000)
         now = datetime.fromtimestamp(seconds, UTC)
-        aside = self.path.with_name(f"{FILE_NAME}.{why}-{now:%Y%m%dT%H%M%S}.{ms:03}Z")
-        for suffix in ("-wal", "-shm"):
-            self.path.with_name(FILE_NAME + suffix).unlink(missing_ok=True)
-        self.path.rename(aside)
-        for former in sorted(self.path.parent.glob(f"{FILE_NAME}.{why}-*"))[:-BROKEN_KEPT]:
-            former.unlink(missing_ok=True)
-        return aside.name
+        suffix = f".{why}-{now:%Y%m%dT%H%M%S}.{ms:03}Z"
+        self.path.with_name(f"{FILE_NAME}-shm").unlink(missing_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            self._wal.rename(self._home / (self._wal.name + suffix))
+        self.path.rename(self._home / (FILE_NAME + suffix))
+        for name in (FILE_NAME, self._wal.name):
+            for former in sorted(self._home.glob(f"{name}.{why}-*"))[:-BROKEN_KEPT]:
+                former.unlink(missing_ok=True)
+        return FILE_NAME + suffix
 
     def _aside(self, whose: Identity) -> Path:
-        return self.path.parent / f"@{whose.cluster}" / f"@{whose.node}"
+        return self._home / f"@{whose.cluster}" / f"@{whose.node}"
+
+    def _files_of(self, whose: Identity) -> "Files":
+        """Return the files of a name while they are set aside."""
+        files = Files(self._aside(whose), whose, self._wall_ms, self._bounds, self._renaming)
+        files._home, files.losses = self._home, self.losses
+        return files
 
     def _set_other_aside(self, whose: Identity) -> None:
         """Move the files of another node to a directory with its name. May raise OSError."""
-        aside = self._aside(whose)
-        for directory in (aside.parent, aside):
-            directory.mkdir(mode=0o700, exist_ok=True)
+        other, aside = self._files_of(whose), self._aside(whose)
+        _make_aside(aside)
+        if other.path.exists():  # a backup of that name was restored beside it
+            text = f"{other.path} is another state of node {whose.node}: set aside as "
+            remedy = f"to use it, stop the agent and move it to {other.path}"
+            self.losses.report("replaced", text + other.preserve("replaced"), remedy)
         with contextlib.suppress(FileNotFoundError):  # first: the new name must never get it
             self._node_key.replace(_key_beside(aside))
         self._move(self.path.parent, aside)
@@ -412,23 +444,26 @@ class Files:
             ours.cluster,
             aside,
         )
-        self._drop_oldest()
 
-    def _take_back(self) -> None:
-        """Move our own files back that were set aside."""
+    def _take_back(self, former: Identity | None) -> None:
+        """Move our own files back that were set aside. They have the entries of `former`."""
         aside = self._aside(self._identity)
         with contextlib.suppress(FileNotFoundError):
             _key_beside(aside).replace(self._node_key)
         self._move(aside, self.path.parent)
+        (aside / LEDGER_NAME).unlink(missing_ok=True)  # up to 0.11.0; `prepare` has applied it
         aside.rmdir()
-        self.mark_behind()  # entries may have changed under the other name
-        _log.info("%s: the state of node %s is used again", self.path.parent, self._identity.node)
+        if former is None:
+            _log.info("%s: the state of node %s is used again", self._home, self._identity.node)
+        else:
+            self.former_node = former.node
+            _log.info("this host was renamed: the instances of node %s continue here", former.node)
 
     def _move(self, source: Path, target: Path) -> None:
-        """Move all files of a store; the database last, because it decides where the rest
-        belongs.
+        """Move a closed database and its marker; the database last, because it decides where the
+        rest belongs.
         """
-        for name in (f"{FILE_NAME}-wal", self._mark.name, LEDGER_NAME, FILE_NAME):
+        for name in (f"{FILE_NAME}-wal", self._mark.name, FILE_NAME):
             (target / name).unlink(missing_ok=True)
             with contextlib.suppress(FileNotFoundError):
                 (source / name).rename(target / name)
@@ -441,6 +476,7 @@ class Files:
             self.path.parent.glob("@*/@*"), key=lambda each: each.stat().st_mtime_ns, reverse=True
         )
         for each in others[OTHERS_KEPT:]:
+            _log.warning("%s is deleted: only the last %d other names are kept", each, OTHERS_KEPT)
             shutil.rmtree(each, ignore_errors=True)
             with contextlib.suppress(OSError):
                 _key_beside(each).unlink()

@@ -174,7 +174,8 @@ class Identity(NamedTuple):
 class Read(NamedTuple):
     """The contents of a file. `identity` is None if it is new.
 
-    `number` is that of the last change by the last incarnation (`incarnation`).
+    `number` is that of the last change by the last incarnation (`incarnation`). `versions` is
+    opaque here: see `agent/recovery/renaming.py`.
     """
 
     identity: Identity | None
@@ -183,6 +184,7 @@ class Read(NamedTuple):
     entries: dict[Key, StoredEntry]
     peers: list[KnownPeer]
     incarnations: list[StoredIncarnation]
+    versions: bytes = b""
 
 
 class LoggedEvent(NamedTuple):
@@ -336,6 +338,7 @@ class Batch:
         "noted",
         "number",
         "peers",
+        "versions",
         "whole",
     )
 
@@ -343,6 +346,7 @@ class Batch:
         self.number = 0
         self.life: StoredIncarnation | None = None
         self.identity: Identity | None = None
+        self.versions = b""  # as in `Read`; written only while the file is opened
         self.whole = False
         self.entries: PackedRows = {}
         self.live = 0

@@ -14,7 +14,6 @@ import pytest
 from discoagent.agent.peers.seeds import Seeds
 from discoagent.core.effects import DialOutcome
 from discoagent.mesh import dialling
-from discoagent.store import files
 from discoagent.store.files import Files
 from tests.agent.peers import test_seeds
 from tests.mesh.test_dialling import test_a_name_with_several_addresses as dialled
@@ -108,14 +107,8 @@ def the_state_of_another_name_is_removed(patch: pytest.MonkeyPatch) -> None:
 
 @mutants.caught_by(in_a_directory(test_identity.test_changes_in_the_ledger_come_along))
 def the_ledger_stays_behind(patch: pytest.MonkeyPatch) -> None:
-    """Only the database is set aside."""
-
-    def move(self: Files, source: Path, target: Path) -> None:
-        (source / files.LEDGER_NAME).unlink(missing_ok=True)
-        original(self, source, target)
-
-    original = Files._move
-    patch.setattr(Files, "_move", move)
+    """The database is set aside without the changes in the ledger."""
+    patch.setattr(Files, "_with_ledger", lambda _, read: read)
 
 
 @mutants.caught_by(in_a_directory(test_identity.test_the_number_of_other_names_is_limited))

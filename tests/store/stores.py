@@ -16,17 +16,9 @@ from tests.store.writer import US, Table, logged
 PATIENCE = 10.0
 
 
-def opened(
-    directory: Path, whose: Identity = US, bounds: Bounds = BOUNDS, inherit_boot: int | None = None
-) -> Store:
+def opened(directory: Path, whose: Identity = US, bounds: Bounds = BOUNDS) -> Store:
     """Open a store."""
-    return Store(
-        directory,
-        whose,
-        wall_ms=lambda: 1_790_000_000_000,
-        bounds=bounds,
-        inherit_boot=inherit_boot,
-    )
+    return Store(directory, whose, wall_ms=lambda: 1_790_000_000_000, bounds=bounds)
 
 
 def begun(

@@ -186,6 +186,21 @@ def test_a_flipped_bit(tmp_path: Path, flips: int) -> None:
         shutil.rmtree(directory)
 
 
+def test_the_latest_commits_of_a_broken_file_are_preserved(tmp_path: Path) -> None:
+    """After a kill they are only in SQLite's log."""
+    store = begun(tmp_path / "running", row("committed"))
+    directory = shutil.copytree(tmp_path / "running", tmp_path / "killed")
+    store.close()
+    with (directory / "agent.db").open("r+b") as file:
+        file.seek(18)
+        file.write(b"\x09")
+
+    assert_set_aside(directory)
+
+    (log,) = directory.glob("agent.db-wal.broken-*")
+    assert b"committed" in log.read_bytes()
+
+
 def test_few_broken_files_remain(tmp_path: Path) -> None:
     for second in range(6):
         (tmp_path / "agent.db").write_bytes(b"nonsense %d" % second)

@@ -1,5 +1,6 @@
 """The owner of a state: renamed nodes, swapped directories, directories removed in use."""
 
+import errno
 import logging
 import shutil
 import threading
@@ -7,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from discoagent.agent.stored.persistence import NO_BOOT
-from discoagent.agent.stored.rows import mark
 from discoagent.store import files
 from discoagent.store import store as module
 from discoagent.store.rows import Identity, KnownPeer
@@ -19,7 +18,6 @@ from tests.store.writer import US
 RENAMED = Identity("z", US.cluster)
 ELSEWHERE = Identity(US.node, "other")
 PEER = KnownPeer("127.0.0.1:1", "b", 1)
-BOOT = 77
 
 
 def recalled(directory: Path, whose: Identity) -> list[str]:
@@ -51,75 +49,93 @@ def test_a_renamed_node_finds_its_state_again(
         assert recalled(tmp_path, other) == ["new"]
 
 
-def run_as(directory, whose, *names, boot=BOOT, is_host_name=True):
-    """Store these entries, if any, instead of those that a start finds; return the latter."""
-    store = opened(directory, whose, inherit_boot=boot if is_host_name else None)
-    if names:
-        life = module.StoredIncarnation(store.recalled.incarnation + 1, 7)
-        store.begin(life, [mark(1, boot=boot), *map(row, names)], PATIENCE)
-    store.close()
-    return [it.id for it in store.recalled.entries if it.name == "web"]
-
-
-@pytest.mark.parametrize(
-    ("whose", "stored_boot", "is_host_name", "found"),
-    [
-        (RENAMED, BOOT, True, ["mine"]),
-        (RENAMED, BOOT, False, []),
-        (RENAMED, BOOT + 1, True, []),
-        (RENAMED, None, True, []),
-        (RENAMED, None, False, []),
-        (RENAMED, NO_BOOT, True, []),
-        (ELSEWHERE, BOOT, True, []),
-    ],
-    ids=["renamed", "setting", "other boot", "no boot", "neither", "after a leave", "cluster"],
-)
-def test_only_a_host_that_was_renamed_in_this_boot_keeps_its_entries(
-    tmp_path, whose, stored_boot, is_host_name, found
-):
-    """Also if the first start under the new name ends while it waits for the network."""
-    run_as(tmp_path, US, "mine", boot=stored_boot)
-    (tmp_path / files.NODE_KEY).write_text("key")
-
-    for _ in range(2):
-        assert run_as(tmp_path, whose, is_host_name=is_host_name) == found
-    assert not (tmp_path / files.NODE_KEY).exists()
-
-
-@pytest.mark.parametrize("first_boot", [BOOT, BOOT - 1])
-def test_a_former_host_name_returns_with_its_key_and_the_latest_entries(tmp_path, first_boot):
-    store = begun(tmp_path / "first", mark(1, boot=first_boot))
-    store.keep({row("in the ledger").key: row("in the ledger")}, 2)
+def killed_with(directory: Path, name: str) -> Path:
+    """Return a state directory in which only the ledger has this entry."""
+    store = begun(directory / "running")
+    store.keep({row(name).key: row(name)}, 1)
     assert store.write_ahead() == 0
-    directory = shutil.copytree(tmp_path / "first", tmp_path / "killed")
+    killed = shutil.copytree(directory / "running", directory / "killed")
     store.close()
-    (directory / files.NODE_KEY).write_text("key")
-
-    assert run_as(directory, RENAMED, "later") == ["in the ledger"] * (first_boot == BOOT)
-
-    for _ in range(2):
-        assert run_as(directory, US) == ["later"]
-    assert (directory / files.NODE_KEY).read_text() == "key"
-
-
-def test_a_node_setting_that_is_taken_back_costs_no_entry(tmp_path):
-    """Its state is the latest, but it began empty."""
-    run_as(tmp_path, US, "mine")
-    run_as(tmp_path, RENAMED, "tried", is_host_name=False)
-
-    assert run_as(tmp_path, US) == ["mine"]
+    return killed
 
 
 def test_changes_in_the_ledger_come_along(tmp_path: Path) -> None:
     """The file of a killed agent lacks its last changes."""
-    store = begun(tmp_path)
-    store.keep({row("late").key: row("late")}, 1)
+    directory = killed_with(tmp_path, "late")
+
+    assert recalled(directory, RENAMED) == []
+    assert recalled(directory, US) == ["late"]
+
+
+@pytest.mark.parametrize("then", [US, RENAMED], ids=["the same name", "the other name"])
+def test_an_interrupted_move_loses_no_change_of_the_ledger(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: Identity
+) -> None:
+    directory, rename = killed_with(tmp_path, "late"), Path.rename
+
+    def failing(source: Path, target: Path) -> Path:
+        if source.name == files.FILE_NAME:
+            raise OSError(errno.EIO, "Input/output error")
+        return rename(source, target)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", failing)
+        assert recalled(directory, RENAMED) == []
+
+    recalled(directory, then)
+    assert recalled(directory, US) == ["late"]
+
+
+def test_each_name_keeps_its_changes_if_the_former_is_set_aside_late(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The agent has opened the ledger by then."""
+    directory, returned = killed_with(tmp_path, "of the former"), threading.Event()
+    (directory / "@test").touch()  # in the way of the directory
+    monkeypatch.setattr(module, "RETRY_SECONDS", 3600.0)
+    store = Store(directory, RENAMED, wall_ms=lambda: 0, on_returned=returned.set)
+    store.begin(module.StoredIncarnation(9, 0), [], PATIENCE)
+    assert store.away
+
+    (directory / "@test").unlink()
+    store.retry_now(lambda: None)
+    assert returned.wait(PATIENCE)
+    store.replace_entries([])
+    assert store.flush(PATIENCE)
+    store.keep({row("new").key: row("new")}, 1)
     assert store.write_ahead() == 0
-    shutil.copytree(tmp_path, tmp_path / "killed")
+    killed = shutil.copytree(directory, tmp_path / "killed again")
     store.close()
 
-    assert recalled(tmp_path / "killed", RENAMED) == []
-    assert recalled(tmp_path / "killed", US) == ["late"]
+    assert (recalled(killed, RENAMED), recalled(killed, US)) == (["new"], ["of the former"])
+
+
+def test_a_restored_backup_does_not_overwrite_the_state_that_is_aside(tmp_path: Path) -> None:
+    directory, backup = tmp_path / "state", tmp_path / "backup"
+    begun(backup, row("old")).close()
+    begun(directory, row("latest")).close()
+    recalled(directory, RENAMED)
+    shutil.copy(backup / files.FILE_NAME, directory)
+
+    recalled(directory, RENAMED)
+
+    assert recalled(directory, US) == ["old"]
+    (replaced,) = directory.glob("agent.db.replaced-*")
+    replaced.replace(directory / files.FILE_NAME)
+    assert recalled(directory, US) == ["latest"]
+
+
+def test_a_state_that_broke_while_it_was_aside_is_preserved(tmp_path: Path) -> None:
+    begun(tmp_path, row("mine")).close()
+    begun(tmp_path, row("other"), whose=RENAMED).close()
+    (tmp_path / "@test" / f"@{US.node}" / files.FILE_NAME).write_text("damage" * 100)
+
+    store = opened(tmp_path)
+    store.close()
+
+    assert (store.trouble, store.recalled.entries) == (None, [])
+    assert [it.read_text() for it in tmp_path.glob("agent.db.broken-*")] == ["damage" * 100]
+    assert recalled(tmp_path, RENAMED) == ["other"]
 
 
 def test_swapped_directories(tmp_path: Path) -> None:
@@ -144,6 +160,15 @@ def test_the_number_of_other_names_is_limited(tmp_path: Path) -> None:
     assert aside == {f"@{each.node}" for each in names[2:-1]}
     keys = {each.name: each.read_text() for each in tmp_path.glob("@test/*.key")}
     assert keys == {f"{each.node}.key": each.node for each in names[2:-1]}
+
+
+def test_the_oldest_name_is_not_deleted_by_its_own_return(tmp_path: Path) -> None:
+    names = [Identity(f"n{number}", "test") for number in range(files.OTHERS_KEPT + 1)]
+    for whose in names:
+        begun(tmp_path, row(whose.node), whose=whose).close()
+
+    for whose in names:
+        assert recalled(tmp_path, whose) == [whose.node]
 
 
 @pytest.mark.parametrize("replaced", [False, True], ids=["removed", "replaced"])

@@ -4,4 +4,5 @@ recovery  the subsystem: the steps at a start, at a stop, and when the disk retu
 restore   registers the stored entries whose owners still run
 settling  decides when all entries that continue are registered again
 merging   merges a state that was read late with the requests made in the meantime
+renaming  merges the states of two names of this host
 """

@@ -9,18 +9,19 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from discoagent.agent.host.credentials import same_identity
-from discoagent.agent.stored.interim import Interim, ref_of
+from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.node_health import StoredNode
 from discoagent.agent.stored.rows import (
     FormerEntry,
     RowReader,
+    boot_of,
     carried_over,
     node_of,
     node_row,
     tombstone_of,
     tombstone_row,
 )
-from discoagent.agent.stored.tombstones import Tombstones, deregistered, replaced, untracked
+from discoagent.agent.stored.tombstones import Tombstones, tombstones_of
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.entry import Entry, Kind
 from discoagent.model.check import PENDING, Json, after_reboot, of
@@ -34,7 +35,7 @@ class _State:
 
     def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
         others = [row for row in rows if row.kind == Kind.MEMBER]
-        self._reader = RowReader(others, own)
+        self._reader = RowReader(others, boot_of(own))
         self.rows = {row.key: row for row in rows if row.kind != Kind.MEMBER}
         self.tombstones = dict.fromkeys(filter(None, map(tombstone_of, others)))
         node = self._reader.node_row
@@ -106,7 +107,7 @@ def _rows(
             if old is not None and is_of_a_file(new.entry.owner):
                 new = then.filled_in(new, old)
             rows.append(_row(interim, now.rows[key], new, node, old))
-            for name in _tombstones(new.entry):
+            for name in tombstones_of(new.entry):
                 tombstones.discard(name)
         elif old is not None:
             rows.append(_row(interim, then.rows[key], then.checked(old, new), node, old))
@@ -119,7 +120,7 @@ def _wins(interim: Interim, entry: Entry, old: FormerEntry | None, then: _State)
         return old is None or is_of_a_file(old.entry.owner)
     if entry.key not in interim.changed:
         return False
-    return interim.changed[entry.key] or then.tombstones.keys().isdisjoint(_tombstones(entry))
+    return interim.changed[entry.key] or then.tombstones.keys().isdisjoint(tombstones_of(entry))
 
 
 def _row(
@@ -169,9 +170,3 @@ def _body(entry: Entry) -> Body:
 
 def _with_body(former: FormerEntry, body: Body) -> FormerEntry:
     return former._replace(entry=replace(former.entry, body=body.pack()))
-
-
-def _tombstones(entry: Entry) -> tuple[str, ...]:
-    """Return the tombstones that would say that this registration has ended."""
-    key, ref = entry.key, ref_of(entry)
-    return untracked(key), deregistered(key, ref), replaced(key, ref, entry.owner)

@@ -20,6 +20,7 @@ from discoagent.agent.stored.node_health import StoredNode
 from discoagent.agent.stored.rows import (
     FormerEntry,
     RowReader,
+    boot_of,
     carried_over,
     node_of,
     node_row,
@@ -64,7 +65,7 @@ def restore(
     back = Cause(CauseWord.NODE_RETURNED, b"", wall_ms)
     member = Kind.MEMBER
     no_entries = [row for row in rows if row.kind == member]
-    reader = RowReader(no_entries, driver.replica.own)
+    reader = RowReader(no_entries, boot_of(driver.replica.own))
     node = driver.replica.id.node
     local_state.rebooted = reader.rebooted
     if reader.node_row is not None:

@@ -102,10 +102,10 @@ class FormerEntry(NamedTuple):
 class RowReader:
     """Reads the rows of the previous incarnation."""
 
-    def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
-        """Of `rows` it needs only those that are no entries."""
+    def __init__(self, rows: Sequence[StoredEntry], boot: int | None) -> None:
+        """Of `rows` it needs only those that are no entries. `boot` is the present one."""
         self.node_row = next((row for row in rows if row.key == NODE_KEY), None)
-        self._boot = boot_of(own)
+        self._boot = boot
         # Up to 0.6.0 `mark` lacks the boot, and an upgrade must cause no event.
         stored = next((row.boot for row in rows if row.key == MEMBER_KEY), None)
         self.rebooted = stored not in (None, self._boot)

@@ -8,7 +8,8 @@ do not know.
 from collections.abc import Iterator
 from itertools import chain
 
-from discoagent.core.entry import Key
+from discoagent.agent.stored.interim import ref_of
+from discoagent.core.entry import Entry, Key
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 
 TOMBSTONES_MAX = 1_024  # of instances, and as many of metas
@@ -28,6 +29,12 @@ def replaced(key: Key, ref: tuple[int, int], owner: bytes) -> str:
 def untracked(key: Key) -> str:
     """Return the tombstone of a meta. It has no ref, because the client may know an earlier one."""
     return f"{_META}{key[1]}/{key[2]}"
+
+
+def tombstones_of(entry: Entry) -> tuple[str, ...]:
+    """Return the tombstones that would say that this registration has ended."""
+    key, ref = entry.key, ref_of(entry)
+    return untracked(key), deregistered(key, ref), replaced(key, ref, entry.owner)
 
 
 class Tombstones:

@@ -1,0 +1,77 @@
+"""State directories with several node names, between 0.11.0 and today's code."""
+
+import json
+import sys
+
+import pytest
+
+from tests.agent.recovery import starts
+from tests.agent.recovery.starts import NAMES, NODE, Host, Start, found_by, random_starts
+from tests.releases.known import RELEASES
+from tests.soak import in_soak
+
+pytestmark = pytest.mark.releases
+
+RELEASE = next(it for it in RELEASES if it.version == "0.11.0")
+RUNS = [(1, 8), *(in_soak(seed, 30) for seed in range(2, 20))]
+
+
+@pytest.fixture
+def release(code_of):
+    """Return a function that runs `starts.py` with the code of the release."""
+    code = code_of(RELEASE)
+    return lambda *words: code.run([sys.executable, "-P", starts.__file__, *map(str, words)])
+
+
+def copies(directory, count):
+    return [directory / str(number) for number in range(count)]
+
+
+@pytest.mark.parametrize(("seed", "count"), RUNS)
+def test_what_it_wrote_at_each_step_opens_whole(tmp_path, release, seed, count):
+    """A rename loses only instances that were deregistered under some name."""
+    release("play", seed, count, tmp_path)
+    written = json.loads(release("probe", *copies(tmp_path, count)))
+
+    assert any(sum(map(bool, it.values())) > 1 for it in written), "no instance is set aside"
+    assert starts.probe(copies(tmp_path, count)) == written
+    ended = {NODE}
+    for start, copy, had in zip(
+        random_starts(seed, count), copies(tmp_path, count), written, strict=True
+    ):
+        ended |= {id_ for verb, id_ in start.requests if verb == "deregister"}
+        for name in NAMES:
+            found = found_by(copy, name, start.boot)
+            inherited = {} if start.fault == "full" else had[start.name]
+            assert {*had[name], *inherited} - ended <= found.keys()
+
+
+@pytest.mark.parametrize(("seed", "count"), RUNS)
+def test_it_opens_what_we_wrote_at_each_step(tmp_path, release, seed, count):
+    starts.play_and_copy(seed, count, tmp_path)
+
+    assert json.loads(release("probe", *copies(tmp_path, count))) == starts.probe(
+        copies(tmp_path, count)
+    )
+
+
+def test_a_provisional_name_of_its_time_neither_revives_nor_reverts(tmp_path, release):
+    """Its states have no versions."""
+    both = [("register", "a"), ("register", "b")]
+    played = [Start("ubuntu", 1, both), Start("h2", 1, [("register", "a"), ("deregister", "b")])]
+    release("given", json.dumps(played), tmp_path / "state")
+    host = Host(tmp_path / "state", number=len(played))
+
+    host.play(Start("ubuntu", 2))
+
+    assert host.play(Start("h2", 2)) == {"a": [20, None]}
+
+
+def test_after_a_rollback_a_former_name_returns_with_the_latest_entries(tmp_path, release):
+    host = Host(tmp_path / "state")
+    host.play(Start("h2", 1, (("register", "a"),)))
+    host.play(Start("z", 1, (("register", "a"),)))
+
+    release("given", json.dumps([Start("h2", 1)]), host.directory)
+
+    assert found_by(host.directory, "h2") == {"a": [20, None]}
