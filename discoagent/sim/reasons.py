@@ -325,6 +325,9 @@ def _judge(step: Step, effect: StateChanged, silence: float) -> None:
     owner = world.hosts[effect.replica.node]
     if not owner.awake or owner.life is None or owner.life.replica != effect.replica:
         return
+    assert owner.replica is not None
+    if owner.life.forked and owner.replica.peer(step.host.node) is None:
+        return  # restored from an older snapshot: its beats are old, and it ignores our Notice
     trouble = world.network.troubled(owner.name, step.host.name)
     learned = step.observer.learned.get(effect.replica, 0.0)  # its first sign may have been old
     began = max(owner.life.began, step.host.links.since(owner.name), learned)

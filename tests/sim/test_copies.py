@@ -67,6 +67,21 @@ def test_a_snapshot_that_is_restored_again_and_again() -> None:
     assert world.replica("b").id != former
 
 
+def test_a_snapshot_from_before_the_node_met_its_peers():
+    """Without seeds, it learns of them only when they have set it down and greet it."""
+    world = World(1)
+    world.start("b", seeds=())
+    world.register("b", "web", "b")
+    world.run(4)
+    image = world.snapshot("b")
+    world.start("a", seeds=("b",))
+    world.run(40)
+    world.roll_back("b", image)
+
+    world.until(lambda: state(world, "a", "b") is NodeState.DOWN, within=20)
+    show_only(world, "b", "web/b")
+
+
 def test_a_snapshot_from_before_the_clients_returned() -> None:
     """The clients are part of the snapshot, too: each registers again after the restore."""
     world = three()

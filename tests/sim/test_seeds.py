@@ -16,7 +16,7 @@ from discoagent.sim.profile import CROWDS, Profile
 SEEDS = 5  # thousands more are in test_soak.py
 AT_ONCE = 5
 RARE = (378, 774, 1_237, 1_799, 2_169, 2_321, 5_448, 7_011, 7_148, 10_093, 20_105, 30_224, 40_318)
-RARE_WITH_CLONES = (499, 902, 1_532, 2_515, 4_311, 5_400, 9_775)
+RARE_WITH_CLONES = (499, 563, 902, 1_532, 2_515, 4_311, 5_400, 9_775)
 REPLAYED = """
 from discoagent.sim.chaos import run_seed
 print(*[run_seed(seed).digest for seed in (9, 12, 66)])
