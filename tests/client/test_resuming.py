@@ -11,7 +11,7 @@ from discoagent.client._async import resuming
 from discoagent.client._async.connection import AsyncConnection
 from discoagent.client._sync.connection import RETRY_SECONDS
 from discoagent.client.keys import LOGOUT_TOPIC
-from discoagent.errors import AgentUnavailable, TimeoutExpired
+from discoagent.errors import AgentUnavailable, Refused, TimeoutExpired
 from tests.agent.harness import Cluster
 from tests.agent.sites import Sites
 from tests.client.stub import Stub, friendly
@@ -189,3 +189,27 @@ async def test_a_watch_that_is_refused_at_a_limit_raises_instead_of_retrying(tmp
         async with AsyncDisco(path, timeout=DEADLINE) as disco:
             with pytest.raises(AgentUnavailable, match="it is full"):
                 await disco.watch().poll(DEADLINE)
+
+
+async def test_listeners_wait_at_a_limit_while_they_resume(cluster, monkeypatch, caplog):
+    """The agent refuses like this while it looks up the groups of a user for its policy."""
+    async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
+        limited, refused = await disco.listen("limited"), await disco.listen("refused")
+        withheld = Withheld(monkeypatch, lambda _: True)
+        cluster["a"].kill()
+        cluster.start("a")
+        first, last = read([limited, refused])
+        await until(lambda: sum(map(bool, withheld.streams.values())) == 2)
+        limit = AgentUnavailable("the groups are still being looked up", kind="limit")
+        for replies in withheld.streams.values():
+            is_limited = "limited" in replies[0].call.arguments["topics"]
+            refusal = limit if is_limited else Refused("reserved", kind="policy")
+            replies[:] = [replies[0]._replace(status=Status.ERROR, body=refusal.to_json())]
+        withheld.release()
+
+        with pytest.raises(Refused):
+            await last
+        assert (await first).kind == "missed"
+        await disco.broadcast("limited", "hello")
+        assert (await anext(limited)).event == "hello"
+    assert limit.message in caplog.text

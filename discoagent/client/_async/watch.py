@@ -153,12 +153,17 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
         return reply is not None
 
     def _receive(self, reply: Reply) -> bool:
-        """Process a reply; return False if the agent is stopping. Raises its other errors."""
+        """Process a reply; return False if the request must be repeated. Raises other errors.
+
+        At a limit a listener waits, but a watch raises, because the doors report that.
+        """
         try:
             return self._progress.receive(reply, time.monotonic())
         except AgentUnavailable as error:
             if error.kind == "limit":
-                raise
+                if isinstance(self._progress, WatchProgress):
+                    raise
+                self._queue.outage.add(error, logs_absence=self._logs_absence)
             return False
 
     def _make_room(self, stream: Stream) -> None:
