@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from discoagent.client.shortages import raise_if_no_descriptor
+
 INTERNET = (socket.AF_INET, socket.AF_INET6)
 LISTENING = "0A"  # the state in /proc/net/tcp
 
@@ -26,8 +28,11 @@ class OwnSocket(NamedTuple):
 
 
 def own_sockets() -> Iterator[OwnSocket]:
-    """Yield the sockets of this process. /proc/net would omit those that do not listen yet."""
-    with suppress(OSError):  # there is no /proc
+    """Yield the sockets of this process. /proc/net would omit those that do not listen yet.
+
+    Raises NoDescriptorError.
+    """
+    try:
         for link, found in _sockets("self"):
             with suppress(OSError):  # another thread has closed it
                 # Otherwise a default timeout, or gevent's class, would make the socket non-blocking
@@ -40,6 +45,8 @@ def own_sockets() -> Iterator[OwnSocket]:
                     yield OwnSocket(found.st_ino, found.st_uid, port, _serves(view), reuses)
                 finally:
                     view.detach()
+    except OSError as error:  # otherwise there is no /proc
+        raise_if_no_descriptor(error, "find the server of a shared instance")
 
 
 def _has(view: _socket.socket, option: int) -> bool:

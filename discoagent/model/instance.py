@@ -17,6 +17,7 @@ import msgpack
 from discoagent.core.digest import hashed
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import DiscoError
+from discoagent.model.check import REBOOTED, reason_of
 from discoagent.model.rows import (
     BODY,
     DATACENTER,
@@ -510,8 +511,6 @@ def _reason(it: Body) -> str | None:
     if (mode := it.mode_in_effect) is not None:
         given = mode.reason
         return f"{it.state}: {given}" if given else _UNEXPLAINED.get(it.state, it.state)
-    from discoagent.model.check import REBOOTED, reason_of  # here, because few lists need it
-
     deciding = [
         (whose, check)
         for whose, checks in (("", it.checks), ("node check ", it.node.checks))

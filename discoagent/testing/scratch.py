@@ -29,7 +29,11 @@ class Scratch:
         self.path = _made(longest)
         # The lock gets its name once it is held, or another process would remove the directory.
         new = self.path / f"{LOCK}.new"
-        self._lock = os.open(new, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        try:
+            self._lock = os.open(new, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+        except OSError:
+            self.path.rmdir()  # no other process removes a directory without a lock
+            raise
         fcntl.flock(self._lock, fcntl.LOCK_EX)
         new.rename(self.path / LOCK)
 

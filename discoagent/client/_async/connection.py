@@ -18,6 +18,7 @@ from discoagent.client import calls
 from discoagent.client._sync.connection import WINDOW, Connection, Late, forked, this_process
 from discoagent.client.calls import Greeting
 from discoagent.client.session import Call, CallOutcome, PackedBatch, Quality, Reply
+from discoagent.client.shortages import report_left
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 
 T = TypeVar("T")
@@ -357,7 +358,11 @@ class AsyncConnection:
         self.lost = why
         self._loop.remove_reader(self._connection.descriptor)
         self._loop.remove_writer(self._connection.descriptor)
-        self._connection.release()
+        try:
+            self._connection.release()
+        except RuntimeError as error:  # no thread; the loaded class may predate NoThreadError
+            self._connection.close()
+            report_left(error)
         if self._loop.is_closed():  # none of its tasks will run again
             return
         for future in list(self._waiting.values()):

@@ -1,7 +1,7 @@
 """The registrations of an application, and the requests that make, change and end them."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -47,9 +47,13 @@ class AsyncRegistrationRequests:
         self, specs: Sequence[LifetimeSpec], *, hold: bool
     ) -> list[HeldRegistration | DiscoError]:
         """Register these; return each, or its error, in the same order."""
-        if not self._pool.require:
-            return await self._register_or_draft(specs, hold=hold)
-        results, broken = await self._register(specs, hold=hold)
+        self._pool.check()
+        # After an upgrade, the loaded class of the keeper may predate this method.
+        standing_by = getattr(self.keeper, "standing_by", nullcontext)
+        with standing_by() if hold or not self._pool.require else nullcontext():
+            if not self._pool.require:
+                return await self._register_or_draft(specs, hold=hold)
+            results, broken = await self._register(specs, hold=hold)
         if broken is not None and results and results[0] is broken:
             raise broken
         return results
@@ -58,7 +62,6 @@ class AsyncRegistrationRequests:
         self, specs: Sequence[LifetimeSpec], *, hold: bool
     ) -> list[HeldRegistration | DiscoError]:
         """Register these; those that get no answer are left to the keeper as drafts."""
-        self._pool.check()
         results = [draft_or_error(spec, hold=hold) for spec in specs]
         # A draft of the same id would overwrite it later, so such a one goes the same way.
         direct = {

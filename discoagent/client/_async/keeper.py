@@ -7,7 +7,7 @@ when the client is closed.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -54,6 +54,10 @@ class AsyncKeeper:
         self._pool.on_lost = self._wake.set
         if not self._closed and not self._held.idle:
             self._start()
+
+    def standing_by(self) -> nullcontext[None]:
+        """Do nothing: unlike a thread, a task can always be started."""
+        return nullcontext()
 
     def hold(self, registrations: Iterable[HeldRegistration]) -> None:
         """Hold registrations and drafts, in place of those of the same id."""

@@ -32,6 +32,12 @@ from discoagent.client.session import (
     Session,
     protocol_error,
 )
+from discoagent.client.shortages import (
+    NoThreadError,
+    raise_if_no_descriptor,
+    report_left,
+    start_thread,
+)
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.portability import IS_LINUX, after_fork_in_child, require_linux
 
@@ -318,13 +324,14 @@ class Connection:
         return peer_credentials(self._socket)[1]
 
     def release(self) -> threading.Thread | None:
-        """Close the connection now, or return the thread that first reads the `overdue` answers."""
+        """Close the connection now, or return the thread that first reads the `overdue` answers.
+
+        Raises NoThreadError, and stays open then.
+        """
         if not self.overdue or self._ended:
             self.close()
             return None
-        reader = threading.Thread(target=self._read_overdue, name="discoagent-late", daemon=True)
-        reader.start()
-        return reader
+        return start_thread("discoagent-late", self._read_overdue)
 
     def _read_overdue(self) -> None:
         try:
@@ -360,6 +367,7 @@ class ConnectionPool:
         self._lock = threading.RLock()  # a signal handler may close while its thread has it
         self._idle: list[Connection] = []
         self._late_readers: set[threading.Thread] = set()
+        self._unread: list[Connection] = []  # their overdue answers have got no thread yet
         self._last = threading.local()
 
     @property
@@ -439,6 +447,8 @@ class ConnectionPool:
     def connection(self, *, changes: bool = True) -> Iterator[Connection]:
         """Lend a connection. It is closed afterwards if it is broken or was interrupted."""
         self.check()
+        if self._unread:
+            self._retry_unread(must=changes)
         if changes and self._late_readers:
             self._wait_for_overdue()
         connection = self._take()
@@ -451,9 +461,27 @@ class ConnectionPool:
             raise
         finally:
             kept = usable and connection.broken is None and self._give(connection)
-            if not kept and (reader := connection.release()) is not None:
-                self._late_readers.add(reader)
-                wait_until_asleep(reader, self.timeout)
+            if not kept:
+                self._release(connection)
+
+    def _release(self, connection: Connection, *, must: bool = False) -> None:
+        """Close a connection after its overdue answers. `must`: raise NoThreadError."""
+        try:
+            reader = connection.release()
+        except NoThreadError as error:
+            self._unread.append(connection)
+            if must:
+                raise
+            report_left(error)
+            return
+        if reader is not None:
+            self._late_readers.add(reader)
+            wait_until_asleep(reader, self.timeout)
+
+    def _retry_unread(self, *, must: bool = False) -> None:
+        with self._lock:
+            for _ in range(len(self._unread)):
+                self._release(self._unread.pop(0), must=must)
 
     def _wait_for_overdue(self) -> None:
         """Wait for the registrations that timed out: they must not undo a later change."""
@@ -476,6 +504,7 @@ class ConnectionPool:
         with self._lock:
             self.closed = True
             idle, self._idle = self._idle, []
+        self._retry_unread()
         for connection in idle:
             connection.close()
 
@@ -541,7 +570,11 @@ class EventfdWaker:
     """An eventfd that wakes a thread. `wake` is safe in any thread and signal handler."""
 
     def __init__(self) -> None:
-        self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        try:
+            self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        except OSError as error:
+            raise_if_no_descriptor(error, "create an eventfd")
+            raise
         self._lock = threading.RLock()  # a signal handler may wake while its thread does
 
     def wake(self) -> None:

@@ -24,6 +24,7 @@ from discoagent.client.registrations import (
 )
 from discoagent.client.reports import Outage, new_troubles
 from discoagent.client.session import Call, CallOutcome
+from discoagent.client.shortages import NoThreadError, report_left, start_thread
 from discoagent.errors import DiscoError, NoInstance, TimeoutExpired
 
 T = TypeVar("T")
@@ -47,13 +48,32 @@ class Keeper:
         self._thread: threading.Thread | None = None
         self._waker: Waker | None = None  # None: the thread has ended, or is about to
         self._reserved: dict[tuple[int, HeldRegistration], None] = {}  # by the calling thread
+        self._expected: set[object] = set()  # the blocks of `standing_by`
         self._closed = False
+        self._serving = False  # the thread has a connection, so it notices a restart of the agent
         self._helpless = False  # the thread cannot reach the agent, or has crashed
         self._asking = False  # the thread talks to the agent, which the timeout bounds
         self._resting = False  # the thread waits, and not for an answer
         self._planned: float | None = None  # the time of the renewal for which it will wake
         self._lingers = False  # a new thread for each registration would cost more than its calls
         self._stays_until = 0.0  # even if nothing is held; the thread wakes by then
+
+    @contextmanager
+    def standing_by(self) -> Iterator[None]:
+        """Keep the thread running for a block that registers, so that `hold` cannot fail.
+
+        Raises NoThreadError or NoDescriptorError before the block.
+        """
+        block = object()
+        try:
+            with self._lock:
+                self._expected.add(block)
+                if self._waker is None:
+                    self._start_thread()
+            yield
+        finally:
+            self._expected.discard(block)
+            self._let_end()
 
     def hold(self, registrations: Collection[HeldRegistration]) -> None:
         """Hold registrations and drafts, in place of those of the same id."""
@@ -64,7 +84,7 @@ class Keeper:
                 self._closed = True
                 self._held.close_all()
             due = self._held.pause(0.0)
-            if not self._closed and self._waker is not None and due in (None, self._planned):
+            if not self._closed and self._serving and due in (None, self._planned):
                 return  # the thread has nothing to do earlier than it has planned
             self._start()
         if all(held.made for held in registrations):  # the agent answers, and would wake the thread
@@ -77,17 +97,27 @@ class Keeper:
         wait_until_asleep(self._thread, self._pool.timeout)
 
     def _start(self) -> None:
-        """Wake the thread, or start it if there is something to do."""
-        if self._waker is None:
-            if self._held.idle:
-                return
-            waker, self._lingers = Waker(), self._thread is not None
-            thread = threading.Thread(
-                target=self._run, args=(waker,), name="discoagent-keeper", daemon=True
-            )
-            thread.start()
-            self._waker, self._thread = waker, thread  # last: a signal handler may raise before
-        self._waker.wake()
+        """Wake the thread, or start it if there is something to do.
+
+        If that fails, the calls wait for the next registration, or for `close`.
+        """
+        if self._waker is not None:
+            self._waker.wake()
+        elif not self._held.idle:
+            try:
+                self._start_thread()
+            except (NoThreadError, OSError) as error:
+                report_left(error)
+                self._give_up()
+
+    def _start_thread(self) -> None:
+        waker, self._lingers = Waker(), self._thread is not None
+        try:
+            thread = start_thread("discoagent-keeper", self._run, waker)
+        except NoThreadError:
+            waker.close()
+            raise
+        self._waker, self._thread = waker, thread  # last: a signal handler may raise before
 
     @contextmanager
     def calling_for(self, held: HeldRegistration) -> Iterator[None]:
@@ -147,6 +177,11 @@ class Keeper:
         """Stop holding a registration, and let the thread end if it was the last."""
         with self._lock:
             self._held.remove(held)
+        self._let_end()
+
+    def _let_end(self) -> None:
+        """Let the thread end, now or after it has lingered, if nothing is held."""
+        with self._lock:
             if not self._held.idle:
                 return
             if self._lingers:
@@ -219,6 +254,10 @@ class Keeper:
         tries = 0
         try:
             while not self._done(waker):
+                if connection is None and self._held.idle:  # it stands by, or lingers
+                    left = self._stays_until - time.monotonic()
+                    self._rest(waker.wait, left if left > 0 else LINGER_SECONDS)
+                    continue
                 final = self._closed and connection is None  # `close` waits for a new connection
                 try:
                     connection = connection or self._connect(waker)
@@ -228,8 +267,7 @@ class Keeper:
                 except DiscoError as error:
                     is_needed = not (self._closed or self._held.idle)
                     self._reports.outage.add(error, logs_absence=is_needed)
-                    if connection is not None:
-                        connection.close()
+                    self._disconnect(connection)
                     connection = None
                     if final or isinstance(error, TimeoutExpired):
                         self._give_up()
@@ -244,6 +282,11 @@ class Keeper:
             if connection is not None:
                 connection.close()
 
+    def _disconnect(self, connection: Connection | None) -> None:
+        self._serving = False
+        if connection is not None:
+            connection.close()
+
     def _done(self, waker: Waker) -> bool:
         """Return whether the thread has nothing left to do; `_start` starts another one later."""
         waker.clear()  # before the calls are read, so that none is missed
@@ -252,14 +295,16 @@ class Keeper:
                 self._held.forget(time.monotonic())
                 if self._is_wanted(time.monotonic()):
                     return False
-                self._waker = None
+                self._waker, self._serving = None, False
                 self._reports.outage.end()
                 self._changed.notify_all()
         waker.close()
         return True
 
     def _is_wanted(self, now: float) -> bool:
-        return not self._held.idle or (not self._closed and now < self._stays_until)
+        if not self._held.idle:
+            return True
+        return not self._closed and (bool(self._expected) or now < self._stays_until)
 
     def _give_up(self) -> None:
         """Make `close` return, because the agent cannot be reached now."""
@@ -284,7 +329,7 @@ class Keeper:
         while pending := self._pending_calls(incarnation):
             self._call(connection, pending)
         with self._lock:
-            now = time.monotonic()
+            now, self._serving = time.monotonic(), True
             if not self._is_wanted(now):
                 return
             pause, self._planned = self._held.pause(now), self._held.next_renewal()
