@@ -12,7 +12,7 @@
 The number is both the exit code of `discoctl` and the `code` of an error in the local API.
 """
 
-from typing import ClassVar
+from typing import Any, ClassVar
 
 
 class DiscoError(Exception):
@@ -54,6 +54,10 @@ class FilterError(InvalidRequest):
         super().__init__(f"filter: column {column}: {message}", field="filter")
         self.expression = expression
         self.column = column
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # The default would pass `args`, which has only the finished text, to `__init__`.
+        return type(self).__new__, (type(self), *self.args), vars(self)
 
 
 class AgentUnavailable(DiscoError):
