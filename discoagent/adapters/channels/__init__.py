@@ -146,8 +146,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         if (owner := _elsewhere(station, channel)) is not None:
             await station.send_to(owner, Envelope(change, group, channel))
         elif change == "add":
-            await station.listen()
-            station.mailboxes.add(group, channel)
+            await station.join(group, channel)
         else:
             station.mailboxes.discard(group, channel)
 

@@ -15,6 +15,7 @@ from discoagent.adapters.channels.envelopes import Envelope, Topics
 from discoagent.adapters.channels.mailboxes import Mailboxes, Offer
 from discoagent.adapters.messaging.sending import Sender
 from discoagent.client.reports import new_troubles
+from discoagent.client.shortages import NoThreadError, start_thread
 from discoagent.errors import DiscoError
 
 OFFER_SECONDS = 0.25  # between two offers
@@ -32,9 +33,13 @@ class Handover:
         self._troubles = new_troubles()
 
     def start_offering(self) -> None:
-        """Offer the jobs of this process until none is left."""
+        """Offer the jobs of this process until none is left. Without a thread it only warns."""
         if not self._closed and self._offering.acquire(blocking=False):
-            threading.Thread(target=self._offer, name="discoagent-offer", daemon=True).start()
+            try:
+                start_thread("discoagent-offer", self._offer)
+            except NoThreadError as error:
+                self._offering.release()
+                self._troubles.report("stuck", f"jobs cannot move between readers: {error}")
 
     def request(self, channel: str, offer: Offer) -> None:
         """Ask the holder for one job."""

@@ -6,7 +6,6 @@ secret, for which it must be permitted to listen and to broadcast.
 """
 
 import secrets
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -18,6 +17,7 @@ from discoagent.adapters.channels.envelopes import PROCESS, Envelope, Topics
 from discoagent.adapters.channels.mailboxes import Letter, Letters, Limits
 from discoagent.adapters.messaging.receiving import Received
 from discoagent.adapters.messaging.sending import Sender, running_future
+from discoagent.adapters.messaging.threads import LazyThread
 from discoagent.client.reports import new_troubles
 from discoagent.errors import DiscoError
 
@@ -50,7 +50,7 @@ class Jobs:
         self._sender, self._topics, self._limits, self._deliver = sender, topics, limits, deliver
         self._secret = secrets.token_hex(12)
         self._news: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._thread = threading.Lock()  # taken for good by the call that starts the thread
+        self._thread = LazyThread("discoagent-jobs")
         self._new: list[_Job] = []  # their senders wait
         self._stored: dict[str, Letters] = {}  # for lack of a reader
         self._proven: set[Reader] = set()
@@ -60,12 +60,15 @@ class Jobs:
 
     # ---- for any thread
 
+    def start(self) -> None:
+        """Start the thread unless it runs. Raises NoThreadError."""
+        self._thread.start(self._run)
+
     def submit(self, channel: str, body: bytes) -> Future[bool]:
         """Send a job, or store it until it has a reader. The result is False without room."""
+        self.start()
         job = _Job(channel, body, running_future())
         self._news.put(lambda: self._new.append(job))
-        if self._thread.acquire(blocking=False):
-            threading.Thread(target=self._run, name="discoagent-jobs", daemon=True).start()
         return job.taken
 
     def answered(self, by: Received, secret: str) -> None:
@@ -86,7 +89,7 @@ class Jobs:
         self._news.put(None)
 
     def _tell(self, news: Callable[[], None]) -> None:
-        if self._thread.locked():
+        if self._thread.started:
             self._news.put(news)
 
     # ---- the thread

@@ -4,7 +4,6 @@ A process has one listener: a user has only so many, and separate ones have no c
 process that only sends to groups, or to the channels of others, has none.
 """
 
-import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -19,6 +18,7 @@ from discoagent.api.socket_path import SocketPath
 from discoagent.client._sync.handles import Track
 from discoagent.client._sync.watch import Listener
 from discoagent.client.reports import new_troubles
+from discoagent.client.shortages import NoThreadError, start_thread
 from discoagent.errors import DiscoError
 
 SWEEP_SECONDS_MAX = 5.0
@@ -47,6 +47,13 @@ class Station:
         """Wait until messages for this process arrive. Raises AgentUnavailable, Refused."""
         if self._listener is None:
             await self._in_thread(self._open)
+
+    async def join(self, group: str, channel: str) -> None:
+        """Add a channel of this process, or a name without `!`, to a group."""
+        await self.listen()
+        if "!" not in channel:  # now, because the listener has no caller to report a failure to
+            self._jobs.start()
+        self.mailboxes.add(group, channel)
 
     async def send_to(self, process: str, envelope: Envelope) -> None:
         """Send to another process."""
@@ -100,9 +107,16 @@ class Station:
     def _open(self) -> None:
         if self._listener is None:
             topics = self._topics.all, self._topics.of(self.process)
-            listener = self._listener = self._sender.disco.listen(*topics)
-            name = "discoagent-listen"
-            threading.Thread(target=self._run, args=[listener], name=name, daemon=True).start()
+            # This leaves a connection for sending. Otherwise a lack of descriptors could keep a
+            # group's message from other processes after those of this one have got it.
+            self._sender.disco.ping()
+            listener = self._sender.disco.listen(*topics)
+            try:
+                start_thread("discoagent-listen", self._run, listener)
+            except NoThreadError:
+                listener.close()
+                raise
+            self._listener = listener
 
     def _track(self, channel: str) -> None:
         if channel not in self._tracks:
@@ -151,6 +165,8 @@ class Station:
             self._expired.report(channel, text, "no reader was free to take it", times=count)
         if self._tracks:
             self._sender.submit(self._untrack_unread)
+        if self.mailboxes.names_with_jobs():  # the last start may have failed
+            self._handover.start_offering()
 
     def _take(self, received: Received) -> None:
         try:

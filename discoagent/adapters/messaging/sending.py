@@ -17,6 +17,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from discoagent.adapters.messaging import pieces
+from discoagent.adapters.messaging.threads import LazyThread
 from discoagent.api.socket_path import SocketPath
 from discoagent.client import Disco
 from discoagent.errors import AgentUnavailable, InvalidRequest, TimeoutExpired
@@ -44,7 +45,7 @@ class Sender:
         self._gave_up_at = -inf
         self._work: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         self._closing: Future[None] = running_future()
-        self._thread = threading.Lock()  # taken for good by the call that starts the thread
+        self._thread = LazyThread("discoagent-send")
 
     # ---- for threads
 
@@ -71,23 +72,25 @@ class Sender:
         await outcome_of(self.submit(partial(self.send, topic, data, time.monotonic())))
 
     def submit(self, work: Callable[[], T]) -> Future[T]:
-        """Let the sender's thread do something, after all that was submitted before."""
+        """Let the sender's thread do something, after all that was submitted before.
+
+        Raises NoThreadError, and then never does it.
+        """
+        self._thread.start(self._run)
         future: Future[T] = running_future()
         self._work.put((work, future))
-        if self._thread.acquire(blocking=False):
-            threading.Thread(target=self._run, name="discoagent-send", daemon=True).start()
         return future
 
     def close(self) -> None:
         """Close the client after the submitted work. Safe in the garbage collector."""
-        if self._thread.locked():
+        if self._thread.started:
             self._work.put(None)
         else:
             self.disco.close()
 
     async def closed(self) -> None:
         """Wait until `close` has taken effect."""
-        if self._thread.locked():
+        if self._thread.runs():
             await outcome_of(self._closing)
 
     def _run(self) -> None:

@@ -10,6 +10,8 @@ link       sends and listens for one process, and logs what fails
 import logging
 import sys
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -84,10 +86,12 @@ class _Common(Generic[L]):
     def _unpack(self, data: bytes) -> Fields:
         return messages.unpack(data, self.json, Packet)
 
-    def _pack_early(self, message: Fields) -> None:
-        """Pack an event before local clients get it, so that an error keeps it from all alike."""
+    @contextmanager
+    def _preparing(self, message: Fields) -> Iterator[None]:
+        """Pack an event before local clients get it. An error here keeps it from all alike."""
         try:
             message[_PACKED] = self._pack(message)
+            yield
         except Exception:
             if message["callback"] is not None:
                 room, _, number = message["callback"]
@@ -140,9 +144,9 @@ class Manager(_Common[ThreadLink], PubSubManager):  # type: ignore[misc]
 
     def _handle_emit(self, message: Fields) -> None:
         if message["host_id"] == self.host_id:
-            self._pack_early(message)
-            if message["callback"] is not None:  # this process may have had no client yet
-                self._await_listener()
+            with self._preparing(message):
+                if message["callback"] is not None:  # this process may have had no client yet
+                    self._await_listener()
         super()._handle_emit(message)
 
     def _publish(self, data: Fields) -> None:
@@ -176,9 +180,10 @@ class AsyncManager(_Common[LoopLink], AsyncPubSubManager):  # type: ignore[misc]
 
     async def _handle_emit(self, message: Fields) -> None:
         if message["host_id"] == self.host_id:
-            self._pack_early(message)
-            if message["callback"] is not None:  # this process may have had no client yet
-                await self._await_listener()
+            with self._preparing(message):
+                self._links.get().start_sender()
+                if message["callback"] is not None:  # this process may have had no client yet
+                    await self._await_listener()
         await super()._handle_emit(message)
 
     async def _publish(self, data: Fields) -> None:

@@ -12,12 +12,18 @@ from contextlib import contextmanager, suppress
 
 from discoagent.adapters.messaging import sending
 from discoagent.adapters.messaging.receiving import Receiver
+from discoagent.adapters.messaging.threads import LazyThread
 from discoagent.adapters.socketio.messages import Fields
 from discoagent.aio import AsyncDisco
 from discoagent.api.socket_path import SocketPath
+from discoagent.client import listening  # noqa: F401 - see below
+from discoagent.client._sync import watch  # noqa: F401 - see below
 from discoagent.client.reports import new_troubles
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.message import Message
+
+# `listen` imports `listening` and `watch` late. Without a free descriptor that raises OSError,
+# which would end the listener, so they are loaded above.
 
 Unpack = Callable[[bytes], Fields]
 
@@ -94,7 +100,7 @@ class ThreadLink(Link):
 
     def __init__(self, topic: str, socket: SocketPath | None) -> None:
         super().__init__(topic, socket)
-        self._started = threading.Lock()  # taken for good by the call that starts the thread
+        self._thread = LazyThread("discoagent-listen")
         self._settled = threading.Event()
         self._closed = False
 
@@ -104,12 +110,11 @@ class ThreadLink(Link):
             self._sender.send(self._topic, data)
 
     def listen(self, unpack: Unpack, handle: Callable[[Fields], None]) -> None:
-        """Start the listener, once. Wait until it is in place, or its failure has been logged."""
-        if self._started.acquire(blocking=False):
-            name = "discoagent-listen"
-            threading.Thread(
-                target=self._run, args=[unpack, handle], name=name, daemon=True
-            ).start()
+        """Start the listener, once. Wait until it is in place, or its failure has been logged.
+
+        Raises NoThreadError.
+        """
+        self._thread.start(self._run, unpack, handle)
         self._settled.wait()
 
     def close(self) -> None:
@@ -144,6 +149,13 @@ class LoopLink(Link):
         super().__init__(topic, socket)
         self._task: asyncio.Task[None] | None = None
         self._settled = asyncio.Event()
+        self._has_sender = False
+
+    def start_sender(self) -> None:
+        """Start the thread that `send` needs. Raises NoThreadError."""
+        if not self._has_sender:
+            self._sender.submit(lambda: None)
+            self._has_sender = True
 
     async def send(self, data: bytes) -> None:
         """Send a message to the other processes."""
