@@ -38,6 +38,7 @@ DEAR = {
     "adapters/test_phoenix_logouts.py": (
         "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
     ),
+    "adapters/test_shortages.py": (),
     "agent/broadcast/test_abuse.py": (),
     "agent/broadcast/test_agents.py": (
         "test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is",
@@ -153,10 +154,12 @@ DEAR = {
     "client/test_presence.py": ("test_many_metas_from_several_nodes_and_processes",),
     "client/test_replaced.py": ("test_its_calls_raise",),
     "client/test_resuming.py": (),
+    "client/test_resuming_under_policy.py": (),
     "client/test_restarts.py": ("test_a_restart_is_no_event_on_any_agent",),
     "client/test_shared.py": (
         "test_workers_share_an_instance_and_a_stranger_is_told_of_the_option",
     ),
+    "client/test_shortages.py": (),
     "client/test_types.py": (),
     "client/test_watch_keys.py": ("test_events_have_the_first_and_the_last_meta",),
     "config/test_any_content.py": (),
