@@ -50,7 +50,7 @@ LOOKUP_INTERVAL = 2.0  # seconds between two lookups of an unreachable host name
 KEYS_INTERVAL = 0.5  # seconds until all keys are offered again to a peer that accepted none
 REFUSAL_INTERVAL = 1.0  # seconds between two reports of such a peer
 ACK_SECONDS = 0.25  # a kernel delays its acknowledgement by at most 0.2 s
-HANDSHAKE_ACK_SECONDS = 2.0  # a handshake without an acknowledgement for longer shows nothing
+HANDSHAKE_ACK_SECONDS = 1.5  # a live host answers a keepalive probe every second
 OUTCOME_LIFE = 30.0  # seconds for which acknowledgements confirm the outcome of a dial
 STUCK_TIMEOUTS = 4  # in a row, which take 3 s or more; TCP then waits as long again
 HUNG_UP = (errno.EPIPE, errno.ECONNRESET)
@@ -194,12 +194,14 @@ class Link:
     async def known_outcome(self) -> DialOutcome | None:
         """Return the outcome of a dial if the connection shows it: a slow peer needs no other.
 
-        A handshake that advances shows that the port accepts. The outcome of a recent dial still
-        holds if the peer's kernel acknowledges a message that was just sent.
+        A handshake shows that the port accepts, if the peer's kernel answers a keepalive probe. The
+        outcome of a recent dial still holds if that kernel acknowledges a message just sent.
         """
         if self._descriptor >= 0 and not (self.up or self._failures):
-            advances = self._connection.acknowledged_within(HANDSHAKE_ACK_SECONDS)
-            return DialOutcome.OPEN if advances else None
+            with (connection := self._connection).probed_every_second():
+                await asyncio.sleep(ACK_SECONDS)
+                is_up = connection.acknowledged_within(HANDSHAKE_ACK_SECONDS)
+            return DialOutcome.OPEN if is_up else None
         outcome, began = self._outcome, time.monotonic()
         if not self.up or outcome not in ACCEPTING or began - self._dialled_at > OUTCOME_LIFE:
             return None

@@ -266,6 +266,20 @@ class TcpConnection(NamedTuple):
             return False
         return bool(struct.unpack_from("=I", info, _LAST_ACK)[0] <= seconds * 1000)
 
+    @contextlib.contextmanager
+    def probed_every_second(self) -> Iterator[None]:
+        """Send keepalive probes sooner within the block; at once if it has been idle for 1 s."""
+        self._probe_after(1)
+        try:
+            yield
+        finally:
+            self._probe_after(PROBE_AFTER)
+
+    def _probe_after(self, idle_seconds: int) -> None:
+        with contextlib.suppress(OSError), borrowed(self.descriptor) as end:
+            if end.getpeername()[:2] == self.peer:
+                end.setsockopt(tcp_socket.IPPROTO_TCP, tcp_socket.TCP_KEEPIDLE, idle_seconds)
+
     def timeouts(self) -> int:
         """Return how often in a row the kernel has waited in vain for an acknowledgement."""
         info = self.info(_TIMEOUTS + 1)

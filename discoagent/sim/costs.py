@@ -49,7 +49,6 @@ ROUND_TRIPS = 3  # of a handshake: the greetings, and two of CURVE
 RECONNECT = (0.2, 0.4)  # seconds between two attempts of libzmq
 # As in `mesh/links.py`, which needs libzmq
 ACK_SECONDS = 0.25
-HANDSHAKE_ACK_SECONDS = 2.0
 OUTCOME_LIFE = 30.0
 
 
@@ -205,7 +204,6 @@ class Link:
     endpoint: str
     waiting: list[Send] = field(default_factory=list)  # for the end of the handshakes
     accepted: bool = False  # the handshakes have begun
-    advanced: float = NEVER  # when they last took a step
     resting: bool = False  # no attempts are made
     outcome: DialOutcome | None = None  # of the last dial
     dialled: float = NEVER
@@ -251,14 +249,13 @@ class ChargedLinks(Links):
     def known_outcome(self, endpoint: str) -> DialOutcome | None:
         """Return the outcome of a dial if the link shows it.
 
-        A handshake does while it advances. A recent outcome holds if the kernel acknowledges a
-        message just sent.
+        A handshake does. A recent outcome holds if the kernel acknowledges a message just sent.
         """
         link, now = self._links.get(endpoint), self._timeline.now
         if link is None or not link.accepted:
             return None
         if not self.hear(endpoint):
-            return DialOutcome.OPEN if now - link.advanced <= HANDSHAKE_ACK_SECONDS else None
+            return DialOutcome.OPEN
         recent = link.outcome in ACCEPTING and now - link.dialled <= OUTCOME_LIFE
         return link.outcome if recent and now - link.asked <= ACK_SECONDS else None
 
@@ -313,7 +310,6 @@ class ChargedLinks(Links):
     def _shake_hands(self, steps: int, link: Link) -> None:
         """Let both ends take turns, the other one first."""
         host, timeline = self._host, self._timeline
-        link.advanced = timeline.now
         if steps:
             by = host if steps % 2 else host.at(link.endpoint)
             latency = timeline.random.uniform(*timeline.profile.latency)

@@ -12,6 +12,7 @@ from discoagent.endpoints import Endpoint
 from discoagent.mesh import links
 from discoagent.mesh.lag import LagGauge
 from discoagent.mesh.listeners import Listeners
+from discoagent.mesh.sockets import PROBE_AFTER, borrowed
 from tests.agent.harness import own_loopback
 from tests.mesh.peers import Peer, hello, peers
 from tests.waiting import DEADLINE, until
@@ -63,12 +64,13 @@ async def test_a_hello_wakes_a_link_that_was_never_connected():
             await a.until(lambda: a.transport.linked(b.endpoint))
 
 
-async def test_a_slow_handshake_is_not_begun_again_and_is_dialled_only_if_it_stalls(monkeypatch):
+@pytest.mark.thorough
+async def test_a_slow_handshake_with_a_live_host_is_neither_dialled_nor_begun_again(monkeypatch):
     async def dial(_endpoint, _seconds):
         return DialOutcome.SILENT
 
     monkeypatch.setattr("discoagent.mesh.transport.dial", dial)
-    monkeypatch.setattr(links, "HANDSHAKE_ACK_SECONDS", DEADLINE)
+    monkeypatch.setattr(links, "HANDSHAKE_ACK_SECONDS", 1.0)
     slow = Listeners(Endpoint("127.0.0.1", 0))
     endpoint, loop = str(slow.bound), asyncio.get_running_loop()
     try:
@@ -82,10 +84,12 @@ async def test_a_slow_handshake_is_not_begun_again_and_is_dialled_only_if_it_sta
                 a.transport.redial(endpoint)
 
                 assert a.transport.accepted(endpoint)
+                await until(lambda: not link._connection.acknowledged_within(1.1))
                 assert await a.transport.dial(endpoint) is DialOutcome.OPEN
+                with borrowed(link.descriptor) as end:
+                    assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == PROBE_AFTER
 
-                monkeypatch.setattr(links, "HANDSHAKE_ACK_SECONDS", 0.05)
-                await until(lambda: not link._connection.acknowledged_within(0.05))
+                monkeypatch.setattr(links.TcpConnection, "acknowledged_within", lambda *_: False)
                 assert await a.transport.dial(endpoint) is DialOutcome.SILENT
     finally:
         slow.close()
