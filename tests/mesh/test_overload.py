@@ -64,7 +64,6 @@ async def test_a_hello_wakes_a_link_that_was_never_connected():
             await a.until(lambda: a.transport.linked(b.endpoint))
 
 
-@pytest.mark.thorough
 async def test_a_slow_handshake_with_a_live_host_is_neither_dialled_nor_begun_again(monkeypatch):
     async def dial(_endpoint, _seconds):
         return DialOutcome.SILENT
