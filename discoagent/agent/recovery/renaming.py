@@ -14,6 +14,7 @@ time. A fact that no longer matches its digest has changed since.
 
 from collections.abc import Iterable
 from dataclasses import replace
+from math import inf
 from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
@@ -66,7 +67,8 @@ class _State:
         self.tombstones = dict.fromkeys(filter(None, map(tombstone_of, others)))
         self.has_node = reader.node_row is not None
         self.maint, self.checks = node_of(reader.node_row) if reader.node_row else (None, {})
-        self.versions = _unpack(read.versions)
+        self.recorded = _unpack(read.versions)
+        self.versions = dict(self.recorded)
         now = max(read.incarnation, after + 1, self.time + 1)
         digests = self._digests()
         for fact in self.versions.keys() | digests.keys():
@@ -126,7 +128,8 @@ def continued(own: Read, former: Read | None) -> Read:
         for lost in {it.registration(key) for it in holders} - {won}:
             # Not the present time: a third name may have changed it after the winner's change.
             versions[lost] = _Version(versions[won].time, _ENDED)
-        maint = _maint_of(_latest(holders, _maintenance(key)).entries[key].entry)
+        modes = {it: _maint_of(it.entries[key].entry) for it in holders}
+        maint = _merged_maint(modes, _maintenance(key))
         rows.append(_row(winner, key, maint, node))
         for name in tombstones_of(winner.entries[key].entry):
             tombstones.discard(name)
@@ -136,6 +139,16 @@ def continued(own: Read, former: Read | None) -> Read:
 
 def _latest(states: Iterable[_State], fact: int) -> _State:
     return max(states, key=lambda it: it.version(fact).time)
+
+
+def _merged_maint(modes: dict[_State, Mode | None], fact: int) -> Mode | None:
+    """Return the latest maintenance, or a longer one that the latest name has never seen."""
+    latest = _latest(modes, fact)
+    if (mode := modes[latest]) is None:
+        return None
+    seen = latest.recorded.get(fact, _UNKNOWN).time
+    unseen = [it for state, it in modes.items() if it and state.version(fact).time > seen]
+    return max([mode, *unseen], key=lambda it: inf if it.until_ms is None else it.until_ms)
 
 
 def _lasts(former: FormerEntry, states: tuple[_State, ...]) -> bool:
@@ -165,7 +178,7 @@ def _node(states: tuple[_State, ...]) -> StoredNode:
         if (check := state.checks.get(name)) is not None:
             checks[name] = check._replace(held=state.result(check.held))
     node = StoredNode()
-    node.set(_latest(states, _NODE_MAINT).maint, checks)
+    node.set(_merged_maint({it: it.maint for it in states}, _NODE_MAINT), checks)
     return node
 
 

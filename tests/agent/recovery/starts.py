@@ -145,7 +145,8 @@ class Host:
         return row._replace(body=body.pack())
 
     def _changes(self, rows, verb, name, value):
-        mode = Mode(MAINT, str(value)) if verb == "maint" else None
+        until_ms = 2**50 if verb == "maint for" else None
+        mode = Mode(MAINT, str(value), until_ms) if verb.startswith("maint") else None
         if name == NODE:
             node = StoredNode()
             node.set(mode, {})

@@ -71,6 +71,16 @@ def test_the_latest_registration_wins_but_maintenance_stays(host):
     assert last_found(host, first, provisional, Start("h2", 2)) == {"a": [20, "11"], NODE: "12"}
 
 
+@pytest.mark.parametrize(("boot", "reasons"), [(2, ("11", "12")), (1, ("21", "22"))])
+def test_a_timed_maintenance_shortens_only_one_that_had_passed_to_its_name(host, boot, reasons):
+    first = Start("h2", 1, (A, ("maint", "a"), ("maint", NODE)))
+    other = Start("ubuntu", boot, (A, ("maint for", "a"), ("maint for", NODE)))
+    expected = {"a": [20, reasons[0]], NODE: reasons[1]}
+
+    assert last_found(host, first, other, Start("h2", boot)) == expected
+    assert last_found(host, Start("ubuntu", 3), Start("h2", 3)) == expected
+
+
 def test_maintenance_that_has_passed_and_ended_stays_ended(host):
     first = Start("h2", 1, (A, ("maint", "a"), ("maint", NODE)))
     renamed = Start("z", 1, (("resume", "a"), ("resume", NODE)))
