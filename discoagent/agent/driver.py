@@ -1,7 +1,7 @@
 """The driver: the one place where the replica meets the outside world.
 
-The replica is pure: verbs go in with the time, effects come out as values. The driver has the
-clock, so its own verbs take none. It passes each effect to the handlers that the incarnation
+The replica is pure: commands go in with the time, and effects come out. The driver has the
+clock, so its commands take none. It passes each effect to the handlers that the incarnation
 registered for its type, and ends each turn of the event loop. The order is part of the promise, as
 in the `Ready` of etcd's raft:
 
@@ -85,7 +85,7 @@ class PushPace:
 class Driver:
     """One incarnation's replica with its clock, its effect handlers and its turns.
 
-    `replica` is for reading; only the driver calls its verbs. `received` counts the messages of
+    `replica` is for reading; only the driver gives commands. `received` counts the messages of
     peers by kind.
     """
 
@@ -120,7 +120,7 @@ class Driver:
         self._handlers[kind].append(handler)
 
     def publish_to(self, handler: Callable[[list[EntryEvent]], object]) -> None:
-        """Register a handler for events. It runs before all other effects of a verb."""
+        """Register a handler for events. It runs before all other effects of a command."""
         self._publishers.append(handler)
 
     def at_end_of_turn(self, handler: Callable[[], bool]) -> None:
@@ -167,7 +167,7 @@ class Driver:
 
     def push_topic(self, topic: str) -> None:
         """Stop holding changes back, if one of them belongs to this topic."""
-        if self.replica.batching.holds(topic):
+        if self.replica.batching.has_held_change(topic):
             self.replica.batching.release()
             self._push()
 
@@ -311,7 +311,7 @@ class Driver:
             self._turn = self._loop.call_soon(self.end_turn)
 
     def run(self, effects: Iterable[Effect]) -> None:
-        """Run the effects of one verb: publish its events, then run the other effects in order."""
+        """Run the effects of one command: publish its events, then run the others in order."""
         events: list[EntryEvent] = []
         others: list[Effect] = []
         for effect in effects:

@@ -1,1 +1,1 @@
-"""The protocol, pure: verbs and the time go in, effects come out as values. See README.md."""
+"""The protocol, pure: commands and the time go in, effects come out as values. See README.md."""

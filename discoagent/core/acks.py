@@ -24,7 +24,7 @@ Goals = tuple[tuple[ReplicaId, int], ...]
 class AckQuestion(NamedTuple):
     """A question of this node: the peers that have not answered yet, and its deadline."""
 
-    waiting: set[str]
+    unanswered_nodes: set[str]
     until: float
 
 
@@ -46,7 +46,7 @@ class AckTracker:
         self.pending: dict[DeferredReply, None] = {}
         self._waits: dict[str, dict[DeferredReply, None]] = {}  # by the node with the clock
         self._asked: dict[int, AckQuestion] = {}
-        self._number = 0
+        self._last_number = 0
 
     # ---- asking
 
@@ -61,8 +61,8 @@ class AckTracker:
 
         Returns the number of the question, the names of the peers that are asked, and the effects.
         """
-        self._number += 1
-        question = Seen(self._number, tuple(sorted(goals.items())), round(patience * 1000))
+        self._last_number += 1
+        question = Seen(self._last_number, tuple(sorted(goals.items())), round(patience * 1000))
         peers = [
             peer
             for node, peer in sorted(self._members.peers.items())
@@ -70,10 +70,10 @@ class AckTracker:
         ]
         names = [peer.replica.node for peer in peers]
         if not peers:
-            return self._number, [], []
-        self._asked[self._number] = AckQuestion(set(names), now + patience + ANSWERS_TRAVEL)
+            return self._last_number, [], []
+        self._asked[self._last_number] = AckQuestion(set(names), now + patience + ANSWERS_TRAVEL)
         endpoints = tuple(peer.endpoint for peer in peers)
-        return self._number, names, [Send(endpoints, question)]
+        return self._last_number, names, [Send(endpoints, question)]
 
     def forget(self, number: int) -> None:
         """Ignore further answers to a question."""
@@ -82,11 +82,11 @@ class AckTracker:
     def answered(self, reply: SeenReply, sender: ReplicaId) -> list[Effect]:
         """Process a peer's answer. A second one is ignored."""
         question = self._asked.get(reply.number)
-        if question is None or sender.node not in question.waiting:
+        if question is None or sender.node not in question.unanswered_nodes:
             self._members.counters["seen-unasked"] += 1
             return []
-        question.waiting.discard(sender.node)
-        if not question.waiting:
+        question.unanswered_nodes.discard(sender.node)
+        if not question.unanswered_nodes:
             del self._asked[reply.number]
         return [SeenBy(reply.number, sender.node, reply.behind)]
 

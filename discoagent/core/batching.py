@@ -1,8 +1,4 @@
-"""Batching of presence changes while several hosts are busy.
-
-A message costs its receiver as much as several changes in it, and every host receives the messages
-of all others. So the busy hosts share one rate of pushes. `README.md` lists the exceptions.
-"""
+"""Batching of presence changes: busy hosts share one rate of pushes."""
 
 from collections import OrderedDict
 from math import inf
@@ -14,7 +10,7 @@ PUSHES_PER_SECOND = 40  # of all busy hosts together, unless that needs more tha
 PAUSE_MAX = 1.0  # seconds
 BUSY_SECONDS = 1.5  # for which a push makes a peer count as busy
 QUIET_PEERS_MAX = 2  # with so few busy peers, nothing is held back
-HELD_BYTES_MAX = 128 * 1024  # a larger batch saves nothing, and could outgrow the ring
+HELD_BYTES_MAX = 128 * 1024  # a larger batch saves nothing
 
 assert BUSY_SECONDS > PAUSE_MAX, "a peer must count as busy during its own pause"
 
@@ -33,7 +29,7 @@ class PresenceBatching:
         """Record that a peer has pushed a presence change."""
         self._busy[node] = now
         self._busy.move_to_end(node)
-        self._expire(now)
+        self._drop_idle_peers(now)
 
     def stepped(self, entry: Entry, cause: Cause) -> None:
         """Record that this node has added, changed or removed an entry."""
@@ -42,7 +38,7 @@ class PresenceBatching:
             self._bytes += weight_of(entry, cause)
             self._topics.add(entry.name)
 
-    def holds(self, topic: str) -> bool:
+    def has_held_change(self, topic: str) -> bool:
         """Return whether a change of this topic may be waiting."""
         return topic in self._topics
 
@@ -58,7 +54,7 @@ class PresenceBatching:
 
     def pause(self, now: float) -> float:
         """Return the minimum interval between two pushes of presence changes, in seconds."""
-        self._expire(now)
+        self._drop_idle_peers(now)
         busy = len(self._busy)
         return 0.0 if busy <= QUIET_PEERS_MAX else min(busy / PUSHES_PER_SECOND, PAUSE_MAX)
 
@@ -71,7 +67,7 @@ class PresenceBatching:
             return 0.0
         return max(0.0, self._pushed_at + self.pause(now) - now)
 
-    def _expire(self, now: float) -> None:
+    def _drop_idle_peers(self, now: float) -> None:
         busy = self._busy
         while busy and next(iter(busy.values())) < now - BUSY_SECONDS:
             busy.popitem(last=False)

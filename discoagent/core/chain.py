@@ -1,11 +1,8 @@
 """One replica's chain: its live entries at a clock, and a ring of its latest changes.
 
-Only the agent where an entry was registered ever changes it, so a replica's history is a single
-sequence of steps. Each step takes the next clock and adds an entry version (its *dot* is that
-clock), removes one, or both. The state at clock c is a function of the first c steps; joining two
-states is taking the longer chain. Hence joins commute, associate and repeat without harm, and no
-tombstones are needed. (Delta-state CRDTs with the causal delta-merging condition: Almeida, Shoker,
-Baquero, "Delta state replicated data types", JPDC 2018.)
+The state at clock c is a function of the first c steps, so joins commute, associate and repeat.
+(Delta-state CRDTs with the causal delta-merging condition: Almeida, Shoker, Baquero, "Delta state
+replicated data types", JPDC 2018.)
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -47,7 +44,7 @@ class Chain:
         "_dead",
         "_dots",
         "_hash",
-        "_hashed",
+        "_hashed_clock",
         "_tail",
         "clock",
         "counts",
@@ -62,7 +59,7 @@ class Chain:
         self.replica = replica
         self.clock = 0
         self._hash = 0
-        self._hashed = 0  # the clock up to which entries are part of the hash
+        self._hashed_clock = 0  # the clock up to which entries are part of the hash
         self.index: dict[Group, dict[str, int]] = {}
         self.counts = dict.fromkeys(Kind, 0)  # of the live entries
         self.record: MemberRecord | None = None
@@ -97,7 +94,7 @@ class Chain:
         """Return the clock of the last joined step that changed an entry that users see, or 0."""
         newest_first = zip(reversed(self._dots), reversed(self._born), strict=True)
         added = next((dot for dot, entry in newest_first if entry is not None and entry.shown), 0)
-        return max(added, self.ring.last_removal)
+        return max(added, self.ring.last_removal_clock)
 
     def at(self, dot: int) -> Entry | None:
         """Return the live entry born at `dot`."""
@@ -127,8 +124,8 @@ class Chain:
     @property
     def hash(self) -> int:
         """The hash of the live entries. Only heartbeats need it, so no change waits for it."""
-        if self._hashed != self.clock:
-            first, self._hashed = bisect_right(self._dots, self._hashed), self.clock
+        if self._hashed_clock != self.clock:
+            first, self._hashed_clock = bisect_right(self._dots, self._hashed_clock), self.clock
             for dot, entry in zip(self._dots[first:], self._born[first:], strict=True):
                 if entry is not None:
                     self._hash ^= _hash(dot, entry)
@@ -198,11 +195,11 @@ class Chain:
         if delta.until <= self.clock:
             return []
         if delta.since > self.clock:
-            self._keep(delta)
+            self._store_beyond_gap(delta)
             return None
         return [self._join(delta), *self._join_tail()]
 
-    def extent_with(self, delta: Delta) -> tuple[int, int]:
+    def totals_after(self, delta: Delta) -> tuple[int, int]:
         """Return the most entries and bytes that the chain has after joining this delta."""
         entries, size = len(self), self.size
         for dot, (entry, _) in delta.added.items():
@@ -251,7 +248,7 @@ class Chain:
         segment.retained = segment.weight + segment.overhead + size - self.size
         self.ring.push(segment)
 
-    def _keep(self, delta: Delta) -> None:
+    def _store_beyond_gap(self, delta: Delta) -> None:
         item = (delta.since, delta.until, delta)
         if any(kept[:2] == item[:2] for kept in self._tail):
             return
@@ -373,7 +370,7 @@ class Chain:
         self.counts[entry.kind] -= 1
         if not group:
             del self.index[entry.kind, entry.name]
-        if dot <= self._hashed:
+        if dot <= self._hashed_clock:
             self._hash ^= _hash(dot, entry)
         self.size -= weight_of(entry)
         if entry.kind is Kind.MEMBER:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.entry import ReplicaId
 from discoagent.core.limits import CHANGES_MAX, CHANGES_PER_NODE_MAX, CHANGES_PER_NODE_MIN
-from discoagent.core.peer import NEVER, Peer
+from discoagent.core.peer import NEVER, Peer, WitnessReport
 
 
 class Witness(NamedTuple):
@@ -97,34 +97,34 @@ class StateHistory:
 
 
 def gather(peer: Peer, *, now: float, real: float, silent: tuple[int, int]) -> Evidence:
-    """Return the evidence on a peer. `now` is on the witnessed clock, `real` on the shell's."""
-    refused = peer.refused > peer.sign
+    """Return the evidence on a peer. `now` is on the protocol clock, `real` on the shell's."""
+    liveness, port, is_refusing = peer.liveness, peer.port, peer.is_refusing
     return Evidence(
-        silence=_ago(peer.sign, now),
-        beat=peer.beat,
-        spoke=_ago(peer.spoke, real),
-        answered=_ago(peer.answered, now),
-        reported=_ago(peer.reported_at, real),
-        reported_by=peer.reported_by,
-        port=peer.port,
-        dialled=_ago(peer.ported, real),
-        refused=now - peer.refused if refused else None,
-        refuser=peer.refuser if refused else "",
-        farewell=peer.farewell,
+        silence=_ago(liveness.alive_at, now),
+        beat=liveness.beat,
+        spoke=_ago(liveness.direct_at_real, real),
+        answered=_ago(liveness.answered_probe_at, now),
+        reported=_ago(liveness.indirect_at_real, real),
+        reported_by=liveness.reported_by,
+        port=port.outcome,
+        dialled=_ago(port.outcome_at_real, real),
+        refused=now - port.refused_at if is_refusing else None,
+        refuser=port.refusal_seen_by if is_refusing else "",
+        farewell=liveness.is_stopping,
         witnesses=tuple(
-            Witness(
-                node,
-                now - report.asked,
-                report.beat,
-                now - report.asked + report.age,
-                now - report.asked + report.refused_ms / 1000 if report.refused_ms >= 0 else None,
-            )
-            for node, report in peer.indirect_reports.items()
-            if report.asked > peer.sign
+            _witness(report, now)
+            for report in liveness.witness_reports
+            if report.asked_at > liveness.alive_at
         ),
         silent=silent[0],
         present=silent[1],
     )
+
+
+def _witness(report: WitnessReport, now: float) -> Witness:
+    asked = now - report.asked_at
+    refused = asked + report.refused_ms / 1000 if report.refused_ms >= 0 else None
+    return Witness(report.witness, asked, report.beat, asked + report.age_seconds, refused)
 
 
 def _ago(at: float, now: float) -> float | None:

@@ -1,8 +1,4 @@
-"""Which Hellos go out before the first Welcome.
-
-Each of them is answered with all members, which is costly in a large cluster. So only few are sent,
-but as many connections are made as later. Those that succeed show which former peers are alive.
-"""
+"""Which Hellos go out before the first Welcome, and which endpoints are connected ahead."""
 
 from collections.abc import Collection
 from itertools import islice
@@ -17,20 +13,20 @@ WIDEN_CONNECTED_AFTER = 2.0  # the same while one of them has a connection: its 
 
 
 class FirstHellos:
-    """Chooses among the `waiting` endpoints; `asked` are those whose Hello has no answer yet."""
+    """Chooses among the `queued` endpoints; `pending` are those whose Hello has no answer yet."""
 
-    def __init__(self, waiting: Collection[str], asked: Collection[str]) -> None:
-        self._waiting, self._asked = waiting, asked
-        self._window = FIRST_HELLOS
-        self._narrow_since = inf
+    def __init__(self, queued: Collection[str], pending: Collection[str]) -> None:
+        self._queued, self._pending = queued, pending
+        self._pending_max = FIRST_HELLOS
+        self._held_back_since = inf
         self._connecting: set[str] = set()
         self._connected: dict[str, None] = {}
 
-    def link_up(self, endpoint: str) -> None:
+    def on_link_up(self, endpoint: str) -> None:
         """Note a connection."""
         self._connected[endpoint] = None
 
-    def link_down(self, endpoint: str) -> None:
+    def on_link_down(self, endpoint: str) -> None:
         """Note the end of a connection."""
         self._connected.pop(endpoint, None)
 
@@ -38,40 +34,42 @@ class FirstHellos:
         """Return whether there is a connection to this endpoint."""
         return endpoint in self._connected
 
-    def next(self) -> str | None:
+    def next_endpoint(self) -> str | None:
         """Return the endpoint that gets a Hello now, if any."""
-        if self._lists_are_short():
-            return next(iter(self._waiting), None)
-        if self._answers_near() < FIRST_HELLOS and len(self._asked) < GREETINGS_IN_FLIGHT:
+        if self._has_few_endpoints():
+            return next(iter(self._queued), None)
+        if self._count_reached() < FIRST_HELLOS and len(self._pending) < GREETINGS_IN_FLIGHT:
             for endpoint in self._connected:
-                if endpoint in self._waiting:
+                if endpoint in self._queued:
                     return endpoint
-        return next(iter(self._waiting), None) if len(self._asked) < self._window else None
+        return next(iter(self._queued), None) if len(self._pending) < self._pending_max else None
 
     def allows_in_return(self, pending: int) -> bool:
         """Return whether a peer that greeted us gets a Hello while `pending` such ones have one."""
-        return pending < FIRST_HELLOS or self._lists_are_short()
+        return pending < FIRST_HELLOS or self._has_few_endpoints()
 
-    def to_connect(self) -> list[str]:
+    def endpoints_to_connect(self) -> list[str]:
         """Return the endpoints to connect to ahead of their Hellos."""
-        self._connecting = {it for it in self._connecting if it in self._waiting}
-        room = max(0, GREETINGS_IN_FLIGHT - len(self._asked) - len(self._connecting))
-        new = list(islice((it for it in self._waiting if it not in self._connecting), room))
+        self._connecting = {it for it in self._connecting if it in self._queued}
+        room = max(0, GREETINGS_IN_FLIGHT - len(self._pending) - len(self._connecting))
+        new = list(islice((it for it in self._queued if it not in self._connecting), room))
         self._connecting.update(new)
         return new
 
     def tick(self, now: float) -> None:
         """Widen the window if it has held Hellos back for a while."""
-        if not self._waiting:
-            self._narrow_since = inf
+        if not self._queued:
+            self._held_back_since = inf
             return
-        self._narrow_since = min(self._narrow_since, now)
-        patience = WIDEN_CONNECTED_AFTER if self._answers_near() else WIDEN_AFTER
-        if now - self._narrow_since >= patience:
-            self._window, self._narrow_since = min(2 * self._window, GREETINGS_IN_FLIGHT), now
+        self._held_back_since = min(self._held_back_since, now)
+        patience = WIDEN_CONNECTED_AFTER if self._count_reached() else WIDEN_AFTER
+        if now - self._held_back_since >= patience:
+            self._pending_max = min(2 * self._pending_max, GREETINGS_IN_FLIGHT)
+            self._held_back_since = now
 
-    def _lists_are_short(self) -> bool:
-        return len(self._waiting) + len(self._asked) <= ALL_AT_ONCE
+    def _has_few_endpoints(self) -> bool:
+        return len(self._queued) + len(self._pending) <= ALL_AT_ONCE
 
-    def _answers_near(self) -> int:
-        return sum(it in self._connected for it in self._asked)
+    def _count_reached(self) -> int:
+        """Return how many of the pending Hellos have a connection."""
+        return sum(it in self._connected for it in self._pending)

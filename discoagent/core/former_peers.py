@@ -11,10 +11,10 @@ The table outlives an incarnation, so the shell holds it beside the replica.
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from discoagent.core.dialler import DOWN_DIALS_PER_SECOND
 from discoagent.core.dispatch import PLACE_UNKNOWN
 from discoagent.core.effects import NodeState, StateChanged
 from discoagent.core.entry import ReplicaId
-from discoagent.core.failure_detector import DOWN_DIALS_PER_SECOND
 from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import NEVER, PRESENT
 from discoagent.core.removal import BY_OPERATOR
@@ -52,8 +52,8 @@ class FormerPeers:
         self._next_round = NEVER
         self._tries_all = True
         self._trim()
-        latest = self._latest_ms()
-        self._present = {at for at, it in self._table.items() if it.seen_ms == latest}
+        latest = self._latest_seen_ms()
+        self._present_endpoints = {at for at, it in self._table.items() if it.seen_ms == latest}
 
     def __contains__(self, endpoint: str) -> bool:
         """Return whether this is the address of a former peer, and of no member."""
@@ -95,11 +95,11 @@ class FormerPeers:
         present = {it.endpoint: it.replica.node for it in peers if it.state in PRESENT}
         present.pop(PLACE_UNKNOWN, None)
         # The next start waits for the peers with the latest time, even if the clock was set back.
-        seen_ms = max(now_ms, self._latest_ms() + 2)
-        if present or self._present & self._listed:
-            for at in self._present & self._table.keys():
+        seen_ms = max(now_ms, self._latest_seen_ms() + 2)
+        if present or self._present_endpoints & self._listed:
+            for at in self._present_endpoints & self._table.keys():
                 self._table[at].seen_ms = seen_ms if at in awaited else seen_ms - 1
-            self._present = {*present, *awaited}
+            self._present_endpoints = {*present, *awaited}
         located = {it.replica.node for it in members if it.state is not NodeState.DOWN}
         located |= self._left
         self._left.clear()
@@ -111,11 +111,11 @@ class FormerPeers:
         self._listed = {it.endpoint for it in members}
         self._trim()
 
-    def _latest_ms(self) -> int:
+    def _latest_seen_ms(self) -> int:
         return max((it.seen_ms for it in self._table.values()), default=0)
 
     def _trim(self) -> None:
-        oldest = self._latest_ms() - AGE_MS_MAX
+        oldest = self._latest_seen_ms() - AGE_MS_MAX
         ordered = sorted(self._table.items(), key=lambda item: -item[1].seen_ms)
         former = [at for at, it in ordered if at not in self._listed and it.seen_ms > oldest]
         self._former = former[:FORMER_MAX]

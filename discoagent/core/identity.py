@@ -1,10 +1,6 @@
 """Sender identity: binds each node's name to its key, and to the endpoint where it is reached.
 
-A peer's own connection shows its key (`Envelope.key`). The first message of a node binds the name
-to the key; another key is refused until the node is down, has left or is forgotten. A server shows
-no key of its node, so an answer, or a heartbeat, counts only from the endpoint of its sender
-(`Envelope.via`), and it cannot change what a bound name stands for. Without cluster keys
-(`insecure`) there is only the endpoint to check.
+`Envelope.key` is set if the peer made the connection, and `Envelope.via` if this node did.
 """
 
 from discoagent.core.digest import fingerprint
@@ -16,7 +12,7 @@ from discoagent.core.effects import (
     NodeState,
 )
 from discoagent.core.entry import ReplicaId
-from discoagent.core.handshake import Handshake
+from discoagent.core.greeter import Greeter
 from discoagent.core.member_reports import name_in_use
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
@@ -34,9 +30,9 @@ from discoagent.core.peer import PRESENT, Peer
 class Identities:
     """Decides whether a message is from the node that it names."""
 
-    def __init__(self, members: Membership, handshake: Handshake) -> None:
+    def __init__(self, members: Membership, greeter: Greeter) -> None:
         self._members = members
-        self._handshake = handshake
+        self._greeter = greeter
         self._proved: dict[str, ReplicaId] = {}  # newer incarnations that a node's key has shown
 
     def admits(self, envelope: Envelope) -> bool:
@@ -44,7 +40,7 @@ class Identities:
         message, sender = envelope.message, envelope.sender
         if sender is None:
             name = message.node_hash if isinstance(message, Heartbeat) else 0
-            peer = self._members.peers.get(self._members.by_hash.get(name, ""))
+            peer = self._members.peers.get(self._members.names_by_hash.get(name, ""))
         else:
             peer = self._members.peers.get(sender.node)
         if peer is None:
@@ -64,19 +60,19 @@ class Identities:
             return False
         return (
             sender.node == self._members.id.node
-            and self._handshake.sent_to(message.number) not in via
+            and self._greeter.endpoint_of(message.number) not in via
         )
 
     def _has_key(self, peer: Peer, envelope: Envelope) -> bool:
-        if not envelope.key or not peer.key or peer.key == envelope.key:
+        if not envelope.key or not peer.public_key or peer.public_key == envelope.key:
             return True
         if peer.state in PRESENT:
-            return peer.key_outdated
+            return peer.is_key_outdated
         return isinstance(envelope.message, Hello)
 
     def _may_welcome(self, peer: Peer, welcome: Welcome, sender: ReplicaId | None) -> bool:
         """Return whether a welcome changes nothing about a bound name, or the node confirmed it."""
-        if not peer.key or peer.state not in PRESENT:
+        if not peer.public_key or peer.state not in PRESENT:
             return True
         same = sender in (peer.replica, self._proved.get(peer.replica.node))
         return same and welcome.endpoint == peer.endpoint
@@ -84,7 +80,7 @@ class Identities:
     def is_clone(self, sender: ReplicaId, key: str) -> bool:
         """Return whether the sender is another agent with this node's name and key."""
         own = self._members.id
-        return sender.node == own.node and sender != own and key == self._members.key
+        return sender.node == own.node and sender != own and key == self._members.public_key
 
     def refuse(self, envelope: Envelope, now: float) -> list[Effect]:
         """Count a message that is not admitted; answer a Hello with the reason."""
@@ -95,13 +91,14 @@ class Identities:
         peer = members.peers[sender.node]
         # A node that was installed again waits until its former agent is down; a namesake ends.
         if peer.state is NodeState.ALIVE and peer.endpoint != message.endpoint:
-            kind, text = RefusalKind.NAME, name_in_use(sender.node, peer.endpoint, now - peer.sign)
+            kind = RefusalKind.NAME
+            text = name_in_use(sender.node, peer.endpoint, now - peer.liveness.alive_at)
         else:
             kind = RefusalKind.NODE_KEY
             text = (
                 f"node {sender.node} at {message.endpoint} has another node key "
                 f"({fingerprint(envelope.key.encode())}) than the one known at {peer.endpoint} "
-                f"({fingerprint(peer.key.encode())}); if it was reinstalled, run: "
+                f"({fingerprint(peer.public_key.encode())}); if it was reinstalled, run: "
                 f"discoctl forget {sender.node}"
             )
         refusal = Refusal(message.number, kind, members.cluster, text)
@@ -123,8 +120,8 @@ class Identities:
         self._proved.pop(sender.node, None)
         if peer.replica != sender:
             return []
-        peer.key_outdated = False
-        if peer.key == key:
+        peer.is_key_outdated = False
+        if peer.public_key == key:
             return []
-        former, peer.key = peer.key, key
+        former, peer.public_key = peer.public_key, key
         return [KeyReplaced(sender.node, former, key)] if former else []

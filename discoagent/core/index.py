@@ -38,7 +38,7 @@ def steps_of(node: Node, segment: Segment) -> list[EntryEvent]:
     clock of an event is that of its step, or 0 if the segment does not have every single step.
     """
     if node.held is None and not segment.gone:  # nothing but new entries, which is frequent
-        complete = len(segment.added) == segment.until - segment.before
+        complete = len(segment.added) == segment.until - segment.since
         kind, name = EventKind.ADDED, node.name
         return [
             EntryEvent(kind, name, entry, None, cause or UNKNOWN, dot if complete else 0)
@@ -307,12 +307,12 @@ class VisibleIndex:
         for group in sorted(node.groups()):
             self._names.setdefault(group, {})[node.name] = None
 
-    def applied(self, node: Node, segments: list[Segment]) -> list[EntryEvent]:
+    def on_joined(self, node: Node, segments: list[Segment]) -> list[EntryEvent]:
         """Update the index after joins; end the handover if the node is settled or was rebooted."""
         events: list[EntryEvent] = []
         for segment in segments:
             if not node.hidden:
-                events += self._applied(node, segment)
+                events += self._events_of_segment(node, segment)
         if node.held is not None and (node.settled or node.rebooted):
             events += self.end_held(node, UNKNOWN)
         if node.continued:
@@ -321,7 +321,7 @@ class VisibleIndex:
             node.handed_over, node.continued = None, False
         return events
 
-    def _applied(self, node: Node, segment: Segment) -> list[EntryEvent]:
+    def _events_of_segment(self, node: Node, segment: Segment) -> list[EntryEvent]:
         """Update the index after one segment; return its events in the owner's order."""
         if not (self.observed or segment.gone or node.held):
             for group in {(it.kind, it.name) for it, _ in segment.added.values()}:

@@ -1,11 +1,4 @@
-"""Isolation: if most peers are silent, this node is probably cut off itself.
-
-If at least four peers are present and more than half of them are silent, no node is set to DOWN:
-each stays suspect or restarting until it returns, or until it has been silent for `isolation_grace`
-after `suspect_after`. If enough of them return, the remaining ones get a moment longer to follow. A
-farewell or a refused connection is no silence: it shows that the network works. The disadvantage:
-if a majority of nodes really fails, they stay visible for that time.
-"""
+"""Isolation: whether this node is probably cut off, and must not set its silent peers to DOWN."""
 
 from typing import NamedTuple
 
@@ -29,79 +22,82 @@ class Isolation(NamedTuple):
 
 
 class IsolationGuard:
-    """Counts the silent peers at each tick. Times are on the witnessed clock."""
+    """Counts the silent peers at each tick. Times are on the protocol clock."""
 
     def __init__(self, members: Membership) -> None:
         self._members = members
-        self._since: float | None = None
-        self._silent: set[str] = set()
-        self._reprieve = NEVER  # until then, silent peers may follow those that returned
+        self._isolated_since: float | None = None
+        self._silent_nodes: set[str] = set()
+        self._reprieve_ends_at = NEVER  # until then, silent peers may follow those that returned
 
     @property
-    def isolated(self) -> bool:
+    def is_isolated(self) -> bool:
         """True if most peers are silent."""
-        return self._since is not None
+        return self._isolated_since is not None
 
-    def count_silent(self, now: float) -> None:
-        """Count the silent peers. Call it before the states are updated."""
+    def count_silent(self, doubtful: list[Peer], now: float) -> None:
+        """Count the silent peers, which are all among the `doubtful`. Call it before verdicts."""
         if self._members.timing.isolation_grace == 0:
             return
         horizon = now - self._members.timing.suspect_after
-        peers = self._members.peers.values()
-        quiet = [peer for peer in peers if peer.heard < horizon]
-        if not quiet and self._since is None:  # the usual case
-            self._silent.clear()
+        quiet = [peer for peer in doubtful if peer.liveness.direct_at < horizon]
+        if not quiet and self._isolated_since is None:  # the usual case
+            self._silent_nodes.clear()
             return
-        present = [peer for peer in peers if self._counts(peer)]
+        present = [peer for peer in self._members.peers.values() if self._is_countable(peer)]
         silent = {
             peer.replica.node
             for peer in quiet
-            if self._counts(peer) and not peer.farewell and self._unheard(peer, now)
+            if self._is_countable(peer)
+            and not peer.liveness.is_stopping
+            and self._is_unreachable(peer, now)
         }
         cut_off = len(present) >= PEERS_MIN and 2 * len(silent) > len(present)
         self._members.silent = (len(silent), len(present)) if cut_off else (0, 0)
         if cut_off:
-            self._since = now if self._since is None else self._since
-        elif self._since is not None:
-            self._since = None
-            if any(peer.replica.node in self._silent - silent for peer in present):
-                self._reprieve = now + REPRIEVE
-        self._silent = silent
+            self._isolated_since = now if self._isolated_since is None else self._isolated_since
+        elif self._isolated_since is not None:
+            self._isolated_since = None
+            if any(peer.replica.node in self._silent_nodes - silent for peer in present):
+                self._reprieve_ends_at = now + REPRIEVE
+        self._silent_nodes = silent
 
-    def holds(self, peer: Peer, now: float) -> bool:
+    def protects(self, peer: Peer, now: float) -> bool:
         """Return whether this peer must not be set to DOWN yet."""
-        end = self.bound(peer)
-        if self._since is None:
-            if now >= self._reprieve:
+        end = self.protection_ends_at(peer)
+        if self._isolated_since is None:
+            if now >= self._reprieve_ends_at:
                 return False
             end += REPRIEVE
-        return self._unheard(peer, now) and now <= end
+        return self._is_unreachable(peer, now) and now <= end
 
-    def bound(self, peer: Peer) -> float:
+    def protection_ends_at(self, peer: Peer) -> float:
         """Return until when an isolation can prevent the DOWN state of this peer."""
         timing = self._members.timing
-        return max(peer.sign, peer.refused) + timing.suspect_after + timing.isolation_grace
+        reached_at = max(peer.liveness.alive_at, peer.port.refused_at)
+        return reached_at + timing.suspect_after + timing.isolation_grace
 
     def isolation(self, now: float) -> Isolation | None:
         """Return the extent of the isolation; None if there is none."""
-        if self._since is None:
+        if self._isolated_since is None:
             return None
         peers = self._members.peers
         present = sum(peer.state in PRESENT for peer in peers.values())
-        silent = [peers[name] for name in self._silent if name in peers]
-        stale = max((now - peer.sign for peer in silent), default=0.0)
-        return Isolation(now - self._since, len(silent), present, stale)
+        silent = [peers[name] for name in self._silent_nodes if name in peers]
+        stale = max((now - peer.liveness.alive_at for peer in silent), default=0.0)
+        return Isolation(now - self._isolated_since, len(silent), present, stale)
 
-    def _counts(self, peer: Peer) -> bool:
+    def _is_countable(self, peer: Peer) -> bool:
         """Return whether a peer is present, and no invention of another: it spoke to this agent."""
-        return peer.state in PRESENT and (peer.spoke > NEVER or not self._members.keyed)
+        is_proven = peer.liveness.direct_at_real > NEVER or not self._members.keyed
+        return peer.state in PRESENT and is_proven
 
-    def _unheard(self, peer: Peer, now: float) -> bool:
+    def _is_unreachable(self, peer: Peer, now: float) -> bool:
         """Return whether a peer gave neither a sign nor a refusal for long."""
         timing = self._members.timing
-        mute = peer.mute and peer.refused > peer.sign  # such a port is dialled less often
+        mute = peer.port.is_mute and peer.is_refusing  # such a port is dialled less often
         return _silence(peer, now) > (timing.down_after if mute else timing.suspect_after)
 
 
 def _silence(peer: Peer, now: float) -> float:
-    return now - max(peer.sign, peer.refused)
+    return now - max(peer.liveness.alive_at, peer.port.refused_at)

@@ -1,9 +1,7 @@
-"""Local health: whether this agent keeps up, and the clock on which it judges its peers.
+"""Local health: whether this agent keeps up, and the protocol clock, on which it judges its peers.
 
-An agent that is behind reads heartbeats late, so the silence of its peers is partly its own. If it
-judged them by real time, it would dial, probe and disconnect healthy peers, which is more work for
-all of them. So its clock runs slower, and every timeout of the protocol is longer by the same
-factor. (Compare the local health multiplier of Lifeguard: Dadgar, Phillips, Currey, DSN 2018.)
+An agent that is behind reads heartbeats late, so the silence of its peers is partly its own.
+(Compare the local health multiplier of Lifeguard: Dadgar, Phillips, Currey, DSN 2018.)
 """
 
 from collections import deque
@@ -27,22 +25,22 @@ class Overload(NamedTuple):
     delay: float
 
 
-class WitnessedClock:
+class ProtocolClock:
     """A clock that stands still while it is not read, and is slow while the agent is behind."""
 
-    __slots__ = ("limit", "now", "real", "slowdown")
+    __slots__ = ("now", "now_real", "slowdown", "stops_at")
 
     def __init__(self, now: float) -> None:
-        self.real = now
+        self.now_real = now
         self.now = now
         self.slowdown = 1.0
-        self.limit = inf  # until the next tick, which reads the heartbeats
+        self.stops_at = inf  # until the next tick, which reads the heartbeats
 
-    def witness(self, now: float) -> float:
+    def advance(self, now: float) -> float:
         """Advance by at most two ticks; return the real time since the last call."""
-        gap = max(0.0, now - self.real)
-        self.real = max(self.real, now)
-        self.now = min(self.now + min(gap / self.slowdown, 2 * TICK), self.limit)
+        gap = max(0.0, now - self.now_real)
+        self.now_real = max(self.now_real, now)
+        self.now = min(self.now + min(gap / self.slowdown, 2 * TICK), self.stops_at)
         return gap
 
 
@@ -50,25 +48,25 @@ class LocalHealth:
     """The delays of the last ticks. Times are on the shell's clock."""
 
     def __init__(self) -> None:
-        self._delays = deque([0.0] * DELAYS_KEPT, DELAYS_KEPT)
-        self._since = self._last = NEVER  # the first and the last tick of an overload
-        self._worst = 0.0
+        self._tick_delays = deque([0.0] * DELAYS_KEPT, DELAYS_KEPT)
+        self._overload_began_real = self._overload_seen_real = NEVER
+        self._worst_delay = 0.0
 
-    def ticked(self, delay: float, now: float) -> float:
+    def on_tick(self, delay: float, now: float) -> float:
         """Note how far the agent is behind; return the factor by which its clock is slow.
 
         The second longest delay counts: a single one is a pause, which the clock leaves out anyway.
         """
-        self._delays.append(delay)
-        lasting = sorted(self._delays)[-2]
+        self._tick_delays.append(delay)
+        lasting = sorted(self._tick_delays)[-2]
         if min(delay, lasting) >= OVERLOAD_DELAY:
-            if now - self._last > OVERLOAD_ENDS:
-                self._since, self._worst = now, 0.0
-            self._last, self._worst = now, max(self._worst, lasting)
+            if now - self._overload_seen_real > OVERLOAD_ENDS:
+                self._overload_began_real, self._worst_delay = now, 0.0
+            self._overload_seen_real, self._worst_delay = now, max(self._worst_delay, lasting)
         return min(1 + lasting / TICK, SLOWDOWN_MAX) if lasting > DELAY_MIN else 1.0
 
     def overload(self, now: float) -> Overload | None:
         """Return the extent of the overload; None if there is none."""
-        if now - self._last > OVERLOAD_ENDS:
+        if now - self._overload_seen_real > OVERLOAD_ENDS:
             return None
-        return Overload(now - self._since, self._worst)
+        return Overload(now - self._overload_began_real, self._worst_delay)

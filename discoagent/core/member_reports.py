@@ -8,6 +8,7 @@ from discoagent.core.entry import Kind, MemberRecord, ReplicaId
 from discoagent.core.membership import Membership
 from discoagent.core.messages import MemberReport, Notice, Standing
 from discoagent.core.peer import NEVER, PRESENT, Peer
+from discoagent.core.verdict import has_no_agent
 
 AGE_MAX = 1e9  # seconds; the maximum that is reported
 REPORTS_PER_SECOND = 1_000  # in lists of all members; as many may come at once
@@ -76,15 +77,15 @@ class ReportBudget:
     """Paces lists of all members: one for each peer would cost the square of the cluster's size."""
 
     def __init__(self) -> None:
-        self._paid_at = NEVER
+        self._spent_until = NEVER
 
     def allows(self, now: float) -> bool:
         """Return whether there is room for another list."""
-        return self._paid_at < now + 1
+        return self._spent_until < now + 1
 
     def spend(self, reports: int, now: float) -> None:
         """Count a list."""
-        self._paid_at = max(self._paid_at, now) + reports / REPORTS_PER_SECOND
+        self._spent_until = max(self._spent_until, now) + reports / REPORTS_PER_SECOND
 
 
 def name_in_use(node: str, endpoint: str, age: float) -> str:
@@ -112,7 +113,7 @@ def member_reports(members: Membership, asker: ReplicaId, now: float) -> tuple[M
     return tuple(
         _member_report(members, peer, now)
         for peer in members.peers.values()
-        if peer.state in PRESENT and peer.met and peer.replica != asker
+        if peer.state in PRESENT and peer.has_made_contact and peer.replica != asker
     )
 
 
@@ -140,9 +141,9 @@ def former_incarnation(members: Membership, asker: ReplicaId) -> tuple[MemberRep
     Its clock is that of the last change of an entry: the asker's store must not be older.
     """
     peer = members.peers.get(asker.node)
-    if peer is None or peer.replica != asker or peer.former is None:
+    if peer is None or peer.replica != asker or peer.former_position is None:
         return ()
-    incarnation, clock = peer.former
+    incarnation, clock = peer.former_position
     former = ReplicaId(asker.node, incarnation)
     return (MemberReport(former, peer.endpoint, clock, Standing.SUSPECT, _milliseconds(AGE_MAX)),)
 
@@ -161,7 +162,7 @@ def member_report(members: Membership, node: str, now: float) -> MemberReport | 
 def notice(members: Membership, peer: Peer, now: float) -> Notice:
     """Return a notice to a peer about its state as seen here, also before it was forgotten."""
     report = _member_report(members, peer, now)
-    return Notice(replace(report, clock=max(report.clock, peer.floor)))
+    return Notice(replace(report, clock=max(report.clock, peer.min_visible_clock)))
 
 
 def hidden_notice(members: Membership, replica: ReplicaId, now: float) -> Notice | None:
@@ -186,18 +187,16 @@ def _member_report(members: Membership, peer: Peer, now: float) -> MemberReport:
     refusal, or if our own pause voided the refusal, the peer is alive, even if no tick has updated
     its state yet.
     """
-    # A report has no flag for a mute port, which is no refusal without a grace.
-    graceless = members.timing.restart_grace == 0
-    refused = peer.refused > peer.sign and not (peer.mute and graceless)
-    returned = peer.state is NodeState.RESTARTING and not (peer.farewell or refused)
+    refused = has_no_agent(peer, members.timing)  # a report has no flag for a mute port
+    returned = peer.state is NodeState.RESTARTING and not (peer.liveness.is_stopping or refused)
     return MemberReport(
         peer.replica,
         peer.endpoint,
         peer.node.chain.clock,
         Standing.ALIVE if returned else STANDINGS[peer.state],
-        _milliseconds(members.real - peer.seen),
-        peer.beat,
-        _milliseconds(now - peer.refused) if refused else -1,
+        _milliseconds(members.now_real - peer.liveness.alive_at_real),
+        peer.liveness.beat,
+        _milliseconds(now - peer.port.refused_at) if refused else -1,
     )
 
 
@@ -212,11 +211,11 @@ def views(members: Membership, now: float) -> list[MemberView]:
             peer.endpoint,
             peer.state,
             peer.node.count(services),
-            max(0.0, min(now - peer.sign, AGE_MAX)),
+            max(0.0, min(now - peer.liveness.alive_at, AGE_MAX)),
             peer.node.chain.record,
-            peer.evidence,
-            peer.key,
-            peer.quarantined,
+            peer.state_reason,
+            peer.public_key,
+            peer.quarantine_reason,
         )
         for peer in members.peers.values()
     ]

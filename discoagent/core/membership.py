@@ -1,7 +1,7 @@
 """The membership: all known nodes with their endpoints and states, which change only here."""
 
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from discoagent.core.chain import FORGOTTEN_GROUP, Chain
 from discoagent.core.digest import Digests
@@ -33,7 +33,6 @@ from discoagent.core.peer import PRESENT, ForgottenMember, Peer
 from discoagent.core.ring import Segment
 from discoagent.core.timing import Timing
 
-FIRST_REDIAL_DOUBLED = 2  # times: it comes later than those of a connection that worked
 UNMET_SECONDS = 30.0  # for which a node that was only reported may be down
 
 
@@ -62,19 +61,19 @@ class Membership:
         self.quarantined: dict[str, float] = {}  # peers over a budget, and since when
         self.stored = 0  # bytes of the peers' data
         self.handovers: dict[str, None] = {}  # peers that may be in a handover
-        self.by_hash: dict[int, str] = {self.me.hash: own.node}
+        self.names_by_hash: dict[int, str] = {self.me.hash: own.node}
         self.digests = Digests()
         self.forget_requests: list[tuple[ReplicaId, Entry, Cause | None]] = []  # not yet processed
         self.forgotten: OrderedDict[str, ForgottenMember] = OrderedDict()
         self.counters: Counter[str] = Counter()
         self.history = StateHistory()
-        self.key = ""  # this node's public key
+        self.public_key = ""  # this node's public key
         self.keyed = False  # a peer has shown a node key
         self.silent = (0, 0)  # (silent, present) peers if most are silent
         self.moved: set[str] = set()  # peers whose position may have changed
         self.advanced: set[str] = set()  # peers whose clock or state may have changed
-        self.real = 0.0  # the shell's clock, for ages in reports
-        self.paused_at = 0.0  # the beginning of our last pause on that clock
+        self.now_real = 0.0  # the shell's clock, for ages in reports
+        self.paused_at_real = 0.0  # the beginning of our last pause on that clock
         self.epoch_us = 0  # the wall clock at its zero
         self.beat = 0  # the number of our last heartbeat
         self._counted_at = -1  # our clock as of the digests
@@ -138,7 +137,7 @@ class Membership:
 
     def believes(self, replica: ReplicaId) -> bool:
         """Return whether this incarnation is possible at the current time; if not, count it."""
-        if replica.incarnation <= latest_believed(self.epoch_us + round(self.real * 1_000_000)):
+        if replica.incarnation <= latest_believed(self.epoch_us + round(self.now_real * 1_000_000)):
             return True
         self.counters["incarnation-ahead"] += 1
         return False
@@ -168,17 +167,15 @@ class Membership:
         if newer:
             effects += self._replace_incarnation(peer, replica, now)
         if direct or newer:
-            self._sign(peer, age, now, direct=direct)
+            self._record_sign_of_life(peer, age, now, direct=direct)
         return peer, effects
 
-    def _sign(self, peer: Peer, age: float, now: float, *, direct: bool) -> None:
-        peer.seen = max(peer.seen, self.real - age)
+    def _record_sign_of_life(self, peer: Peer, age: float, now: float, *, direct: bool) -> None:
         if direct:
-            self.met(peer)
-            peer.spoke = max(peer.spoke, self.real - age)
-            peer.heard = max(peer.heard, now - age)
+            self.on_contact(peer)
+            peer.liveness.on_direct_sign(now - age, self.now_real - age)
         else:
-            peer.reported = max(peer.reported, now - age)
+            peer.liveness.on_indirect_sign(now - age, self.now_real - age)
 
     def is_name_taken(self, replica: ReplicaId, endpoint: str, now: float) -> bool:
         """Return whether the name is in use at another endpoint. No incarnation ever moves."""
@@ -187,7 +184,7 @@ class Membership:
             return False
         # A suspect that has just answered a probe is alive again only at the next tick.
         may_run = peer.state in (NodeState.ALIVE, NodeState.SUSPECT)
-        return may_run and now - peer.sign <= self.timing.suspect_after
+        return may_run and now - peer.liveness.alive_at <= self.timing.suspect_after
 
     def _meet(
         self, replica: ReplicaId, endpoint: str, age: float, now: float, *, direct: bool
@@ -200,31 +197,27 @@ class Membership:
             self.counters["too-many-nodes"] += 1
             return None, []
         node = self.index.add(replica)
-        if self.by_hash.setdefault(node.hash, node.name) != node.name:
+        if self.names_by_hash.setdefault(node.hash, node.name) != node.name:
             node.hidden = True
             self.index.drop(node)
             self.counters["hash-collision"] += 1
             return None, []
         self.forgotten.pop(replica.node, None)
-        peer = self.peers[node.name] = Peer(replica, endpoint, node, since=now)
-        self._reset_redials(peer, now)
+        peer = self.peers[node.name] = Peer(replica, endpoint, node, state_since=now)
+        peer.liveness.on_connect(now)
         self._add_place(peer, endpoint)
         if not direct:
             self.unmet[node.name] = peer
         if former is not None and former.incarnation == replica.incarnation:
-            peer.floor = former.clock  # a peer that is behind may send entries that we saw end
-            peer.beat = former.beat
-            node.hidden = not peer.shows
+            peer.min_visible_clock = former.clock  # a holder may send entries that we saw end
+            peer.liveness.raise_beat(former.beat)
+            node.hidden = not peer.may_be_visible
         elif former is not None:
-            peer.former = former.incarnation, 0
-        self._sign(peer, age, now, direct=direct)
+            peer.former_position = former.incarnation, 0
+        self._record_sign_of_life(peer, age, now, direct=direct)
         self.note_change(peer)
-        return peer, [Connect(endpoint), self._changed(peer, None, NodeState.ALIVE, now)]
-
-    @staticmethod
-    def _reset_redials(peer: Peer, now: float) -> None:
-        """Give a new connection the time that it may take while both hosts are busy."""
-        peer.redialled, peer.redials = now, FIRST_REDIAL_DOUBLED
+        changed = self._record_state_change(peer, None, NodeState.ALIVE, now)
+        return peer, [Connect(endpoint), changed]
 
     def move(self, peer: Peer, endpoint: str) -> list[Effect]:
         """Change the endpoint of a peer."""
@@ -237,10 +230,10 @@ class Membership:
 
     def _replace_incarnation(self, peer: Peer, replica: ReplicaId, now: float) -> list[Effect]:
         """Replace the incarnation of a peer by a newer one, and start the handover."""
-        peer.former = peer.replica.incarnation, peer.node.chain.last_change()
+        peer.former_position = peer.replica.incarnation, peer.node.chain.last_change()
         self.hand_over(peer, replica, now)
-        peer.begin(replica)
-        self._reset_redials(peer, now)
+        peer.begin_incarnation(replica)
+        peer.liveness.on_connect(now)
         effects: list[Effect] = []
         if peer.node.hidden:
             effects.append(Connect(peer.endpoint))
@@ -269,38 +262,38 @@ class Membership:
 
     # ---- states
 
-    def set_state(self, peer: Peer, state: NodeState, evidence: str, now: float) -> list[Effect]:
+    def set_state(self, peer: Peer, state: NodeState, reason: str, now: float) -> list[Effect]:
         """Change a peer's state. Peers that are not present leave the digests and get no pushes."""
-        peer.evidence = evidence
+        peer.state_reason = reason
         if state is peer.state:
             return []
-        before, peer.state, peer.since = peer.state, state, now
+        before, peer.state, peer.state_since = peer.state, state, now
         if state is NodeState.DOWN:
             self.down[peer.replica.node] = peer
         else:
             self.down.pop(peer.replica.node, None)
         self._targets = None
         self.note_change(peer)
-        return [self._changed(peer, before, state, now)]
+        return [self._record_state_change(peer, before, state, now)]
 
-    def _changed(
+    def _record_state_change(
         self, peer: Peer, before: NodeState | None, after: NodeState, now: float
     ) -> StateChanged:
         """Record a state change with its evidence."""
-        reason = peer.evidence
+        reason = peer.state_reason
         self.history.note(
             StateTransition(
-                self.real, peer.replica, before, after, reason, self.evidence_on(peer, now)
+                self.now_real, peer.replica, before, after, reason, self.evidence_on(peer, now)
             )
         )
         return StateChanged(peer.replica, before, after, reason)
 
     def evidence_on(self, peer: Peer, now: float) -> Evidence:
         """Return the current evidence on a peer."""
-        return gather(peer, now=now, real=self.real, silent=self.silent)
+        return gather(peer, now=now, real=self.now_real, silent=self.silent)
 
     def hide(
-        self, peer: Peer, state: NodeState, cause: Cause, evidence: str, now: float
+        self, peer: Peer, state: NodeState, cause: Cause, reason: str, now: float
     ) -> list[Effect]:
         """Set a node to DOWN or LEFT: hide its entries and disconnect from it.
 
@@ -310,9 +303,22 @@ class Membership:
         # Other datacenters drop a node's metas at once, and would miss the causes of later slices.
         is_gateway = self.own.record is not None and GATEWAY in self.own.record.features
         effects = emit(self.index.hide(peer.node, cause, sliced=not is_gateway))
-        effects += self.set_state(peer, state, evidence, now)
-        peer.kept = state is NodeState.DOWN and peer.accepts and peer.accepted > peer.sign
-        return effects if peer.kept else effects + self.disconnect(peer.endpoint)
+        effects += self.set_state(peer, state, reason, now)
+        is_port_open = peer.port.accepts and peer.port.accepted_at > peer.liveness.alive_at
+        peer.keeps_connections = state is NodeState.DOWN and is_port_open
+        return effects if peer.keeps_connections else effects + self.disconnect(peer.endpoint)
+
+    def close_kept_connections(self, peer: Peer) -> list[Effect]:
+        """Disconnect from a node that is down, and whose port no longer accepts."""
+        peer.keeps_connections = False
+        return self.disconnect(peer.endpoint)
+
+    def on_welcome_while_down(self, peer: Peer, now: float) -> list[Effect]:
+        """Show a node that was down. After a late Welcome, stay connected and await a heartbeat."""
+        if now - peer.liveness.alive_at <= self.timing.suspect_after:
+            return self.show(peer, "it answered", now)
+        peer.keeps_connections = True
+        return []
 
     def remove_slice(self) -> list[Effect]:
         """Remove the next slice of the metas that hidden nodes still show, if there are any."""
@@ -322,29 +328,29 @@ class Membership:
         self.moved.add(name)
         return emit(self.index.remove_slice(self.index.nodes[name]))
 
-    def show(self, peer: Peer, evidence: str, now: float) -> list[Effect]:
+    def show(self, peer: Peer, reason: str, now: float) -> list[Effect]:
         """Set a node that was down to ALIVE, and show its entries again."""
         effects: list[Effect] = [Connect(peer.endpoint)]
-        self._reset_redials(peer, now)
-        changed = self.set_state(peer, NodeState.ALIVE, evidence, now)
+        peer.liveness.on_connect(now)
+        changed = self.set_state(peer, NodeState.ALIVE, reason, now)
         return effects + self._show_again(peer) + changed
 
     def _show_again(self, peer: Peer) -> list[Effect]:
         """Show the entries of a hidden node if its state and its clock permit it."""
-        if not peer.node.hidden or not peer.shows:
+        if not peer.node.hidden or not peer.may_be_visible:
             return []
-        peer.floor = 0
+        peer.min_visible_clock = 0
         return emit(self.index.show(peer.node, self.cause(CauseWord.NODE_RETURNED)))
 
-    def forget(self, peer: Peer, evidence: str, cause: Cause, now: float) -> list[Effect]:
+    def forget(self, peer: Peer, reason: str, cause: Cause, now: float) -> list[Effect]:
         """Remove a node, and remember its incarnation. `cause` is that of its visible entries."""
         chain = peer.node.chain
         effects = emit(self.index.hide(peer.node, cause))
-        peer.evidence = evidence
-        effects.append(self._changed(peer, peer.state, NodeState.FORGOTTEN, now))
+        peer.state_reason = reason
+        effects.append(self._record_state_change(peer, peer.state, NodeState.FORGOTTEN, now))
         closed = peer.state is NodeState.LEFT
-        clock = max(chain.clock, peer.floor)
-        former = ForgottenMember(peer.endpoint, peer.replica.incarnation, clock, peer.beat, closed)
+        clock, beat = max(chain.clock, peer.min_visible_clock), peer.liveness.beat
+        former = ForgottenMember(peer.endpoint, peer.replica.incarnation, clock, beat, closed)
         self.forgotten[peer.replica.node] = former
         while len(self.forgotten) > FORGOTTEN_MAX:
             oldest, _ = self.forgotten.popitem(last=False)
@@ -353,32 +359,39 @@ class Membership:
         self.index.drop(peer.node)
         self.moved.add(peer.replica.node)
         self.digests.drop(peer.replica.node)
-        del self.by_hash[peer.node.hash]
+        del self.names_by_hash[peer.node.hash]
         del self.peers[peer.replica.node]
         self.unmet.pop(peer.replica.node, None)
         self.down.pop(peer.replica.node, None)
-        self.stored -= peer.stored
+        self.stored -= peer.stored_bytes
         self._remove_place(peer)
         return effects + self.disconnect(peer.endpoint)
 
-    def met(self, peer: Peer) -> None:
+    def on_contact(self, peer: Peer) -> None:
         """Record that a message of this node arrived."""
-        if not peer.met:
-            peer.met = True
+        if not peer.has_made_contact:
+            peer.has_made_contact = True
             self.unmet.pop(peer.node.name, None)
+
+    def on_handshake_done(self, peer: Peer) -> None:
+        """Record that one of us has welcomed the other, so the peer needs no further Hello."""
+        peer.handshake_done = True
 
     def fits(self, peer: Peer, entries: int, size: int, now: float) -> bool:
         """Return whether a peer's chain may have so many entries and bytes; else quarantine it."""
         budgets = self.budgets
-        free = budgets.memory - self.stored + peer.stored
-        most = min(budgets.node_bytes, max(free // 2, budgets.memory // NODES_MAX, peer.stored))
+        free = budgets.memory - self.stored + peer.stored_bytes
+        most = min(
+            budgets.node_bytes, max(free // 2, budgets.memory // NODES_MAX, peer.stored_bytes)
+        )
         fits = entries - 1 <= budgets.node_entries and size <= most  # one is the member record
         stored = size if fits else peer.node.chain.size
-        self.stored += stored - peer.stored
-        peer.stored = stored
-        if not fits and not peer.quarantined:
+        self.stored += stored - peer.stored_bytes
+        peer.stored_bytes = stored
+        if not fits and not peer.quarantine_reason:
             self.counters["quarantined"] += 1
-            peer.quarantined, peer.needs_scan = f"{entries - 1} entries, {size} bytes", True
+            peer.quarantine_reason = f"{entries - 1} entries, {size} bytes"
+            peer.needs_scan = True
             self.quarantined[peer.node.name] = now
         return fits
 
@@ -388,7 +401,7 @@ class Membership:
             if now - since >= QUARANTINE:
                 del self.quarantined[name]
                 if name in self.peers:
-                    self.peers[name].quarantined = ""
+                    self.peers[name].quarantine_reason = ""
 
     def drop_unmet(self, now: float, *, crowded: bool) -> tuple[list[Effect], int]:
         """Remove the peers that are down and were known only by reports; return their number, too.
@@ -399,7 +412,7 @@ class Membership:
         effects: list[Effect] = []
         before = len(self.unmet)
         for name, peer in list(self.unmet.items()):
-            if peer.state not in PRESENT and (crowded or now - peer.since > UNMET_SECONDS):
+            if peer.state not in PRESENT and (crowded or now - peer.state_since > UNMET_SECONDS):
                 cause = self.cause(CauseWord.NODE_FORGOTTEN)
                 effects += self.forget(peer, "no message of it ever arrived", cause, now)
                 self.forgotten.move_to_end(name, last=False)
@@ -409,7 +422,7 @@ class Membership:
         """Update the index after joins; a closed chain means that the node has left."""
         if not segments:
             return []
-        effects = emit(self.index.applied(peer.node, segments))
+        effects = emit(self.index.on_joined(peer.node, segments))
         if FORGOTTEN_GROUP in peer.node.chain.index:
             self.forget_requests += _forget_requests(peer.replica, segments)
         if peer.node.chain.closed:
@@ -418,6 +431,13 @@ class Membership:
         effects += self._show_again(peer)
         self.note_change(peer)
         return effects
+
+    def install_scan(
+        self, peer: Peer, clock: int, entries: Mapping[int, Entry], now: float
+    ) -> list[Effect]:
+        """Replace a peer's chain by the result of a finished scan, and update the index."""
+        peer.needs_scan = False
+        return self.joined(peer, peer.node.chain.install(clock, entries), now)
 
     def leave(self, peer: Peer, cause: Cause, now: float) -> list[Effect]:
         """Set a node to LEFT: this incarnation never returns."""
@@ -442,7 +462,7 @@ class Membership:
         else:
             self.digests.drop(peer.replica.node)
 
-    def count_own(self) -> None:
+    def refresh_own_digests(self) -> None:
         """Update the digests with our own clock. Call it before they are sent or compared."""
         if self._counted_at != self.own.clock:
             self._counted_at = self.own.clock
@@ -458,7 +478,7 @@ class Membership:
         assert set(self.index.nodes) == {self.id.node, *self.peers}
         for peer in self.peers.values():
             assert peer.replica == peer.node.chain.replica
-            assert peer.node.hidden != peer.shows
+            assert peer.node.hidden != peer.may_be_visible
             assert self._places[peer.endpoint][peer.node.name] is peer
             assert (self.down.get(peer.node.name) is peer) == (peer.state is NodeState.DOWN)
             assert peer.node.held is None or peer.node.name in self.handovers

@@ -18,6 +18,8 @@ from discoagent.core.digest import fingerprint, hashed
 from discoagent.core.entry import Cause, Entry, ReplicaId
 from discoagent.core.limits import KEYS_INSTALLED_MAX, KEYS_REMOVED_MAX
 
+WIRE = (1, 1)  # the lowest and the highest version that this agent speaks
+NO_MEMBERS = "no-members"  # a feature of a Hello: its Welcome need not list the members
 NO_EXTENSIONS: Mapping[int, bytes] = MappingProxyType({})
 
 

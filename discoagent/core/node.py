@@ -22,9 +22,8 @@ class Node:
     Visible are the entries of the chain, and the `held` entries: those of the previous incarnation
     whose key has not appeared in the new chain yet. `held` is None outside a handover. The handover
     ends when the new incarnation is settled, when the node is hidden, or `restart_grace` after
-    `handed_over`, the first handover since the node was last settled: an agent that crashes again
-    and again must not leave ended services visible. A long transfer extends the handover, up to
-    `HANDOVER_SECONDS_MAX`, unless its incarnation began after that grace.
+    `handed_over`, the first handover since the node was last settled. A long transfer extends the
+    handover, up to `HANDOVER_SECONDS_MAX`, unless its incarnation began after that grace.
 
     A hidden node shows only its `leftovers`: presence metas that are being removed in slices.
     """

@@ -1,4 +1,11 @@
-"""Peers: the record of another node's incarnation, questions to it, and forgotten incarnations."""
+"""The records of a peer: its identity and state, and the evidence on which that state rests.
+
+Each field is assigned in one module, which its record names. The only exception is
+`Peer.begin_incarnation`. `tests/house/test_peer_owners.py` enforces this.
+
+A time ends in `_at` or `_since` on the protocol clock (`local_health.py`), and in `_real` on the
+shell's clock.
+"""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -9,130 +16,290 @@ from discoagent.core.node import Node
 
 NEVER = float("-inf")
 PRESENT = (NodeState.ALIVE, NodeState.SUSPECT, NodeState.RESTARTING)
+SLOW_SECONDS = 10.0  # a slow peer stays slow for so long, or each silence would begin with probes
+WITNESS_REPORTS_MAX = 8
+FIRST_REDIAL_EXPONENT = 2  # a new connection gets more time than one that has worked
+REDIAL_EXPONENT_MAX = 4
+
+
+class PendingQuestion(NamedTuple):
+    """A Hello, Probe or Digest that awaits its answer.
+
+    `target` is the endpoint of a Hello, or the name of the peer that was asked.
+    """
+
+    number: int
+    sent_at: float
+    sent_at_real: float
+    target: str
+    probed_nodes: tuple[str, ...] = ()
+
+
+class WitnessReport(NamedTuple):
+    """What a witness last answered about a peer, for `discoctl why`."""
+
+    witness: str
+    asked_at: float
+    beat: int
+    age_seconds: float  # of that beat, when we asked
+    refused_ms: int  # as in `MemberReport`
+
+
+@dataclass(slots=True)
+class Liveness:
+    """The signs of life of one incarnation. Only the methods of this class assign its fields.
+
+    Invariants:
+
+    - `beat` and `arrived_beat` never decrease.
+    - `alive_at` never decreases, except that `backdate_heartbeat` may take back one tick.
+    - While `is_stopping`, no heartbeat or report advances `alive_at`.
+    - `witness_reports` has at most one report of each witness, the oldest first.
+    """
+
+    beat: int = 0  # the highest known heartbeat number, received or reported
+    direct_at: float = NEVER  # its last heartbeat or greeting here, or the end of our pause
+    indirect_at: float = NEVER  # its last heartbeat that another node reported
+    answered_probe_at: float = NEVER  # when we sent the last probe that it answered
+    is_stopping: bool = False  # it has announced a stop
+    alive_at_real: float = NEVER  # its last sign of any kind; our reports count their age from it
+
+    # Whether our subscription works, even if reports are faster than heartbeats.
+    arrived_beat: int = 0
+    arrived_at: float = NEVER
+    redialled_at: float = NEVER
+    redial_exponent: int = 0  # of the backoff between reconnects
+
+    direct_at_real: float = NEVER  # its last heartbeat, greeting or farewell here
+    reported_by: str = ""  # the witness that reported its latest heartbeat
+    indirect_at_real: float = NEVER  # when that witness received it
+    witness_reports: tuple[WitnessReport, ...] = ()
+
+    @property
+    def alive_at(self) -> float:
+        """The time of its last sign of life. Its silence counts from here."""
+        return max(self.direct_at, self.indirect_at, self.answered_probe_at)
+
+    def on_heartbeat(
+        self, beat: int, state: NodeState, now: float, now_real: float, queued_at_real: float | None
+    ) -> bool:
+        """Record a heartbeat, and return whether it is a new sign of life.
+
+        `queued_at_real` is the start of our pause, if the heartbeat may have waited during one.
+        """
+        if beat > self.arrived_beat:
+            self.arrived_beat, self.arrived_at, self.redial_exponent = beat, now, 0
+            if beat == self.beat and state is NodeState.ALIVE:
+                self.direct_at = now  # a report was faster, but is dated by an older question
+        if beat <= self.beat or state is NodeState.LEFT:
+            return False
+        self.beat = beat
+        if self.is_stopping:
+            return False  # it was sent before the farewell
+        self.direct_at = now
+        self.direct_at_real = now_real
+        if queued_at_real is None:
+            self.alive_at_real = now_real
+        else:
+            self.alive_at_real = max(self.alive_at_real, queued_at_real)
+        return True
+
+    def on_direct_sign(self, at: float, at_real: float) -> None:
+        """Record a Hello or Welcome of the peer itself."""
+        self.direct_at = max(self.direct_at, at)
+        self.direct_at_real = max(self.direct_at_real, at_real)
+        self.alive_at_real = max(self.alive_at_real, at_real)
+
+    def on_indirect_sign(self, at: float, at_real: float) -> None:
+        """Record that the peer was alive at this time, according to another node."""
+        self.indirect_at = max(self.indirect_at, at)
+        self.alive_at_real = max(self.alive_at_real, at_real)
+
+    def on_report(self, witness: str, beat: int, at: float, at_real: float) -> bool:
+        """Record a heartbeat that a witness received; return whether it is a new sign of life."""
+        if beat <= self.beat or self.is_stopping:
+            return False
+        self.beat, self.reported_by, self.indirect_at_real = beat, witness, at_real
+        self.on_indirect_sign(at, at_real)
+        return True
+
+    def on_first_report(
+        self, witness: str, beat: int, at: float, at_real: float, *, is_stopping: bool
+    ) -> None:
+        """Record the report that introduced this incarnation. It counts even with an old beat."""
+        self.raise_beat(beat)
+        self.indirect_at = max(self.indirect_at, at)
+        self.reported_by, self.indirect_at_real = witness, at_real
+        self.is_stopping = is_stopping
+
+    def on_probe_reply(self, probe: PendingQuestion) -> None:
+        """Record that the peer answered a probe, so it was alive when that was sent."""
+        self.answered_probe_at = max(self.answered_probe_at, probe.sent_at)
+        self.alive_at_real = max(self.alive_at_real, probe.sent_at_real)
+
+    def on_farewell(self, now_real: float) -> None:
+        """Record that the peer announced a stop."""
+        self.is_stopping, self.direct_at_real = True, now_real
+
+    def cancel_farewell(self) -> None:
+        """Accept signs of life again, because the peer has not stopped."""
+        self.is_stopping = False
+
+    def raise_beat(self, beat: int) -> None:
+        """Make the heartbeats up to this number count as known."""
+        self.beat = max(self.beat, beat)
+
+    def restart_silence(self, now: float) -> None:
+        """Count the silence from now, because we were paused and could not hear the peer."""
+        self.direct_at = max(self.direct_at, now)
+
+    def backdate_heartbeat(self, at: float) -> None:
+        """Date the last heartbeat earlier than we read it from the socket."""
+        self.direct_at = min(self.direct_at, at)
+
+    def add_witness_report(self, report: WitnessReport) -> None:
+        """Store a report in place of the same witness's last one."""
+        others = [it for it in self.witness_reports if it.witness != report.witness]
+        self.witness_reports = (*others, report)[-WITNESS_REPORTS_MAX:]
+
+    def on_connect(self, now: float) -> None:
+        """Give a new connection the time that it needs while both hosts are busy."""
+        self.redialled_at, self.redial_exponent = now, FIRST_REDIAL_EXPONENT
+
+    def on_redial(self, now: float) -> None:
+        """Record a reconnect, and double the time until the next."""
+        self.redialled_at = now
+        self.redial_exponent = min(self.redial_exponent + 1, REDIAL_EXPONENT_MAX)
+
+
+@dataclass(slots=True)
+class PortEvidence:
+    """What dials show about a peer's host. Only `dialler.py` assigns its fields.
+
+    A *refusal* is a refused connection, or a mute one: the kernel accepts, but no process sends.
+
+    Invariants:
+
+    - `refused_since <= refused_at`, and `refused_at` never decreases.
+    - A refusal counts only while it is later than `Liveness.alive_at`: see `Peer.is_refusing`.
+    - `pending_since <= dialled_at`.
+    """
+
+    dialled_at: float = NEVER  # the start of the last dial
+    pending_since: float = NEVER  # the same while its outcome is awaited
+    outcome: DialOutcome | None = None  # of the last finished dial
+    outcome_at_real: float = NEVER
+
+    refused_at: float = NEVER  # the last refusal
+    refused_since: float = NEVER  # the first refusal after the last sign of life
+    is_mute: bool = False  # the last refusal was a mute connection
+    refusal_seen_by: str = ""  # the witness that reported it; empty if we saw it ourselves
+
+    accepted_at: float = NEVER  # the last accepted dial during a silence
+    unreachable_since: float = NEVER  # the first of the consecutive dials without any answer
+
+    @property
+    def host_answered_at(self) -> float:
+        """The time of the last dial that the host answered in any way."""
+        return max(self.refused_at, self.accepted_at)
+
+    @property
+    def accepts(self) -> bool:
+        """True if the port accepted the last dial."""
+        return self.outcome in ACCEPTING
+
+
+@dataclass(slots=True)
+class DigestComparison:
+    """A peer's digests beside ours. Only `anti_entropy.py` assigns its fields.
+
+    Invariants:
+
+    - At most one of the two counts of mismatches is positive.
+    - Both counts and `backoff_seconds` are 0 if its last heartbeat had our digests.
+    """
+
+    their_digests: tuple[int, int] = (0, 0)  # set and vector, from its last heartbeat
+    our_vector_digest: int = 0  # when that heartbeat arrived
+    set_mismatches: int = 0  # consecutive heartbeats with another set digest
+    vector_mismatches: int = 0  # the same with different vector digests that did not change
+    backoff_seconds: float = 0.0
+    next_exchange_at: float = 0.0
 
 
 @dataclass(slots=True)
 class Peer:
-    """The current incarnation of another node. Times are seconds of the witnessed clock.
+    """Another node, in its latest known incarnation. `membership.py` assigns most fields.
 
-    Below, a *sign* is evidence that the node is alive: a new heartbeat, or an answer to a question.
+    Invariants:
+
+    - `replica` is that of `node.chain`, and its incarnation never decreases.
+    - `node` is hidden if and only if `may_be_visible` is false.
+    - A peer that is LEFT stays LEFT until its next incarnation.
+
+    `begin_incarnation` replaces `liveness` and `port`. So do not keep either in a variable across
+    a call of `Membership.learn`.
     """
 
     replica: ReplicaId
     endpoint: str
     node: Node
     state: NodeState = NodeState.ALIVE
-    since: float = 0.0  # when the state began
-    heard: float = NEVER  # the last heartbeat that arrived here
-    reported: float = NEVER  # the last heartbeat that another node reported
-    answered: float = NEVER  # when the last question that it answered was sent
-    beat: int = 0
-    welcomed: bool = False  # one of us has answered a Hello of the other
-    evidence: str = ""
-    met: bool = False  # a message of this node arrived here, in any incarnation
-    key: str = ""  # its node's public key, if there is one
-    key_outdated: bool = False  # it returned after it was down, and has not shown its key since
-    quarantined: str = ""  # why its changes are ignored, if they are
-    needs_scan: bool = False  # the changes that we lack of it exceeded a budget
-    stored: int = 0  # approximate bytes of its entries
-    floor: int = 0  # a forgotten node that returned is visible from this clock on
-    former: tuple[int, int] | None = None  # its previous incarnation, and that one's last change
+    state_since: float = 0.0
+    state_reason: str = ""  # for the log and `discoctl why`
+    has_made_contact: bool = False  # a message of any of its incarnations has arrived here
+    handshake_done: bool = False  # one of us has welcomed the other
+    keeps_connections: bool = False  # it is down, but may only be slow
+    former_position: tuple[int, int] | None = None  # previous incarnation, clock of its last change
+    min_visible_clock: int = 0  # a forgotten node that returns stays hidden below this clock
+    stored_bytes: int = 0  # of its entries, approximately
+    quarantine_reason: str = ""  # not empty while its changes are ignored
+    needs_scan: bool = False  # its missing deltas exceeded a budget
 
-    # a failed host, or only a stopped agent? `seen` is on the shell's clock, which never pauses
-    seen: float = NEVER  # the last sign
-    refused: float = NEVER  # its port last refused a connection, or was mute
-    gone: float = NEVER  # the first of these refusals since the last sign
-    mute: bool = False  # the last of these: it accepted a connection and sent nothing
-    accepted: float = NEVER  # its port last accepted a connection while it was silent
-    unreachable: float = NEVER  # the first of the dials in a row that its host did not answer
-    kept: bool = False  # it went down, and its connections stayed open
-    farewell: bool = False  # this incarnation announced that it stops
-    dialling: float = NEVER  # when the pending connection attempt began
-    dialled: float = NEVER
-    questioned: float = NEVER  # when it was last sent a probe
-    arrived: int = 0  # the highest beat that arrived here, even if it was known
-    arrival: float = NEVER  # when it arrived
-    redialled: float = NEVER
-    redials: int = 0  # since a heartbeat arrived here
-    indirect_reports: "dict[str, IndirectReport]" = field(default_factory=dict)  # by reporting node
+    # Assigned by `identity.py`.
+    public_key: str = ""
+    is_key_outdated: bool = False  # it has returned, and has not shown its key since
 
-    # further evidence for `discoctl why`, on the shell's clock
-    spoke: float = NEVER  # when its last heartbeat or greeting arrived
-    reported_by: str = ""  # the node whose report had the latest heartbeat
-    reported_at: float = NEVER  # when that node received it
-    refuser: str = ""  # the node that saw its port refuse; "": this one
-    port: DialOutcome | None = None  # the outcome of the last connection attempt
-    ported: float = NEVER  # when that ended
+    # Assigned by `dispatch.py`.
+    clock_at_heartbeat: int = 0  # our clock of its chain when its last heartbeat arrived
+    chain_hash_mismatches: int = 0  # consecutive ones
 
-    # its digests compared with ours, for anti-entropy
-    set_differs: int = 0
-    still: int = 0
-    last_vectors: tuple[int, int] = (0, 0)
-    last_digests: tuple[int, int] = (0, 0)
-    ask_after: float = 0.0
-    back_off: float = 0.0
+    # Assigned by `prober.py`.
+    probed_at: float = NEVER
 
-    hash_differs: int = 0
-    held: int = 0  # our clock of its chain when its last heartbeat arrived
+    liveness: Liveness = field(default_factory=Liveness)
+    port: PortEvidence = field(default_factory=PortEvidence)
+    digests: DigestComparison = field(default_factory=DigestComparison)
 
-    def begin(self, replica: ReplicaId) -> None:
-        """Reset everything that was known of the previous incarnation."""
-        self.key_outdated |= self.state not in PRESENT
+    def begin_incarnation(self, replica: ReplicaId) -> None:
+        """Drop what was known of the previous incarnation only."""
+        self.is_key_outdated |= self.state not in PRESENT
         self.replica = replica
-        self.beat = self.floor = self.arrived = self.held = 0
-        self.arrival = NEVER
-        self.heard = self.reported = self.answered = self.seen = self.refused = self.gone = NEVER
-        self.accepted = self.unreachable = NEVER
-        self.farewell = self.mute = self.welcomed = False
-        self.dialling = self.dialled = NEVER
-        self.indirect_reports.clear()
-        self.spoke = self.reported_at = self.ported = NEVER
-        self.reported_by = self.refuser = ""
-        self.port = None
-        self.hash_differs = 0
-        self.quarantined, self.needs_scan = "", False
+        self.liveness, self.port = Liveness(), PortEvidence()
+        self.min_visible_clock = self.clock_at_heartbeat = self.chain_hash_mismatches = 0
+        self.handshake_done = self.needs_scan = False
+        self.quarantine_reason = ""
 
     @property
-    def sign(self) -> float:
-        """The time of the latest evidence that it is alive: a heartbeat, a report or an answer."""
-        return max(self.heard, self.reported, self.answered)
+    def may_be_visible(self) -> bool:
+        """True if users may see its entries."""
+        return self.state in PRESENT and self.node.chain.clock >= self.min_visible_clock
 
     @property
-    def host_seen(self) -> float:
-        """The time of the latest connection attempt that its host answered, in any way."""
-        return max(self.refused, self.accepted)
+    def is_refusing(self) -> bool:
+        """True if its port refused or was mute after its last sign of life."""
+        return self.port.refused_at > self.liveness.alive_at
 
     @property
-    def accepts(self) -> bool:
-        """True if its port accepted the last connection attempt."""
-        return self.port in ACCEPTING
+    def is_slow(self) -> bool:
+        """True if its port accepted a dial during this silence, or a recent one."""
+        return self.liveness.alive_at < self.port.accepted_at + SLOW_SECONDS
 
     @property
-    def shows(self) -> bool:
-        """True if its entries may be visible."""
-        return self.state in PRESENT and self.node.chain.clock >= self.floor
-
-
-class PendingQuestion(NamedTuple):
-    """A question that waits for its answer: when it was sent, on both clocks, and to which peer.
-
-    `names` are the nodes that a probe asks about.
-    """
-
-    number: int
-    at: float
-    real: float
-    target: str
-    names: tuple[str, ...] = ()
-
-
-class IndirectReport(NamedTuple):
-    """A witness's report on a peer: the time of our question, and the witness's answer."""
-
-    asked: float
-    beat: int
-    age: float
-    refused_ms: int
+    def is_silence_explained(self) -> bool:
+        """True if the last dial shows that the host is up, so the agent is stopped or slow."""
+        is_host_up = self.port.outcome not in (None, DialOutcome.SILENT)
+        return is_host_up and (self.port.host_answered_at > self.liveness.alive_at or self.is_slow)
 
 
 @dataclass(frozen=True, slots=True)

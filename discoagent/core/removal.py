@@ -1,12 +1,4 @@
-"""Forgetting nodes on request: `discoctl forget NODE`.
-
-The agent that gets the request adds an entry with the node's incarnation to its own chain. So the
-request reaches all agents like any other entry, including those that are away for a while. An agent
-applies it once the node was silent for `down_after`, so that no request hides a node while it
-restarts; but not if the node gave a sign after the request arrived, because then the agent has
-better information. The entry is removed after `forget_after`, or when the node returns. The node
-may always join again.
-"""
+"""Forgetting nodes on request: `discoctl forget NODE`. The request is a replicated entry."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -66,7 +58,7 @@ class MemberRemoval:
         over = now - self._members.timing.forget_after
         for node, at in list(self._issued.items()):
             peer = self._members.peers.get(node)
-            if at < over or (peer is not None and peer.sign > at):
+            if at < over or (peer is not None and peer.liveness.alive_at > at):
                 self._drop(node)
         return self.apply_requests(now) + self._apply_all(self.pending, now)
 
@@ -101,7 +93,7 @@ class MemberRemoval:
             return []
         if peer.state is NodeState.ALIVE:
             return []
-        silence = now - peer.sign
+        silence = now - peer.liveness.alive_at
         if peer.state in PRESENT and silence < self._members.timing.down_after:
             return []
         del self.pending[node]
@@ -123,7 +115,8 @@ class MemberRemoval:
 
 def _is_obsolete(peer: Peer, pending: PendingRemoval) -> bool:
     """Return whether the node has a newer incarnation, or gave a sign after the request."""
-    return peer.replica.incarnation > pending.replica.incarnation or peer.sign > pending.at
+    is_replaced = peer.replica.incarnation > pending.replica.incarnation
+    return is_replaced or peer.liveness.alive_at > pending.at
 
 
 def _hiding(actor: bytes) -> Cause:

@@ -1,9 +1,4 @@
-"""The replica, the only class that the shell drives: verbs and time in, effects out as values.
-
-Journeys: a registration passes `put` and `flush` here, `receive` at a peer, and ends as `Emit` for
-its watchers. A newcomer starts with `seeds`, receives a Welcome and chunks, and is then `ready`. A
-lost delta shows as a gap in `receive`, and `sync.py` repairs it. A dead host is detected in `tick`.
-"""
+"""The replica, the only class that the shell drives: commands and time in, effects out."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -26,7 +21,7 @@ from discoagent.core.handshake import Handshake
 from discoagent.core.index import Place, Shown, steps_after
 from discoagent.core.isolation import Isolation
 from discoagent.core.limits import CHUNK_BYTES_MAX, DEFAULT_BUDGETS, ENDED_MAX, Budgets
-from discoagent.core.local_health import DELAY_MIN, LocalHealth, Overload, WitnessedClock
+from discoagent.core.local_health import DELAY_MIN, LocalHealth, Overload, ProtocolClock
 from discoagent.core.member_reports import Contact, MemberView, PeerView, Progress, views
 from discoagent.core.membership import Membership, emit, member_entry
 from discoagent.core.messages import DeltaMessage, Envelope, Farewell, Heard, Heartbeat, Parting
@@ -44,7 +39,7 @@ OVERLAYS = (NodeState.SUSPECT, NodeState.RESTARTING)
 class Replica:
     """One incarnation of this node's agent: its own chain, those of its peers, and the protocol.
 
-    `now` is the time in seconds on a monotonic clock of the shell. Every verb returns the effects
+    `now` is the time in seconds on a monotonic clock of the shell. Each command returns the effects
     that the shell must run, in order.
     """
 
@@ -70,14 +65,15 @@ class Replica:
             raise ValueError("; ".join(problems))
         self.id = ReplicaId(node, incarnation)
         self.timing = timing
-        self._clock = WitnessedClock(now)
+        self._clock = ProtocolClock(now)
         self._health = LocalHealth()
         self._members = Membership(self.id, cluster, record.endpoint, timing, budgets)
-        self._members.real, self._members.key = now, key
+        self._members.now_real, self._members.public_key = now, key
         self.own: Chain = self._members.own  # this node's chain
         self._members.epoch_us = wall_us - round(now * 1_000_000)
         self._detector = FailureDetector(self._members)
         self._handshake = Handshake(self._members)
+        self._greeter = self._handshake.greeter
         self._sync = Sync(self._members)
         self._acks = AckTracker(self._members)
         self._removal = MemberRemoval(self._members)
@@ -91,10 +87,10 @@ class Replica:
             acks=self._acks,
             batching=self.batching,
         )
-        self._ended_until = 0.0
-        self._pushed = 0
-        self._next_beat = now  # on the shell's clock: peers do not wait longer for a busy agent
-        self._ticked = now
+        self._ended_expires_at = 0.0
+        self._pushed_clock = 0
+        self._next_heartbeat_real = now  # real time: peers do not wait longer for a busy agent
+        self._ticked_real = now
         self._tick_interval = TICK
         self._departed = False
         self.own.put(member_entry(record), Cause("registered", b"", 0))
@@ -130,7 +126,7 @@ class Replica:
 
     def put(self, entry: Entry, cause: Cause, now: float) -> list[Effect]:
         """Add an entry, or update the one with its key; no effect if they are equal."""
-        self._witness(now)
+        self._advance_clock(now)
         assert entry.shown, "member records change by `update_record`"
         members = self._members
         before = self.own.get(entry.key)
@@ -142,13 +138,13 @@ class Replica:
 
     def restore(self, steps: Collection[tuple[Entry, Cause]], now: float) -> None:
         """Add the entries of the previous incarnation, before any other. There are no events."""
-        self._witness(now)
+        self._advance_clock(now)
         self.own.extend(steps)
         self._members.index.restored(self._members.me)
 
     def withdraw(self, key: Key, cause: Cause, now: float) -> list[Effect]:
         """Remove the entry with this key, if there is one."""
-        self._witness(now)
+        self._advance_clock(now)
         before = self.own.withdraw(key, cause)
         if before is None:
             return []
@@ -157,7 +153,7 @@ class Replica:
 
     def update_record(self, record: MemberRecord, cause: Cause, now: float) -> list[Effect]:
         """Replace this node's member record."""
-        self._witness(now)
+        self._advance_clock(now)
         if record != self.own.record:
             self.own.put(member_entry(record), cause)
         return []
@@ -179,14 +175,15 @@ class Replica:
             if weight > CHUNK_BYTES_MAX:
                 break
             causes[key] = why
-        self._ended_until = self._clock.now + self.timing.restart_grace + self.timing.down_after
+        timing = self.timing
+        self._ended_expires_at = self._clock.now + timing.restart_grace + timing.down_after
         settled = replace(record, settled=True, ended=causes)
         return self.update_record(settled, cause, now)
 
     @property
     def unpushed(self) -> int:
         """The number of steps for `flush` to push."""
-        return self.own.clock - self._pushed
+        return self.own.clock - self._pushed_clock
 
     def push_delay(self, now: float) -> float:
         """Return the seconds for which `flush` should wait. Ask again at the end of each turn."""
@@ -194,12 +191,12 @@ class Replica:
 
     def flush(self, now: float) -> list[Effect]:
         """Push all steps since the last flush to every peer. Call it when `push_delay` is 0."""
-        self._witness(now)
+        self._advance_clock(now)
         if not self.unpushed:
             return []
         targets = self._members.targets()
-        deltas = self.own.deltas_after(self._pushed)
-        self._pushed = self.own.clock
+        deltas = self.own.deltas_after(self._pushed_clock)
+        self._pushed_clock = self.own.clock
         self.batching.pushed(now)
         return [Send(targets, DeltaMessage(batch)) for batch in deltas] if targets else []
 
@@ -211,8 +208,8 @@ class Replica:
         if parting is Parting.RESTART:
             return [*effects, Send(targets, Farewell(parting))] if targets else effects
         self.own.withdraw(MEMBER_KEY, cause)
-        closing = self.own.deltas_after(self._pushed)[-1][-1]
-        self._pushed = self.own.clock
+        closing = self.own.deltas_after(self._pushed_clock)[-1][-1]
+        self._pushed_clock = self.own.clock
         effects += emit(self._members.index.hide(self._members.me, cause))
         return [*effects, Send(targets, Farewell(parting, closing))] if targets else effects
 
@@ -220,35 +217,35 @@ class Replica:
 
     def seeds(self, endpoints: Iterable[str], now: float) -> list[Effect]:
         """Send a Hello to each endpoint whose node is not known yet. Call it repeatedly."""
-        self._witness(now)
-        return self._handshake.greet(endpoints, self._clock.now)
+        self._advance_clock(now)
+        return self._greeter.greet(endpoints, self._clock.now)
 
     def repeat_first_hellos(self, now: float) -> list[Effect]:
         """Repeat the first Hellos before their timeout. Call it after a change of address."""
-        self._witness(now)
-        return self._handshake.repeat_first(self._clock.now)
+        self._advance_clock(now)
+        return self._greeter.repeat_first_hellos(self._clock.now)
 
     def seed_unreachable(self, endpoint: str) -> None:
         """Record that a dial of a seed has failed: its Hello will get no late answer."""
-        self._handshake.unreachable(endpoint)
+        self._greeter.on_unreachable(endpoint)
 
     def reached(self) -> dict[str, str]:
         """Return the endpoints of all present nodes, this one included, with the node names."""
-        return dict.fromkeys(self._handshake.own, self.id.node) | self._members.reached()
+        return dict.fromkeys(self._greeter.own_endpoints, self.id.node) | self._members.reached()
 
     def join(self, endpoint: str, now: float) -> list[Effect]:
         """Send a Hello to an endpoint, even a known one. Leads to `Greeted` or `HelloRefused`."""
-        self._witness(now)
-        return self._handshake.invite(endpoint, self._clock.now)
+        self._advance_clock(now)
+        return self._greeter.greet_for_operator(endpoint, self._clock.now)
 
     def verify_endpoint(self, now: float) -> list[Effect]:
         """Send a Hello to our own endpoint. Leads to `NameConflict` if a namesake answers there."""
-        self._witness(now)
-        return self._handshake.greet_own_endpoint(self._clock.now)
+        self._advance_clock(now)
+        return self._greeter.greet_own_endpoint(self._clock.now)
 
     def receive(self, envelope: Envelope, now: float, *, observed: bool = True) -> list[Effect]:
         """Process a message from a peer. Unless it is `observed`, new entries need no events."""
-        self._witness(now)
+        self._advance_clock(now)
         self._members.index.observed = observed
         if self._departed:
             return []
@@ -259,9 +256,9 @@ class Replica:
 
     def hear(self, heartbeats: Iterable[Heard], now: float) -> Iterator[Envelope]:
         """Process the heartbeats without news; yield each other one, for `receive`, in turn."""
-        self._witness(now)
-        self._members.count_own()
-        routine = self._dispatcher.routine
+        self._advance_clock(now)
+        self._members.refresh_own_digests()
+        routine = self._dispatcher.try_routine_heartbeat
         for heartbeat, via in heartbeats:
             if not routine(heartbeat, via, self._clock.now):
                 yield Envelope(heartbeat, None, via=via)
@@ -271,44 +268,44 @@ class Replica:
 
         Returns the number of the question, and the effects.
         """
-        self._witness(now)
-        return self._detector.probe_endpoint(endpoint)
+        self._advance_clock(now)
+        return self._detector.prober.probe_for_operator(endpoint)
 
     def forget(self, node: str, cause: Cause, now: float) -> list[Effect]:
         """Forget a known node, on all agents for which it is not alive.
 
         It returns with a message of its own, or with its next incarnation.
         """
-        self._witness(now)
+        self._advance_clock(now)
         return self._removal.forget(node, cause, self._clock.now)
 
     def defer_greetings(self, *, on: bool) -> None:
         """Let further Hellos wait, or go out with the next tick. The first ones never wait."""
-        self._handshake.is_deferred = on
+        self._greeter.is_deferred = on
 
     def link_up(self, endpoint: str, now: float) -> list[Effect]:
         """Process a new connection to this endpoint. It may cause a `Probe`, or a `Hello`."""
-        self._witness(now)
-        at = self._clock.now
-        return self._detector.link_up(endpoint, at) + self._handshake.link_up(endpoint, at)
+        self._advance_clock(now)
+        effects = self._detector.prober.on_link_up(endpoint, self._clock.now)
+        return effects + self._greeter.on_link_up(endpoint, self._clock.now)
 
     def link_down(self, endpoint: str, now: float) -> list[Effect]:
         """Process the end of the connection to this endpoint. It may cause `Rest` and `Dial`."""
-        self._witness(now)
-        self._handshake.link_down(endpoint)
-        return self._detector.link_down(endpoint, self._clock.now)
+        self._advance_clock(now)
+        self._greeter.on_link_down(endpoint)
+        return self._detector.dialler.on_link_down(endpoint, self._clock.now)
 
     def dialled(self, endpoint: str, outcome: DialOutcome, now: float) -> list[Effect]:
         """Process the outcome of a `Dial`."""
-        self._witness(now)
-        back, effects = self._detector.dialled(endpoint, outcome, self._clock.now)
+        self._advance_clock(now)
+        back, effects = self._detector.on_dial_outcome(endpoint, outcome, self._clock.now)
         if back:
-            effects += self._handshake.back(endpoint, self._clock.now)
+            effects += self._greeter.greet_unless_pending(endpoint, self._clock.now)
         return effects
 
     def arriving(self, node: str, now: float) -> None:
         """Process that another part of a large message from one of `servers` has arrived."""
-        self._witness(now)
+        self._advance_clock(now)
         self._sync.arriving(node, self._clock.now)
 
     # ---- time
@@ -318,26 +315,26 @@ class Replica:
 
         `lag` is the time for which data has been waiting that the transport has not read yet.
         """
-        self._witness(now)
+        self._advance_clock(now)
         if self._departed:
             return []
-        late, self._ticked = now - self._ticked - self._tick_interval, now
-        self._clock.slowdown = self._health.ticked(max(late, lag), now)
+        late, self._ticked_real = now - self._ticked_real - self._tick_interval, now
+        self._clock.slowdown = self._health.on_tick(max(late, lag), now)
         at = self._clock.now
-        self._clock.limit = at + CALM_TICK + DELAY_MIN
+        self._clock.stops_at = at + CALM_TICK + DELAY_MIN
         effects = self._detector.tick(at)
         effects += self._removal.tick(at)
         effects += self._members.end_handovers(at)
         effects += self.remove_slice()
-        effects += self._handshake.tick(at)
+        effects += self._greeter.tick(at) + self._handshake.name_conflicts.decide(at)
         effects += self._dispatcher.tick(at) + self._sync.tick(at)
         effects += self._acks.tick(at)
-        self._forget_ended(at)
+        self._drop_ended_causes(at)
         waits = self._acks.pending or self._members.handovers
         calm = self.calm and not waits and self.timing.heartbeat_interval >= 2 * CALM_TICK
         self._tick_interval = CALM_TICK if calm else TICK
-        if now >= self._next_beat:
-            effects.append(Broadcast(self._heartbeat_of_ours(now)))
+        if now >= self._next_heartbeat_real:
+            effects.append(Broadcast(self._make_heartbeat(now)))
         return effects
 
     @property
@@ -352,21 +349,21 @@ class Replica:
     @property
     def calm(self) -> bool:
         """True if this agent keeps up, and each peer is heard, has left, or is down and refuses."""
-        return self._detector.calm and self._clock.slowdown == 1
+        return self._detector.allows_calm_ticks and self._clock.slowdown == 1
 
     def deadline(self) -> float:
         """Return the number of seconds after which `tick` must be called at the latest."""
         clock = self._clock
-        due = (min(self._sync.due(), self._detector.due) - clock.now) * clock.slowdown
-        return max(0.0, min(due, self._next_beat - clock.real, self._tick_interval))
+        due = (min(self._sync.due(), self._detector.next_tick_at) - clock.now) * clock.slowdown
+        return max(0.0, min(due, self._next_heartbeat_real - clock.now_real, self._tick_interval))
 
-    def _heartbeat_of_ours(self, now: float) -> Heartbeat:
+    def _make_heartbeat(self, now: float) -> Heartbeat:
         members, interval = self._members, self.timing.heartbeat_interval
         members.beat += 1
-        self.batching.release()  # or peers would request the steps up to the heartbeat's clock
+        self.batching.release()
         jitter = mix(members.me.hash ^ members.beat) / 2**64  # so that nodes do not send in step
-        self._next_beat = now + interval * (0.9 + 0.1 * jitter)
-        members.count_own()
+        self._next_heartbeat_real = now + interval * (0.9 + 0.1 * jitter)
+        members.refresh_own_digests()
         return Heartbeat(
             members.me.hash,
             self.id.incarnation,
@@ -377,19 +374,19 @@ class Replica:
             self.own.hash,
         )
 
-    def _witness(self, now: float) -> None:
-        if now <= self._clock.real:  # the usual case: all but the first message of a turn
+    def _advance_clock(self, now: float) -> None:
+        if now <= self._clock.now_real:  # the usual case: all but the first message of a turn
             return
-        gap = self._clock.witness(now)
-        self._members.real = self._clock.real
+        gap = self._clock.advance(now)
+        self._members.now_real = self._clock.now_real
         if gap > self.timing.heartbeat_interval:
-            self._members.paused_at = now - gap
-            self._detector.paused(self._clock.now)
+            self._members.paused_at_real = now - gap
+            self._detector.on_pause(self._clock.now)
 
-    def _forget_ended(self, now: float) -> None:
+    def _drop_ended_causes(self, now: float) -> None:
         """Drop the causes that `settle` added, once all peers had the time to read them."""
         record = self.own.record
-        if record is not None and record.ended and now > self._ended_until:
+        if record is not None and record.ended and now > self._ended_expires_at:
             self.own.put(member_entry(replace(record, ended={})), UNKNOWN)
 
     # ---- replication acknowledgements
@@ -406,7 +403,7 @@ class Replica:
         Each answer is a `SeenBy`: as soon as the peer has reached all clocks, or after `patience`
         seconds. Returns the number of the question, the nodes that are asked, and the effects.
         """
-        self._witness(now)
+        self._advance_clock(now)
         self.batching.release()
         return self._acks.ask(goals, patience, self._clock.now, nodes)
 
@@ -453,7 +450,7 @@ class Replica:
     @property
     def ready(self) -> bool:
         """True once the first sync with a peer is complete."""
-        return self._dispatcher.ready
+        return self._dispatcher.is_first_sync_done
 
     @property
     def settled(self) -> bool:
@@ -516,18 +513,18 @@ class Replica:
 
     def members(self, now: float) -> list[MemberView]:
         """Return all known nodes, this one included, sorted."""
-        self._witness(now)
+        self._advance_clock(now)
         return views(self._members, self._clock.now)
 
     def why(self, node: str, now: float) -> Explanation | None:
         """Return the evidence for the state of another node; None if it was never known here."""
-        self._witness(now)
+        self._advance_clock(now)
         return self._detector.explain(node, self._clock.now)
 
     def isolation(self, now: float) -> Isolation | None:
         """Return the extent of the isolation if this node is probably cut off, else None."""
-        self._witness(now)
-        return self._detector.guard.isolation(self._clock.now)
+        self._advance_clock(now)
+        return self._detector.isolation_guard.isolation(self._clock.now)
 
     def overload(self, now: float) -> Overload | None:
         """Return the extent of the overload if this agent does not keep up, else None."""
@@ -549,10 +546,10 @@ class Replica:
     def contact(self, node: str) -> Contact | None:
         """Return how a peer is heard; None unless it is present, and has announced no stop."""
         peer, digests = self._members.peers.get(node), self._members.digests
-        if peer is None or peer.state not in PRESENT or peer.farewell:
+        if peer is None or peer.state not in PRESENT or peer.liveness.is_stopping:
             return None
-        agrees = peer.last_digests == (digests.set, digests.vector)
-        return Contact(peer.endpoint, self._clock.now - peer.arrival, agrees)
+        agrees = peer.digests.their_digests == (digests.set, digests.vector)
+        return Contact(peer.endpoint, self._clock.now - peer.liveness.arrived_at, agrees)
 
     def peer(self, node: str) -> PeerView | None:
         """Return what is known of another node; None if it is unknown."""
@@ -564,7 +561,7 @@ class Replica:
     def has_heard(self, node: str) -> bool:
         """Return whether a heartbeat of a peer's current incarnation has arrived here."""
         peer = self._members.peers.get(node)
-        return peer is not None and peer.arrived > 0
+        return peer is not None and peer.liveness.arrived_beat > 0
 
     def nodes_with(self, feature: str) -> list[str]:
         """Return the known nodes whose records have a feature, also those that are down."""
@@ -595,7 +592,7 @@ class Replica:
     def signs(self) -> dict[str, float]:
         """Return when each alive node last gave a sign, on the shell's clock."""
         alive = (it for it in self._members.peers.items() if it[1].state is NodeState.ALIVE)
-        return {self.id.node: inf} | {name: peer.seen for name, peer in alive}
+        return {self.id.node: inf} | {name: peer.liveness.alive_at_real for name, peer in alive}
 
     def progress(self, node: str) -> Progress | None:
         """Return how far a node is known; None if it is not visible."""
@@ -604,15 +601,17 @@ class Replica:
             return None
         chain = held.chain
         complete = held.settled or (held.handed_over is not None and held.held is None)
-        lacking = peer is not None and (bool(peer.quarantined) or self._sync.lacks(node))
-        sign, endpoint = (inf, self.endpoint) if peer is None else (peer.seen, peer.endpoint)
+        lacking = peer is not None and (bool(peer.quarantine_reason) or self._sync.lacks(node))
+        sign, endpoint = (
+            (inf, self.endpoint) if peer is None else (peer.liveness.alive_at_real, peer.endpoint)
+        )
         position = chain.replica.incarnation, chain.clock
         return Progress(*position, complete, lacking, sign, endpoint, chain.record)
 
     @property
     def isolated(self) -> bool:
         """True if most peers were silent at the last tick."""
-        return self._detector.guard.isolated
+        return self._detector.isolation_guard.is_isolated
 
     @property
     def free_memory(self) -> int:

@@ -52,7 +52,7 @@ def _weight_of_own(body: MemberRecord | ReplicaId) -> int:
 class Segment:
     """The changes of a chain between two clocks.
 
-    `added` has every dot of (before, until] that is alive at `until`; `gone` has the entries that
+    `added` has every dot of (since, until] that is alive at `until`; `gone` has the entries that
     were removed in this range.
 
     `weight` is its size on the wire. `retained` is the size of what a joined segment keeps in
@@ -60,7 +60,7 @@ class Segment:
     later segment removes them.
     """
 
-    before: int
+    since: int
     until: int
     added: dict[int, tuple[Entry, Cause | None]] = field(default_factory=dict)
     gone: dict[int, tuple[Entry, Removal]] = field(default_factory=dict)
@@ -81,12 +81,12 @@ class Segment:
     @property
     def full(self) -> bool:
         """True if the segment has reached the size of a message."""
-        return self.weight >= CHUNK_BYTES_MAX or self.until - self.before >= CHUNK_ENTRIES_MAX
+        return self.weight >= CHUNK_BYTES_MAX or self.until - self.since >= CHUNK_ENTRIES_MAX
 
     def take(self, steps: Iterator[tuple[Entry, Cause]]) -> Iterator[tuple[Entry, Cause]]:
         """Yield the next of these additions, up to the one that would make the segment `full`."""
         weight = self.weight
-        for count, step in enumerate(steps, self.until - self.before + 1):
+        for count, step in enumerate(steps, self.until - self.since + 1):
             yield step
             weight += weight_of(*step)
             if weight >= CHUNK_BYTES_MAX or count >= CHUNK_ENTRIES_MAX:
@@ -96,7 +96,7 @@ class Segment:
     def complete(self) -> bool:
         """True if the segment has every single step: none was merged into a net change."""
         steps = {removal.clock for _, removal in self.gone.values()} | self.added.keys()
-        return len(steps) == self.until - self.before and 0 not in steps
+        return len(steps) == self.until - self.since and 0 not in steps
 
 
 class RingBudget:
@@ -162,7 +162,7 @@ class Ring:
         "_steps",
         "_weight",
         "budget",
-        "last_removal",
+        "last_removal_clock",
         "retained",
         "stored_steps",
     )
@@ -170,7 +170,7 @@ class Ring:
     def __init__(self, budget: RingBudget | None = None) -> None:
         self.budget = budget or RingBudget()
         self.stored_steps = self.retained = 0  # this ring's part of the budget
-        self.last_removal = 0  # the clock of the last joined step that removed a visible entry
+        self.last_removal_clock = 0  # of the last joined step that removed a visible entry
         self._segments: deque[Segment] = deque()
         self._pushed = 0  # a segment that begins before this clock takes no further step
         self._steps = 0
@@ -187,7 +187,7 @@ class Ring:
         may disappear in it.
         """
         last = self._segments[-1] if self._segments else None
-        if last is None or last.before < max(self._pushed, replaced or 0) or last.full:
+        if last is None or last.since < max(self._pushed, replaced or 0) or last.full:
             last = Segment(clock, clock)
             self._append(last)
         return last
@@ -203,8 +203,8 @@ class Ring:
     def push(self, segment: Segment) -> None:
         """Append a joined segment, which begins where the last one ended."""
         for entry, removal in segment.gone.values():
-            if removal.clock > self.last_removal and entry.shown:
-                self.last_removal = removal.clock
+            if removal.clock > self.last_removal_clock and entry.shown:
+                self.last_removal_clock = removal.clock
         if segment.weight > SEGMENT_BYTES_MAX:
             self.clear()
             return
@@ -233,7 +233,7 @@ class Ring:
         """
         newer: list[Segment] = []
         for segment in reversed(self._segments):
-            if segment.before < clock:
+            if segment.since < clock:
                 break
             newer.append(segment)
         batches: list[list[Delta]] = []
@@ -242,7 +242,7 @@ class Ring:
             if weight + segment.weight > CHUNK_BYTES_MAX or len(batches[-1]) >= DELTAS_MAX:
                 batches.append([])
                 weight = 0
-            batches[-1].append(_net([segment], replica, segment.before))
+            batches[-1].append(_net([segment], replica, segment.since))
             weight += segment.weight
         if batches:
             self._pushed = newer[0].until
@@ -252,14 +252,14 @@ class Ring:
         """Return the net change after `clock`, up to one chunk; None if the ring is too short."""
         if (
             not self._segments
-            or self._segments[0].before > clock
+            or self._segments[0].since > clock
             or self._segments[-1].until <= clock
         ):
             return None
         newer: list[Segment] = []
         for segment in reversed(self._segments):
             newer.append(segment)
-            if segment.before <= clock:
+            if segment.since <= clock:
                 break
         chosen = [newer.pop()]
         weight = chosen[0].weight
@@ -277,30 +277,30 @@ class Ring:
             if segment.until <= clock:
                 break
             newer.append(segment)
-            if segment.before <= clock:
-                return newer[::-1] if segment.before == clock or segment.complete else None
+            if segment.since <= clock:
+                return newer[::-1] if segment.since == clock or segment.complete else None
         return None
 
     def _append(self, segment: Segment) -> None:
-        assert not self._segments or self._segments[-1].until == segment.before, (
+        assert not self._segments or self._segments[-1].until == segment.since, (
             "segments are contiguous"
         )
         self._segments.append(segment)
-        self._steps += segment.until - segment.before
+        self._steps += segment.until - segment.since
         self._weight += segment.weight
         self._trim()
 
     def _trim(self) -> None:
         while len(self._segments) > 1:
             first = self._segments[0]
-            steps = self._steps - (first.until - first.before)
+            steps = self._steps - (first.until - first.since)
             if steps < RING_STEPS_MIN and self._weight <= RING_BYTES_MAX:
                 return
             self._drop_first()
 
     def _drop_first(self) -> None:
         first = self._segments.popleft()
-        self._steps -= first.until - first.before
+        self._steps -= first.until - first.since
         self._weight -= first.weight
         if first.arrival:
             self.stored_steps -= first.stored_steps
@@ -325,4 +325,4 @@ def _net(segments: list[Segment], replica: ReplicaId, clock: int) -> Delta:
                 removed[first] = removal
                 replaced[removal.clock] = first
         added.update(segment.added)
-    return Delta(replica, segments[0].before, segments[-1].until, added, removed)
+    return Delta(replica, segments[0].since, segments[-1].until, added, removed)

@@ -1,12 +1,4 @@
-"""Pull sync: a replica that is behind requests the missing part of a chain from any holder.
-
-If the server's ring reaches back far enough, the answer consists of net deltas. Otherwise, or if
-these are much larger than the chain, it is a *scan in order of birth*: pages of entries, each with
-the clock at which it was read, and in the last one a list of all live entries. The receiver
-collects the pages and installs them together, so no incomplete table is ever visible. The server
-stores nothing, so another one can continue the scan if it fails, and the owner may change its chain
-meanwhile.
-"""
+"""Pull sync: a replica that is behind requests the missing part of a chain from any holder."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -78,17 +70,17 @@ class SnapshotAssembly:
 
 @dataclass(slots=True)
 class MissingRange:
-    """The missing part of one chain, up to the clock `goal`, and the state of its request."""
+    """The missing part of one chain, up to `goal_clock`, and the state of its request."""
 
     replica: ReplicaId
-    goal: int
+    goal_clock: int
     due: float
     holders: dict[str, None] = field(default_factory=dict)
     asked_servers: set[str] = field(default_factory=set)  # their answers count, however late
     failed_servers: set[str] = field(default_factory=set)
     request: int | None = None  # the pending request, one for each chain
     assembly: SnapshotAssembly | None = None
-    arrivals: int = 0  # reports that an answer with this chain is arriving
+    arrival_reports: int = 0  # reports that an answer with this chain is arriving
     progressed: float = NEVER  # when the last complete page or delta arrived
     pause: float = STRUCK_OUT_PAUSE  # after all holders have failed
     paused_until: float = NEVER
@@ -105,8 +97,8 @@ class PendingRequest:
     chunks: int = 0  # that have arrived
     came: set[str] = field(default_factory=set)  # nodes whose chains have advanced by it
 
-    def extend(self, until: float) -> None:
-        """Wait longer, but not for ever: the server may send just enough to seem busy."""
+    def extend_deadline(self, until: float) -> None:
+        """Wait longer, up to `CHUNK_SECONDS_MAX` for each chunk."""
         limit = self.sent + CHUNK_SECONDS_MAX * min(self.chunks + 1, CHUNKS_PER_REQUEST)
         self.deadline = max(self.deadline, min(until, limit))
 
@@ -135,39 +127,39 @@ class Sync:
         """Return how far each missing chain has come: incarnation, clock, scan, arrivals."""
         found: dict[str, tuple[int, ...]] = {}
         for name, missing in self._missing.items():
-            if self._is_missing(name, missing) and not self._members.peers[name].quarantined:
+            if self._is_missing(name, missing) and not self._members.peers[name].quarantine_reason:
                 clock = self._members.peers[name].node.chain.clock
                 scanned = missing.assembly.after if missing.assembly else 0
-                found[name] = missing.replica.incarnation, clock, scanned, missing.arrivals
+                found[name] = missing.replica.incarnation, clock, scanned, missing.arrival_reports
         return found
 
     def goal(self, node: str) -> int:
         """Return the highest clock that was announced for a chain in `positions`."""
-        return self._missing[node].goal
+        return self._missing[node].goal_clock
 
     def servers(self) -> set[str]:
         """Return the peers whose answers are awaited."""
         return {request.server for request in self._requests.values()}
 
     def due(self) -> float:
-        """Return the time of the next request or timeout, on the witnessed clock."""
+        """Return the time of the next request or timeout, on the protocol clock."""
         asks = (missing.due for missing in self._idle.values())
         ends = (request.deadline for request in self._requests.values())
         return min((*asks, *ends), default=float("inf"))
 
     # ---- requests
 
-    def behind(
+    def note_missing(
         self, peer: Peer, clock: int, holder: str, now: float, patience: float = 0.0
     ) -> None:
         """Note that `holder` has this peer's chain up to `clock`; request it after `patience` s."""
-        if clock <= peer.node.chain.clock or peer.state not in PRESENT or peer.quarantined:
+        if clock <= peer.node.chain.clock or peer.state not in PRESENT or peer.quarantine_reason:
             return
         missing = self._missing.get(peer.replica.node)
         if missing is None or missing.replica != peer.replica:
             missing = MissingRange(peer.replica, clock, now + patience)
             self._missing[peer.replica.node] = self._idle[peer.replica.node] = missing
-        missing.goal = max(missing.goal, clock)
+        missing.goal_clock = max(missing.goal_clock, clock)
         earliest = missing.paused_until if holder in missing.holders else now
         missing.due = min(missing.due, max(now + patience, earliest))
         missing.holders[holder] = None
@@ -196,7 +188,7 @@ class Sync:
             peer is not None
             and peer.replica == missing.replica
             and peer.state in PRESENT
-            and peer.node.chain.clock < missing.goal
+            and peer.node.chain.clock < missing.goal_clock
         )
 
     def _server(self, name: str, missing: MissingRange, now: float) -> str | None:
@@ -207,7 +199,7 @@ class Sync:
         members = self._members
         patience = members.timing.suspect_after
         owner = members.peers[name]
-        direct = max(owner.heard, owner.answered)
+        direct = max(owner.liveness.direct_at, owner.liveness.answered_probe_at)
         if now - direct <= patience and owner.state is NodeState.ALIVE:
             missing.holders = {name: None, **missing.holders}
         has_holder = False
@@ -219,7 +211,7 @@ class Sync:
                 has_holder = True
         missing.failed_servers.clear()
         if not has_holder and owner.state is NodeState.RESTARTING:
-            missing.goal = owner.node.chain.clock
+            missing.goal_clock = owner.node.chain.clock
             return None
         missing.due = missing.paused_until = now + missing.pause
         missing.pause = min(2 * missing.pause, STRUCK_OUT_PAUSE_MAX)
@@ -267,15 +259,12 @@ class Sync:
     # ---- answers
 
     def arriving(self, server: str, now: float) -> None:
-        """Wait longer for a server from which a large message is on its way.
-
-        Another request would only queue another answer behind it, or beside it on the same link.
-        """
+        """Wait longer for a server from which a large message is on its way."""
         for request in self._requests.values():
             if request.server == server:
-                request.extend(now + ARRIVING_TIMEOUT)
+                request.extend_deadline(now + ARRIVING_TIMEOUT)
                 for missing in filter(None, map(self._missing.get, request.nodes)):
-                    missing.arrivals += 1
+                    missing.arrival_reports += 1
                     self._extend_handover(missing, now)
 
     def _extend_handover(self, missing: MissingRange, now: float) -> None:
@@ -298,14 +287,14 @@ class Sync:
             self._members.counters["chunk-unasked"] += 1
             return []
         request.chunks += 1
-        request.extend(now + REQUEST_TIMEOUT)
+        request.extend_deadline(now + REQUEST_TIMEOUT)
         effects = [effect for part in chunk.parts for effect in self._part(part, request, now)]
         if chunk.last:
             self._close(chunk.number, strike=False, now=now)
         return effects + self.pump(now)
 
     def _late_chunk(self, chunk: SyncChunk, server: str, now: float) -> list[Effect]:
-        """Use the answer to a request that has timed out: the next one would be as late.
+        """Use the answer to a request that has timed out.
 
         That request is not kept. It is enough that this server was asked for the missing chain.
         """
@@ -338,7 +327,7 @@ class Sync:
             case Delta():
                 chain = peer.node.chain
                 false = self._is_false(closes=chain.closes(part), request=request, name=name)
-                if false or self._bound(peer, *chain.extent_with(part), now):
+                if false or self._bound(peer, *chain.totals_after(part), now):
                     return []
                 segments = chain.join(part)
                 if segments:
@@ -372,8 +361,7 @@ class Sync:
         closes = all(entry.kind is not Kind.MEMBER for entry in state.values())
         if self._is_false(closes=closes, request=request, name=peer.replica.node):
             return []
-        peer.needs_scan = False
-        return self._members.joined(peer, peer.node.chain.install(page.clock, state), now)
+        return self._members.install_scan(peer, page.clock, state, now)
 
     def _bound(self, peer: Peer, entries: int, size: int, now: float) -> bool:
         """Stop fetching the chain of a peer that exceeds its budget; return whether it does."""
@@ -438,7 +426,7 @@ class Sync:
 def _on_absent(owner: Peer, missing: MissingRange, server: str) -> None:
     """Process the answer that a server cannot serve a chain."""
     if server == owner.replica.node:  # the owner's history ends here
-        missing.goal = owner.node.chain.clock
+        missing.goal_clock = owner.node.chain.clock
     elif owner.state is NodeState.RESTARTING:  # its grace period may have ended at the server
         missing.holders.pop(server, None)
     missing.failed_servers.add(server)

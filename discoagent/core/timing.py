@@ -26,6 +26,11 @@ class Timing:
     forget_after: float = 3600.0
     settle_after: float = 3.0
 
+    @property
+    def probe_after(self) -> float:
+        """The time without a heartbeat after which a peer is probed and dialled."""
+        return 1.5 * self.heartbeat_interval
+
     def problems(self) -> list[str]:
         """Return a sentence for each relation that does not hold; none if the timing is valid."""
         found = []

@@ -336,7 +336,7 @@ def _meet(host: Host, other: Host, delta: Delta) -> list[Effect]:
     members, now = members_of(host.replica), host.clock()
     peer, effects = members.learn(delta.replica, other.endpoint, 0.0, now, direct=True)
     assert peer is not None
-    peer.welcomed = True
+    members.on_handshake_done(peer)
     return effects + members.joined(peer, peer.node.chain.join(delta) or [], now)
 
 

@@ -191,7 +191,7 @@ def clocks_never_fall(step: Step) -> None:
         at = (chain.replica.incarnation, chain.clock)
         peer = step.members.peers.get(name)
         if at >= peaks.get(name, (0, 0)):
-            if peer is None or peer.met:
+            if peer is None or peer.has_made_contact:
                 peaks[name] = at
         elif not (node.hidden or _forked(step, node)) and any(it.shown for it in chain):
             raise step.fail(clocks_never_fall, f"{name} fell from {peaks[name]} to {at}")

@@ -480,7 +480,7 @@ class Host(Station):
             peer is not None
             and peer.replica.incarnation == heartbeat.incarnation
             and (not via or peer.endpoint in via)  # else the host has moved
-            and heartbeat.beat > peer.beat  # else a report was quicker
+            and heartbeat.beat > peer.liveness.beat  # else a report was quicker
         ):
             self.observer.heard[peer.replica] = self.world.now
         return heartbeat, via

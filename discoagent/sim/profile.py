@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from types import ModuleType
 
-from discoagent.core import batching, chain, failure_detector, index, limits, ring, sync
+from discoagent.core import batching, chain, index, limits, prober, ring, sync
 from discoagent.core.timing import Timing
 
 PATIENT = Timing()
@@ -85,7 +85,7 @@ def _settings(knobs: Knobs) -> Settings:
         (ring, "SEGMENT_BYTES_MAX", knobs.chunk_bytes and SEGMENT_CHUNKS * knobs.chunk_bytes),
         (sync, "CHUNKS_PER_REQUEST", knobs.chunks),
         (chain, "TAIL_MAX", knobs.tail),
-        (failure_detector, "PROBED_MAX", knobs.probed),
+        (prober, "PROBED_MAX", knobs.probed),
         (batching, "PUSHES_PER_SECOND", knobs.pushes_per_second),
         (index, "REMOVAL_SLICE", knobs.removal_slice),
     )

@@ -228,7 +228,7 @@ def the_dead_are_taken_down(step: Step) -> None:
         if peer.node.hidden or _runs(step, peer.replica):
             ghosts.pop(name, None)
         elif awake - ghosts.setdefault(name, awake) > _shown_at_most(step):
-            detail = f"{peer.replica} has ended, and is {peer.state} here: {peer.evidence}"
+            detail = f"{peer.replica} has ended, and is {peer.state} here: {peer.state_reason}"
             raise step.fail(the_dead_are_taken_down, detail)
 
 

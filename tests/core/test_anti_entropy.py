@@ -23,7 +23,7 @@ from tests.core.vocabulary import A, B, C, D, entry, forget, join, meet, snapsho
 @pytest.fixture
 def anti_entropy(members: Membership) -> AntiEntropy:
     """Return the anti-entropy of a."""
-    members.count_own()
+    members.refresh_own_digests()
     return AntiEntropy(members)
 
 
@@ -48,7 +48,7 @@ def hears(
         members.digests.vector ^ spoiled.get("vector", 0),
         0,
     )
-    effects = anti_entropy.heard(peer, heartbeat, at)
+    effects = anti_entropy.on_heartbeat(peer, heartbeat, at)
     sent = [it for it in effects if isinstance(it, Send)]
     assert sent == effects
     return sent
@@ -114,7 +114,7 @@ def test_we_count_ourselves(members: Membership, anti_entropy: AntiEntropy, b: P
 
     d = meet(members, D)
     members.hide(d, NodeState.DOWN, members.cause("node-down"), "", 14.0)
-    d.last_digests = b.last_digests
+    d.digests.their_digests = b.digests.their_digests
     assert hears(members, anti_entropy, b, 14.5, set=1) == []
 
 
@@ -138,7 +138,7 @@ def test_one_question_at_a_time(members: Membership, anti_entropy: AntiEntropy, 
         hears(members, anti_entropy, b, 10.0, set=1)
         assert hears(members, anti_entropy, c, 10.0, set=1) == []
 
-    assert anti_entropy.answered(DigestReply(1, ()), B)
+    assert anti_entropy.take_pending(DigestReply(1, ()), B)
     assert hears(members, anti_entropy, c, 10.0 + PAUSE - 0.1, set=1) == []
     assert hears(members, anti_entropy, c, 10.0 + PAUSE, set=1) != []
 
@@ -151,14 +151,14 @@ def test_exchanges_back_off(members: Membership, anti_entropy: AntiEntropy, b: P
 
     assert waits == [PAUSE, 4.0, 8.0, 16.0, BACK_OFF_MAX, BACK_OFF_MAX]
 
-    anti_entropy.changed(b)
+    anti_entropy.reset_backoff(b)
 
-    assert b.back_off == 0.0
+    assert b.digests.backoff_seconds == 0.0
 
-    b.back_off = 8.0
+    b.digests.backoff_seconds = 8.0
     hears(members, anti_entropy, b, 200.0)
 
-    assert b.back_off == 0.0
+    assert b.digests.backoff_seconds == 0.0
 
 
 def test_a_node_that_is_down_is_left_out(
@@ -174,7 +174,7 @@ def test_a_node_that_is_down_is_left_out(
     assert isinstance(question.message, Digest)
     assert [replica for replica, _ in question.message.known] == [A, B]
 
-    (answer,) = anti_entropy.asked(Digest(4, ()), C, 10.0)
+    (answer,) = anti_entropy.on_digest(Digest(4, ()), C, 10.0)
 
     assert isinstance(answer, Answer)
     assert isinstance(answer.message, DigestReply)
@@ -190,14 +190,14 @@ def test_an_answer_counts_once_and_only_from_the_asked_peer(
         hears(members, anti_entropy, b, 10.0, set=1)
     reply = DigestReply(1, ())
 
-    assert anti_entropy.answered(reply, C) is None
-    assert anti_entropy.answered(DigestReply(2, ()), B) is None
+    assert anti_entropy.take_pending(reply, C) is None
+    assert anti_entropy.take_pending(DigestReply(2, ()), B) is None
 
-    asked = anti_entropy.answered(reply, B)
+    asked = anti_entropy.take_pending(reply, B)
 
     assert asked is not None
-    assert asked.at == 10.0
-    assert anti_entropy.answered(reply, B) is None
+    assert asked.sent_at == 10.0
+    assert anti_entropy.take_pending(reply, B) is None
     assert members.counters["digest-unasked"] == 3
 
 
@@ -235,6 +235,6 @@ def test_an_answer_that_arrives_after_the_next_question(
         hears(members, anti_entropy, b, 10.0, set=1)
     assert hears(members, anti_entropy, b, 10.0 + later, set=1)
 
-    asked = anti_entropy.answered(DigestReply(1, ()), B)
+    asked = anti_entropy.take_pending(DigestReply(1, ()), B)
 
-    assert (asked and asked.at) == (10.0 if counts else None)
+    assert (asked and asked.sent_at) == (10.0 if counts else None)

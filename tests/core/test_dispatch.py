@@ -229,7 +229,7 @@ class TestGreetings:
     def test_a_refusal_reaches_it(self, cluster: Cluster, a: Replica, says: Says) -> None:
         """The refusal takes effect, whichever node sent it."""
         a.seeds(["x:1"], cluster.now)
-        (asked,) = a._dispatcher._handshake._said.values()
+        (asked,) = a._greeter._pending_by_endpoint.values()
         says(Refusal(asked.number, RefusalKind.CLUSTER, "other", "no"), C)
 
         assert cluster.said()[-1] == "a: is refused by c.1, CLUSTER"
@@ -239,7 +239,7 @@ class TestGreetings:
     ) -> None:
         """It is ignored, and sets no goal for readiness."""
         a.join("b:1", cluster.now)
-        (asked,) = a._dispatcher._handshake._said.values()
+        (asked,) = a._greeter._pending_by_endpoint.values()
         old = ReplicaId("b", 0)
 
         assert says(Welcome(asked.number, "home", "b:1", (1, 1), (), 9), old) == []
@@ -249,11 +249,11 @@ class TestGreetings:
         for number in range(50, 60):
             cluster.now += 0.5
             says(beat(b, number), None)
-        b.back_off = 8.0
+        b.digests.backoff_seconds = 8.0
         (number,) = [it.number for it in _questions(cluster)]
         says(DigestReply(number, ()))
 
-        assert b.back_off == 8.0
+        assert b.digests.backoff_seconds == 8.0
 
 
 def _questions(cluster: Cluster) -> list[Digest]:

@@ -34,8 +34,8 @@ def evidence(detector: FailureDetector, now: float) -> Evidence:
 
 def dial(detector: FailureDetector, outcome: DialOutcome, at: float) -> None:
     """Let b be dialled, and the dial show this."""
-    detector.link_down("b:1", at)
-    detector.dialled("b:1", outcome, at)
+    detector.dialler.on_link_down("b:1", at)
+    detector.on_dial_outcome("b:1", outcome, at)
 
 
 class TestEvidence:
@@ -43,9 +43,9 @@ class TestEvidence:
 
     def test_its_own_word(self, members: Membership, detector: FailureDetector, b: Peer) -> None:
         """A heartbeat, by the shell's clock: what we slept through counts here."""
-        members.real = 512.0
-        detector.beat(b, Heartbeat(0, 1, 7, 0, 0, 0, 0), 12.0)
-        members.real = 515.5
+        members.now_real = 512.0
+        detector.on_heartbeat(b, Heartbeat(0, 1, 7, 0, 0, 0, 0), 12.0)
+        members.now_real = 515.5
         found = evidence(detector, 13.0)
 
         assert (found.silence, found.beat, found.spoke) == (1.0, 7, 3.5)
@@ -53,9 +53,9 @@ class TestEvidence:
 
     def test_a_reported_beat(self, members: Membership, detector: FailureDetector, b: Peer) -> None:
         """The name of the reporting peer, and the time, which counts from our question."""
-        members.real = 514.0
+        members.now_real = 514.0
         told = MemberReport(B, "b:1", 2, Standing.ALIVE, 500, 9)
-        detector.reported(b, told, PendingQuestion(1, 12.0, 512.0, "c"), "c", 12.3)
+        detector.on_report(b, told, PendingQuestion(1, 12.0, 512.0, "c"), "c", 12.3)
         found = evidence(detector, 14.0)
 
         assert (found.reported_by, found.reported, found.beat, found.silence) == ("c", 2.5, 9, 2.5)
@@ -64,7 +64,7 @@ class TestEvidence:
         """Peers that were asked since the last sign, whatever they answered."""
         for reported_by, at, refused in (("c", 9.0, -1), ("d", 12.0, -1), ("e", 13.0, 500)):
             told = MemberReport(B, "b:1", 2, Standing.SUSPECT, 3_000, 0, refused)
-            detector.reported(
+            detector.on_report(
                 b, told, PendingQuestion(1, at, at, reported_by), reported_by, at + 0.1
             )
 
@@ -75,7 +75,7 @@ class TestEvidence:
 
     def test_its_answer(self, detector: FailureDetector, b: Peer) -> None:
         """To a question of ours, as of which it lived."""
-        b.answered = 12.0
+        b.liveness.answered_probe_at = 12.0
 
         assert evidence(detector, 13.0).answered == 1.0
 
@@ -84,26 +84,26 @@ class TestEvidence:
         self, members: Membership, detector: FailureDetector, b: Peer, outcome: DialOutcome
     ) -> None:
         """The outcome of the last dial, and the refusal if it is later than the last sign."""
-        members.real = 511.0
+        members.now_real = 511.0
         dial(detector, outcome, 11.0)
-        members.real = 512.0
+        members.now_real = 512.0
         found = evidence(detector, 12.0)
         assert (found.port, found.dialled, found.refused, found.refuser) == (outcome, 1, 1, "")
 
-        detector.beat(b, Heartbeat(0, 1, 7, 0, 0, 0, 0), 12.5)
+        detector.on_heartbeat(b, Heartbeat(0, 1, 7, 0, 0, 0, 0), 12.5)
         assert evidence(detector, 13.0).refused is None
 
     def test_a_reported_refusal(self, detector: FailureDetector, b: Peer) -> None:
         """Another that dialled it."""
         told = MemberReport(B, "b:1", 2, Standing.RESTARTING, 3_000, 0, 500)
-        detector.reported(b, told, PendingQuestion(1, 12.0, 12.0, "c"), "c", 12.3)
+        detector.on_report(b, told, PendingQuestion(1, 12.0, 12.0, "c"), "c", 12.3)
         found = evidence(detector, 12.5)
 
         assert (found.refused, found.refuser) == (1.0, "c")
 
     def test_its_farewell(self, detector: FailureDetector, b: Peer) -> None:
         """The evidence shows the farewell."""
-        detector.farewell(b, 11.0)
+        detector.on_farewell(b, 11.0)
 
         assert evidence(detector, 12.0).farewell
 
@@ -132,9 +132,9 @@ class TestChanges:
 
     def test_in_order(self, members: Membership, detector: FailureDetector, b: Peer) -> None:
         """Also of one that was forgotten."""
-        members.real = 12.5
+        members.now_real = 12.5
         detector.tick(12.5)
-        members.real = 14.5
+        members.now_real = 14.5
         detector.tick(14.5)
         forget(members, b)
         found = case(detector, 21.0)
@@ -191,12 +191,12 @@ def suspect(members: Membership, detector: FailureDetector) -> None:
 
 def departing(members: Membership, detector: FailureDetector) -> None:
     """Announce a restart that does not follow."""
-    detector.farewell(members.peers["b"], 11.0)
+    detector.on_farewell(members.peers["b"], 11.0)
 
 
 def departed(members: Membership, detector: FailureDetector) -> None:
     """Announce a restart, refuse once, then lose the host."""
-    detector.farewell(members.peers["b"], 11.0)
+    detector.on_farewell(members.peers["b"], 11.0)
     dial(detector, REFUSED, 11.5)
 
 

@@ -129,7 +129,7 @@ class Handover(RuleBasedStateMachine):
             return
         segments = node.chain.join(delta)
         assert segments is not None
-        self.tell(self.presence.applied(node, segments))
+        self.tell(self.presence.on_joined(node, segments))
         record = owner.record
         assert record is not None
         view = {it.key: it for it in owner if it.shown}

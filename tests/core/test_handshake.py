@@ -18,14 +18,8 @@ from discoagent.core.effects import (
     StateChanged,
 )
 from discoagent.core.entry import Cause, ReplicaId
-from discoagent.core.handshake import (
-    ANSWER_SECONDS,
-    GREETING_TIMEOUT,
-    LATE_SECONDS,
-    NOTE_INTERVAL,
-    NOTES_MAX,
-    Handshake,
-)
+from discoagent.core.greeter import ANSWER_SECONDS, GREETING_TIMEOUT, LATE_SECONDS
+from discoagent.core.handshake import REFUSAL_LOG_INTERVAL, REFUSED_SENDERS_MAX, Handshake
 from discoagent.core.limits import GREETINGS_IN_FLIGHT
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Hello, Refusal, RefusalKind, Standing, Welcome
@@ -54,9 +48,9 @@ def welcome(number: int = 1, endpoint: str = "b:1", cluster: str = "home") -> We
 
 def answers(handshake: Handshake, answer: Welcome, by: ReplicaId, now: float) -> list[Effect]:
     """Deliver a node's answer to a Hello."""
-    asked = handshake.answered(answer.number)
+    asked = handshake.greeter.take_unanswered(answer.number)
     assert asked is not None
-    return handshake.welcome(answer, by, asked, now)[1]
+    return handshake.on_welcome(answer, by, asked, now)[1]
 
 
 class TestSaying:
@@ -64,38 +58,38 @@ class TestSaying:
 
     def test_once_until_it_is_answered_or_its_time_is_over(self, handshake: Handshake) -> None:
         """A second wish for the same greeting is no second greeting."""
-        first = handshake.greet(["b:1", "b:1"], 1.0)
+        first = handshake.greeter.greet(["b:1", "b:1"], 1.0)
 
         assert first == [Connect("b:1"), Send(("b:1",), hello())]
-        assert handshake.greet(["b:1"], 1.5) == []
-        assert handshake.greets("b:1")
-        assert handshake.tick(1.0 + GREETING_TIMEOUT) == []
-        assert greeted_at(handshake.greet(["b:1"], 4.0)) == ["b:1"]
+        assert handshake.greeter.greet(["b:1"], 1.5) == []
+        assert handshake.greeter.is_pending("b:1")
+        assert handshake.greeter.tick(1.0 + GREETING_TIMEOUT) == []
+        assert greeted_at(handshake.greeter.greet(["b:1"], 4.0)) == ["b:1"]
 
     def test_a_connection_waits_longer_than_a_hello(self, handshake: Handshake) -> None:
         """A host that is always slow answers over the connection of the first one."""
-        handshake.greet(["b:1"], 1.0)
-        handshake.tick(1.0 + GREETING_TIMEOUT)
-        handshake.greet(["b:1"], 4.0)
+        handshake.greeter.greet(["b:1"], 1.0)
+        handshake.greeter.tick(1.0 + GREETING_TIMEOUT)
+        handshake.greeter.greet(["b:1"], 4.0)
 
-        assert handshake.tick(0.9 + ANSWER_SECONDS) == []
-        assert handshake.tick(1.0 + ANSWER_SECONDS) == [Disconnect("b:1")]
+        assert handshake.greeter.tick(0.9 + ANSWER_SECONDS) == []
+        assert handshake.greeter.tick(1.0 + ANSWER_SECONDS) == [Disconnect("b:1")]
 
     def test_no_connection_waits_for_a_host_that_is_gone(self, handshake: Handshake) -> None:
         """Its socket would go on connecting, in addition to the dials of the agent."""
-        handshake.greet(["b:1"], 1.0)
-        handshake.unreachable("b:1")
+        handshake.greeter.greet(["b:1"], 1.0)
+        handshake.greeter.on_unreachable("b:1")
 
-        assert handshake.tick(1.0 + GREETING_TIMEOUT) == [Disconnect("b:1")]
+        assert handshake.greeter.tick(1.0 + GREETING_TIMEOUT) == [Disconnect("b:1")]
 
     def test_few_connections_wait_for_long(self, handshake: Handshake) -> None:
         """Hundreds of former peers may be gone for good."""
-        handshake.welcomed = True
+        handshake.greeter.has_joined = True
         endpoints = [f"n{number}:1" for number in range(GREETINGS_IN_FLIGHT + 2)]
-        handshake.greet(endpoints, 1.0)
-        assert greeted_at(handshake.tick(1.0 + GREETING_TIMEOUT)) == endpoints[-2:]
+        handshake.greeter.greet(endpoints, 1.0)
+        assert greeted_at(handshake.greeter.tick(1.0 + GREETING_TIMEOUT)) == endpoints[-2:]
 
-        assert handshake.tick(1.0 + 2 * GREETING_TIMEOUT) == [
+        assert handshake.greeter.tick(1.0 + 2 * GREETING_TIMEOUT) == [
             Disconnect("n0:1"),
             Disconnect("n1:1"),
         ]
@@ -106,84 +100,86 @@ class TestSaying:
         """The connection does not stay open: the endpoint belongs to another cluster now."""
         silent = Cause("node-down", b"", 7)
         members.hide(meet(members, B), NodeState.DOWN, silent, "silent", 11.0)
-        handshake.greet(["b:1"], 20.0)
-        handshake.refusal(Refusal(1, RefusalKind.CLUSTER, "other", "no"), C, 20.1)
+        handshake.greeter.greet(["b:1"], 20.0)
+        handshake.on_refusal(Refusal(1, RefusalKind.CLUSTER, "other", "no"), C, 20.1)
 
         for at in (20.0 + GREETING_TIMEOUT, 19.9 + ANSWER_SECONDS):
-            assert handshake.tick(at) == []
-        assert handshake.tick(20.0 + ANSWER_SECONDS) == [Disconnect("b:1")]
+            assert handshake.greeter.tick(at) == []
+        assert handshake.greeter.tick(20.0 + ANSWER_SECONDS) == [Disconnect("b:1")]
 
     def test_never_to_ourselves(self, handshake: Handshake) -> None:
         """Our own endpoint in a list of seeds is passed by, even if an operator insists."""
-        assert handshake.greet(["a:1"], 1.0) == []
-        assert handshake.again("a:1", 1.0) == []
+        assert handshake.greeter.greet(["a:1"], 1.0) == []
+        assert handshake.greeter.greet_now("a:1", 1.0) == []
 
     def test_never_again_by_another_address_of_ours(self, handshake: Handshake) -> None:
         """A Hello that comes back to its sender shows that the address dialled is our own."""
-        handshake.greet(["localhost:1"], 1.0)
+        handshake.greeter.greet(["localhost:1"], 1.0)
 
-        answered = handshake.hello(hello(), A, 1.0)
+        answered = handshake.on_hello(hello(), A, 1.0)
 
         assert answered == (None, [Disconnect("localhost:1")])
-        assert handshake.tick(1.0 + GREETING_TIMEOUT) == []
-        assert handshake.greet(["localhost:1"], 9.0) == []
+        assert handshake.greeter.tick(1.0 + GREETING_TIMEOUT) == []
+        assert handshake.greeter.greet(["localhost:1"], 9.0) == []
 
     def test_never_again_by_a_late_hello_of_our_own(self, handshake: Handshake) -> None:
         """Our own Hello arrives after its timeout, and still shows that the address is ours."""
-        handshake.greet(["b:1"], 1.0)
-        handshake.tick(1.0 + GREETING_TIMEOUT)
+        handshake.greeter.greet(["b:1"], 1.0)
+        handshake.greeter.tick(1.0 + GREETING_TIMEOUT)
 
-        assert handshake.hello(hello(1), A, 4.0) == (None, [Disconnect("b:1")])
-        assert handshake.greet(["b:1"], 9.0) == []
+        assert handshake.on_hello(hello(1), A, 4.0) == (None, [Disconnect("b:1")])
+        assert handshake.greeter.greet(["b:1"], 9.0) == []
 
     def test_again_if_a_forgotten_peer_of_that_address_sends_messages(self, members, handshake):
         """Our clone numbers its Hellos as we do, so one of them passed for ours to that peer."""
         forget(members, meet(members, B))
-        handshake.greet(["b:1"], 21.0)
-        handshake.hello(hello(1), A, 21.5)
+        handshake.greeter.greet(["b:1"], 21.0)
+        handshake.on_hello(hello(1), A, 21.5)
 
-        assert greeted_at(handshake.greet_back(B, 30.0)) == ["b:1"]
+        assert greeted_at(handshake.greeter.greet_if_hidden(B, 30.0)) == ["b:1"]
 
     def test_an_answer_that_comes_after_the_hello_of_an_operator(self, handshake):
-        handshake.greet(["b:1"], 1.0)
-        handshake.invite("b:1", 1.5)
+        handshake.greeter.greet(["b:1"], 1.0)
+        handshake.greeter.greet_for_operator("b:1", 1.5)
 
-        assert handshake.answered(1).at == 1.0
+        assert handshake.greeter.take_unanswered(1).sent_at == 1.0
 
     def test_an_answer_that_comes_after_the_repetition(
         self, members: Membership, handshake: Handshake
     ) -> None:
         """It counts: on a busy host each of them may be that late."""
-        handshake.greet(["b:1"], 1.0)
-        handshake.tick(1.0 + GREETING_TIMEOUT)
-        handshake.greet(["b:1"], 3.0)
+        handshake.greeter.greet(["b:1"], 1.0)
+        handshake.greeter.tick(1.0 + GREETING_TIMEOUT)
+        handshake.greeter.greet(["b:1"], 3.0)
         answers(handshake, welcome(1), B, 4.0)
 
-        assert members.peers["b"].welcomed
-        handshake.greet(["c:1"], 5.0)
+        assert members.peers["b"].handshake_done
+        handshake.greeter.greet(["c:1"], 5.0)
         for at in (7.0, 7.0 + LATE_SECONDS):
-            handshake.tick(at)
-        assert handshake.answered(3) is None
+            handshake.greeter.tick(at)
+        assert handshake.greeter.take_unanswered(3) is None
 
     def test_not_to_peers_that_are_known_and_welcomed(self, handshake: Handshake) -> None:
         """Seeds are offered again and again by the shell; friends need no second Hello."""
-        handshake.greet(["b:1"], 1.0)
+        handshake.greeter.greet(["b:1"], 1.0)
         answers(handshake, welcome(), B, 1.1)
 
-        assert handshake.greet(["b:1"], 2.0) == []
-        assert greeted_at(handshake.again("b:1", 2.0)) == ["b:1"]
+        assert handshake.greeter.greet(["b:1"], 2.0) == []
+        assert greeted_at(handshake.greeter.greet_now("b:1", 2.0)) == ["b:1"]
 
     def test_paced(self, handshake: Handshake) -> None:
         """No more than so many wait for their answers; each answer lets the next one go."""
-        handshake.welcomed = True
+        handshake.greeter.has_joined = True
         endpoints = [f"n{number}:1" for number in range(GREETINGS_IN_FLIGHT + 2)]
 
-        assert greeted_at(handshake.greet(endpoints, 1.0)) == endpoints[:GREETINGS_IN_FLIGHT]
+        assert (
+            greeted_at(handshake.greeter.greet(endpoints, 1.0)) == endpoints[:GREETINGS_IN_FLIGHT]
+        )
         assert greeted_at(answers(handshake, welcome(1, "n0:1"), ReplicaId("n0", 1), 1.1)) == [
             endpoints[GREETINGS_IN_FLIGHT]
         ]
         refused = Refusal(2, RefusalKind.CLUSTER, "other", "no")
-        assert greeted_at(handshake.refusal(refused, ReplicaId("n1", 1), 1.2)) == endpoints[-1:]
+        assert greeted_at(handshake.on_refusal(refused, ReplicaId("n1", 1), 1.2)) == endpoints[-1:]
 
     def test_again_to_a_present_peer_that_never_answered(
         self, members: Membership, handshake: Handshake
@@ -193,24 +189,24 @@ class TestSaying:
         """
         members.learn(B, "b:1", 0.0, 1.0, direct=False)
 
-        assert greeted_at(handshake.tick(1.0)) == ["b:1"]
-        assert handshake.tick(2.0) == []
-        assert greeted_at(handshake.tick(3.0)) == ["b:1"]
-        assert not any(isinstance(it, Disconnect) for it in handshake.tick(5.0))
+        assert greeted_at(handshake.greeter.tick(1.0)) == ["b:1"]
+        assert handshake.greeter.tick(2.0) == []
+        assert greeted_at(handshake.greeter.tick(3.0)) == ["b:1"]
+        assert not any(isinstance(it, Disconnect) for it in handshake.greeter.tick(5.0))
 
     def test_not_at_every_tick_to_one_that_refuses(
         self, members: Membership, handshake: Handshake
     ) -> None:
         """A refusal is an answer: the next Hello waits as if none had come."""
         members.learn(B, "b:1", 0.0, 1.0, direct=False)
-        handshake.tick(1.0)
+        handshake.greeter.tick(1.0)
         no = Refusal(1, RefusalKind.NAME, "home", "no")
 
-        assert handshake.refusal(no, B, 1.1) == [
+        assert handshake.on_refusal(no, B, 1.1) == [
             HelloRefused(RefusalKind.NAME, "b:1", B, "home", "no", by_us=False)
         ]
-        assert handshake.tick(1.0 + TICK) == []
-        assert greeted_at(handshake.tick(1.0 + GREETING_TIMEOUT)) == ["b:1"]
+        assert handshake.greeter.tick(1.0 + TICK) == []
+        assert greeted_at(handshake.greeter.tick(1.0 + GREETING_TIMEOUT)) == ["b:1"]
 
 
 class TestAnswering:
@@ -220,7 +216,7 @@ class TestAnswering:
         self, members: Membership, handshake: Handshake
     ) -> None:
         """So nothing that we change falls between its sync and our first delta to it."""
-        peer, effects = handshake.hello(hello(4, "b:1"), B, 1.0)
+        peer, effects = handshake.on_hello(hello(4, "b:1"), B, 1.0)
 
         assert peer is members.peers["b"]
         assert effects == [
@@ -232,9 +228,9 @@ class TestAnswering:
 
     def test_a_known_incarnation_moves(self, members: Membership, handshake: Handshake) -> None:
         """Once it is silent where it was, it is reached at the other endpoint."""
-        handshake.hello(hello(1, "b:1"), B, 1.0)
+        handshake.on_hello(hello(1, "b:1"), B, 1.0)
 
-        _, effects = handshake.hello(hello(2, "b:2"), B, 4.0)
+        _, effects = handshake.on_hello(hello(2, "b:2"), B, 4.0)
 
         assert effects[:2] == [Disconnect("b:1"), Connect("b:2")]
         assert members.peers["b"].endpoint == "b:2"
@@ -245,11 +241,11 @@ class TestAnswering:
         """A Hello from a node that is down may be old: the node is greeted, and shown if it
         answers.
         """
-        peer, _ = handshake.hello(hello(1, "b:1"), B, 1.0)
+        peer, _ = handshake.on_hello(hello(1, "b:1"), B, 1.0)
         assert peer is not None
         members.hide(peer, NodeState.DOWN, members.cause("node-down"), "silent", 6.0)
 
-        _, effects = handshake.hello(hello(2, "b:1"), B, 7.0)
+        _, effects = handshake.on_hello(hello(2, "b:1"), B, 7.0)
 
         assert peer.state is NodeState.DOWN
         assert greeted_at(effects) == ["b:1"]
@@ -263,19 +259,19 @@ class TestAnswering:
         self, members: Membership, handshake: Handshake, *, forgotten: bool
     ) -> None:
         """It never returns, and is notified of that; a newer one is accepted."""
-        peer, _ = handshake.hello(hello(1, "b:1"), B, 1.0)
+        peer, _ = handshake.on_hello(hello(1, "b:1"), B, 1.0)
         assert peer is not None
         peer.node.chain.clock = 2  # its record came and went
         members.hide(peer, NodeState.LEFT, members.cause("node-left"), "it left", 2.0)
         if forgotten:
             forget(members, peer)
 
-        peer, (answer,) = handshake.hello(hello(2, "b:1"), B, 3.0)
+        peer, (answer,) = handshake.on_hello(hello(2, "b:1"), B, 3.0)
         assert peer is None
         assert isinstance(answer, Answer)
         assert isinstance(answer.message, Welcome)
         assert [(it.replica, it.standing) for it in answer.message.members] == [(B, Standing.LEFT)]
-        assert handshake.hello(hello(3, "b:1"), ReplicaId("b", 2), 3.0)[0] is not None
+        assert handshake.on_hello(hello(3, "b:1"), ReplicaId("b", 2), 3.0)[0] is not None
 
 
 class TestRefusing:
@@ -285,7 +281,7 @@ class TestRefusing:
         self, handshake: Handshake, said: Hello, by: ReplicaId, now: float = 1.0
     ) -> Refusal:
         """Return the refusal that a Hello meets."""
-        peer, effects = handshake.hello(said, by, now)
+        peer, effects = handshake.on_hello(said, by, now)
         assert peer is None
         answers = [effect.message for effect in effects if isinstance(effect, Answer)]
         assert [type(answer) for answer in answers] == [Refusal]
@@ -322,20 +318,20 @@ class TestRefusing:
 
     def test_a_name_that_a_present_node_has(self, handshake: Handshake) -> None:
         """Elsewhere: refused. Once the other is silent, or from the same endpoint: welcome."""
-        handshake.hello(hello(1, "b:1"), B, 1.0)
+        handshake.on_hello(hello(1, "b:1"), B, 1.0)
         newer = ReplicaId("b", 2)
 
         no = self.refusal(handshake, hello(1, "x:1"), newer, 1.5)
 
         assert no.text.startswith("node name b is in use at b:1, last seen 0.5 s ago: ")
-        assert handshake.hello(hello(2, "x:1"), newer, 4.0)[0] is not None
+        assert handshake.on_hello(hello(2, "x:1"), newer, 4.0)[0] is not None
 
     @pytest.mark.parametrize(
         "copied", [hello(1, "x:1"), hello(2, "a:1")], ids=["endpoint", "number"]
     )
     def test_a_copy_of_our_host(self, handshake: Handshake, copied: Hello) -> None:
         """A Hello of ours that we never sent is that of a copy of this host."""
-        handshake.greet(["b:1"], 1.0)
+        handshake.greeter.greet(["b:1"], 1.0)
 
         no = self.refusal(handshake, copied, A)
 
@@ -346,7 +342,7 @@ class TestRefusing:
 
     def test_a_copy_of_another_host(self, handshake: Handshake) -> None:
         """An endpoint does not change within one incarnation."""
-        handshake.hello(hello(1, "b:1"), B, 1.0)
+        handshake.on_hello(hello(1, "b:1"), B, 1.0)
 
         no = self.refusal(handshake, hello(2, "x:1"), B, 1.5)
 
@@ -357,7 +353,7 @@ class TestRefusing:
         self, members: Membership, handshake: Handshake, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Heartbeats could not distinguish the two names."""
-        handshake.hello(hello(1, "b:1"), B, 1.0)
+        handshake.on_hello(hello(1, "b:1"), B, 1.0)
         of_b = members.peers["b"].node.hash
         monkeypatch.setattr("discoagent.core.handshake.name_hash", lambda _name: of_b)
 
@@ -367,8 +363,8 @@ class TestRefusing:
 
     def test_only_a_single_hello_from_another_cluster_is_stray(self, handshake: Handshake) -> None:
         """A seed is greeted again and again, and a former peer's address only once."""
-        for now, is_stray in ((1.0, True), (11.0, False), (11.0 + NOTE_INTERVAL, True)):
-            _, (_, note) = handshake.hello(hello(1, "b:1", cluster="other"), B, now)
+        for now, is_stray in ((1.0, True), (11.0, False), (11.0 + REFUSAL_LOG_INTERVAL, True)):
+            _, (_, note) = handshake.on_hello(hello(1, "b:1", cluster="other"), B, now)
             assert isinstance(note, HelloRefused)
             assert note.is_stray == is_stray
 
@@ -377,7 +373,7 @@ class TestRefusing:
         said = hello(1, "b:1", cluster="other")
 
         def noted(now: float, endpoint: str = "b:1") -> bool:
-            _, effects = handshake.hello(hello(1, endpoint, cluster="other"), B, now)
+            _, effects = handshake.on_hello(hello(1, endpoint, cluster="other"), B, now)
             assert isinstance(effects[0], Answer)
             return len(effects) == 2
 
@@ -385,8 +381,8 @@ class TestRefusing:
         assert noted(0.0)  # a stray one
         assert noted(1.0)
         assert not noted(30.0)
-        assert noted(1.0 + NOTE_INTERVAL)
-        for number in range(NOTES_MAX):
+        assert noted(1.0 + REFUSAL_LOG_INTERVAL)
+        for number in range(REFUSED_SENDERS_MAX):
             assert noted(70.0, f"n{number}:1")
         assert noted(70.5, "b:1")  # so many more came between that it was forgotten
 
@@ -398,7 +394,7 @@ class TestBeingAnswered:
         self, members: Membership, handshake: Handshake
     ) -> None:
         """The Hello may have waited for the peer to start."""
-        handshake.greet(["b:1"], 1.0)
+        handshake.greeter.greet(["b:1"], 1.0)
 
         effects = answers(handshake, welcome(), B, 2.5)
 
@@ -407,36 +403,36 @@ class TestBeingAnswered:
             StateChanged(B, None, NodeState.ALIVE, ""),
             Greeted("b:1", B),
         ]
-        assert members.peers["b"].heard == 2.5
+        assert members.peers["b"].liveness.direct_at == 2.5
 
     def test_a_further_welcome_is_a_sign_from_the_time_of_the_question(
         self, members: Membership, handshake: Handshake
     ) -> None:
         """The time of the answer is unknown: it is merely later than our question."""
         peer = meet(members, B)
-        handshake.again("b:1", 11.0)
+        handshake.greeter.greet_now("b:1", 11.0)
 
         answers(handshake, welcome(), B, 12.5)
 
-        assert peer.heard == 11.0
+        assert peer.liveness.direct_at == 11.0
 
     def test_an_answer_to_a_later_question_takes_a_farewell_back(
         self, members: Membership, handshake: Handshake
     ) -> None:
         """Peers may have reported the farewell by mistake; an earlier question may overtake it."""
         peer = meet(members, B)
-        handshake.again("b:1", 11.0)
-        peer.farewell, peer.since = True, 12.0
+        handshake.greeter.greet_now("b:1", 11.0)
+        peer.liveness.is_stopping, peer.state_since = True, 12.0
         answers(handshake, welcome(1), B, 12.5)
-        assert peer.farewell
+        assert peer.liveness.is_stopping
 
-        handshake.again("b:1", 13.0)
+        handshake.greeter.greet_now("b:1", 13.0)
         answers(handshake, welcome(2), B, 13.5)
-        assert not peer.farewell
+        assert not peer.liveness.is_stopping
 
     def test_one_link_a_peer(self, handshake: Handshake) -> None:
         """The link to a seed's other address is closed once the right one is known."""
-        handshake.greet(["localhost:2"], 1.0)
+        handshake.greeter.greet(["localhost:2"], 1.0)
 
         effects = answers(handshake, welcome(1, "b:1"), B, 1.1)
 
@@ -445,12 +441,12 @@ class TestBeingAnswered:
 
     def test_a_peer_s_endpoint_where_another_one_answers(self, handshake: Handshake) -> None:
         """Reports of that peer must not make one greeting follow the other."""
-        handshake.greet(["c:1"], 1.0)
+        handshake.greeter.greet(["c:1"], 1.0)
         answers(handshake, welcome(1, "b:1"), B, 1.1)
 
-        assert handshake.greet(["c:1"], 1.1) == []
-        handshake.tick(1.0 + GREETING_TIMEOUT)
-        assert greeted_at(handshake.greet(["c:1"], 1.0 + GREETING_TIMEOUT)) == ["c:1"]
+        assert handshake.greeter.greet(["c:1"], 1.1) == []
+        handshake.greeter.tick(1.0 + GREETING_TIMEOUT)
+        assert greeted_at(handshake.greeter.greet(["c:1"], 1.0 + GREETING_TIMEOUT)) == ["c:1"]
 
     @pytest.mark.parametrize(
         ("by", "cluster"), [(B, "other"), (ReplicaId("a", 9), "home")], ids=["cluster", "own name"]
@@ -459,35 +455,35 @@ class TestBeingAnswered:
         self, members: Membership, handshake: Handshake, by: ReplicaId, cluster: str
     ) -> None:
         """A Welcome of another cluster, or under our own name, is counted and dropped."""
-        handshake.greet(["b:1"], 1.0)
+        handshake.greeter.greet(["b:1"], 1.0)
 
         assert answers(handshake, welcome(1, cluster=cluster), by, 1.1) == []
         assert members.counters == {"welcome-unasked": 1}
 
     def test_an_unexpected_answer(self, members: Membership, handshake: Handshake) -> None:
         """Neither a Welcome nor a Refusal counts twice."""
-        handshake.greet(["b:1"], 1.0)
+        handshake.greeter.greet(["b:1"], 1.0)
         no = Refusal(1, RefusalKind.CLUSTER, "other", "no")
-        handshake.refusal(no, B, 1.1)
+        handshake.on_refusal(no, B, 1.1)
 
-        assert handshake.refusal(no, B, 1.2) == []
+        assert handshake.on_refusal(no, B, 1.2) == []
         assert members.counters == {"refusal-unasked": 1}
 
     def test_a_late_answer_of_an_older_incarnation_is_ignored(
         self, members: Membership, handshake: Handshake
     ) -> None:
         """An answer that a former incarnation sent before it ended is late."""
-        handshake.hello(hello(1, "b:1"), ReplicaId("b", 2), 1.0)
-        handshake.again("b:1", 1.0)
+        handshake.on_hello(hello(1, "b:1"), ReplicaId("b", 2), 1.0)
+        handshake.greeter.greet_now("b:1", 1.0)
 
         assert answers(handshake, welcome(), B, 1.1) == []
         assert members.peers["b"].replica.incarnation == 2
 
     def test_a_refusal_lets_go_of_a_stranger(self, handshake: Handshake) -> None:
         """Another cluster's agent at a seed's address is not dialled on."""
-        handshake.greet(["x:1"], 1.0)
+        handshake.greeter.greet(["x:1"], 1.0)
 
-        assert handshake.refusal(Refusal(1, RefusalKind.CLUSTER, "other", "no"), B, 1.1) == [
+        assert handshake.on_refusal(Refusal(1, RefusalKind.CLUSTER, "other", "no"), B, 1.1) == [
             HelloRefused(RefusalKind.CLUSTER, "x:1", B, "other", "no", by_us=False),
             Disconnect("x:1"),
         ]
@@ -499,14 +495,14 @@ class TestBeingAnswered:
         report it at once.
         """
         no = Refusal(1, RefusalKind.NAME, "home", "taken")
-        handshake.greet(["x:1"], 1.0)
+        handshake.greeter.greet(["x:1"], 1.0)
 
-        assert NameConflict("taken") in handshake.refusal(no, B, 1.1)
+        assert NameConflict("taken") in handshake.on_refusal(no, B, 1.1)
 
         members.learn(C, "c:1", 0.0, 1.2, direct=True)
-        handshake.greet(["x:1"], 1.3)
+        handshake.greeter.greet(["x:1"], 1.3)
 
-        assert NameConflict("taken") not in handshake.refusal(
+        assert NameConflict("taken") not in handshake.on_refusal(
             Refusal(2, RefusalKind.NAME, "home", "taken"), B, 1.4
         )
 
@@ -514,26 +510,26 @@ class TestBeingAnswered:
         self, members: Membership, handshake: Handshake
     ) -> None:
         """A hostile seed cannot end an agent that another one accepts."""
-        handshake.greet(["x:1", "y:1"], 1.0)
+        handshake.greeter.greet(["x:1", "y:1"], 1.0)
         no = Refusal(1, RefusalKind.NAME, "home", "taken")
-        assert NameConflict("taken") not in handshake.refusal(no, B, 1.1)
-        assert NameConflict("taken") in deepcopy(handshake).tick(3.2)
+        assert NameConflict("taken") not in handshake.on_refusal(no, B, 1.1)
+        assert NameConflict("taken") in deepcopy(handshake).name_conflicts.decide(3.2)
 
         members.learn(C, "y:1", 0.0, 1.2, direct=True)
-        assert NameConflict("taken") not in handshake.tick(3.2)
+        assert NameConflict("taken") not in handshake.name_conflicts.decide(3.2)
 
     def test_a_copy_takes_a_higher_incarnation(self, handshake: Handshake) -> None:
         """Then its name is refused, if the first agent is really running."""
-        handshake.invite("x:1", 1.0)
+        handshake.greeter.greet_for_operator("x:1", 1.0)
 
         no = Refusal(1, RefusalKind.COPY, "home", "lived twice")
-        assert IncarnationTooLow(A.incarnation) in handshake.refusal(no, B, 1.1)
+        assert IncarnationTooLow(A.incarnation) in handshake.on_refusal(no, B, 1.1)
 
     def test_a_failed_join_by_an_operator_ends_no_agent(self, handshake: Handshake) -> None:
         """The agent reports that its name is taken in the other cluster, and continues to serve."""
         for number in (1, 2):
-            handshake.invite("x:1", 1.0)
-            refused = handshake.refusal(Refusal(number, RefusalKind.NAME, "home", "no"), B, 1.1)
+            handshake.greeter.greet_for_operator("x:1", 1.0)
+            refused = handshake.on_refusal(Refusal(number, RefusalKind.NAME, "home", "no"), B, 1.1)
 
             assert [type(effect) for effect in refused] == [HelloRefused, Disconnect]
 

@@ -4,7 +4,7 @@ import pytest
 
 from discoagent.core.effects import Answer, HelloRefused, KeyReplaced, NodeState
 from discoagent.core.entry import ReplicaId
-from discoagent.core.handshake import Handshake
+from discoagent.core.greeter import Greeter
 from discoagent.core.identity import Identities
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
@@ -35,13 +35,13 @@ LATER = ReplicaId("b", 2)
 def peer(members: Membership) -> Peer:
     """Return b, whose key is known."""
     known = meet(members, B)
-    known.key = "first"
+    known.public_key = "first"
     return known
 
 
 @pytest.fixture
 def identities(members: Membership) -> Identities:
-    return Identities(members, Handshake(members))
+    return Identities(members, Greeter(members))
 
 
 @pytest.mark.parametrize("message", [HELLO, Farewell(Parting.LEAVE), ProbeReply(1, ())])
@@ -54,7 +54,7 @@ def test_a_connection_that_the_peer_made(
         assert not identities.admits(Envelope(message, sender, key="second"))
     assert identities.admits(Envelope(message, ReplicaId("c", 1), key="second"))
 
-    peer.key = ""
+    peer.public_key = ""
     assert identities.admits(Envelope(message, B, key="second"))
 
 
@@ -103,7 +103,7 @@ def test_a_hello_with_another_key(
 ) -> None:
     """It is refused with the solution, and reported. A running node cannot be forgotten."""
     members.set_state(peer, state, "", 11.0)
-    identities = Identities(members, Handshake(members))
+    identities = Identities(members, Greeter(members))
     hello = Envelope(Hello(1, "home", endpoint, (1, 1)), LATER, key="second")
 
     answer, note = identities.refuse(hello, 11.0)
@@ -127,7 +127,7 @@ def test_a_node_that_was_installed_again(
 
     members.learn(LATER, "b:1", 0.0, 16.0, direct=True)
     assert identities.bind(hello) == [KeyReplaced("b", "first", "second")]
-    assert peer.key == "second"
+    assert peer.public_key == "second"
     assert identities.bind(hello) == []
 
 

@@ -47,7 +47,7 @@ def node(presence: VisibleIndex, *entries: Entry, of: ReplicaId = A) -> Node:
 def join(presence: VisibleIndex, made: Node, *deltas: Delta) -> list[EntryEvent]:
     """Join deltas, as they would come in one message."""
     segments = [segment for delta in deltas for segment in made.chain.join(delta) or []]
-    events = presence.applied(made, segments)
+    events = presence.on_joined(made, segments)
     presence.check()
     return events
 

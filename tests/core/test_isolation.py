@@ -27,7 +27,7 @@ def peers(members: Membership) -> list[Peer]:
 def hear(peers: list[Peer], at: float) -> None:
     """Record a sign of these peers."""
     for peer in peers:
-        peer.heard = at
+        peer.liveness.direct_at = at
 
 
 def changes(effects: list[Effect]) -> list[tuple[str, NodeState, str]]:
@@ -41,10 +41,10 @@ def test_more_than_half(detector: FailureDetector, peers: list[Peer]) -> None:
     """Three of five; two are not."""
     hear(peers[:3], 12.0)
     detector.tick(12.25)
-    assert not detector.guard.isolated
+    assert not detector.isolation_guard.is_isolated
 
     detector.tick(14.25)
-    assert detector.guard.isolation(15.0) == Isolation(0.75, 5, 5, 5.0)
+    assert detector.isolation_guard.isolation(15.0) == Isolation(0.75, 5, 5, 5.0)
 
 
 def test_a_verdict_waits(detector: FailureDetector, peers: list[Peer]) -> None:
@@ -54,13 +54,13 @@ def test_a_verdict_waits(detector: FailureDetector, peers: list[Peer]) -> None:
 
     assert changes(detector.tick(14.25)) == []
     silent = "silent for 4.2 s, here and at all peers that were asked"
-    assert [peer.evidence for peer in peers[1:]] == [silent + DOUBT] * 4
+    assert [peer.state_reason for peer in peers[1:]] == [silent + DOUBT] * 4
     assert changes(detector.tick(27.0)) == []
     assert [(node, state) for node, state, _ in changes(detector.tick(27.25))] == [
         (f"n{number}", DOWN) for number in (1, 2, 3, 4)
     ]
     detector.tick(27.5)
-    assert not detector.guard.isolated
+    assert not detector.isolation_guard.is_isolated
 
 
 def test_an_alive_peer_that_is_due_waits_as_suspect(
@@ -81,7 +81,7 @@ def test_the_rest_is_given_a_moment(detector: FailureDetector, peers: list[Peer]
     hear(peers[:3], 20.0)
 
     assert [node for node, _, _ in changes(detector.tick(20.0))] == ["n0", "n1", "n2"]
-    assert detector.guard.isolation(20.0) is None
+    assert detector.isolation_guard.isolation(20.0) is None
     hear(peers[:3], 22.0)
     assert changes(detector.tick(21.75)) == []
     assert [node for node, _, _ in changes(detector.tick(22.0))] == ["n3", "n4"]
@@ -111,12 +111,12 @@ def test_too_few_are_left(
 def test_a_mute_port_is_dialled_less_often(detector: FailureDetector, peers: list[Peer]) -> None:
     """It is given longer until its last answer counts for nothing."""
     for peer in peers[:3]:
-        peer.mute, peer.refused = True, 11.0
+        peer.port.is_mute, peer.port.refused_at = True, 11.0
     detector.tick(13.5)
-    assert not detector.guard.isolated
+    assert not detector.isolation_guard.is_isolated
 
     detector.tick(15.25)
-    assert detector.guard.isolated
+    assert detector.isolation_guard.is_isolated
 
 
 def test_off(members: Membership, peers: list[Peer]) -> None:
@@ -125,13 +125,13 @@ def test_off(members: Membership, peers: list[Peer]) -> None:
     detector = FailureDetector(members)
     detector.tick(12.25)
 
-    assert not detector.guard.isolated
+    assert not detector.isolation_guard.is_isolated
     assert len(changes(detector.tick(14.25))) == 5
 
 
 def test_a_beat_counts_at_once(detector: FailureDetector, peers: list[Peer]) -> None:
     """A beat revives its peer even before the next count."""
     detector.tick(12.25)
-    detector.beat(peers[0], Heartbeat(0, 1, 1, 0, 0, 0, 0), 13.0)
+    detector.on_heartbeat(peers[0], Heartbeat(0, 1, 1, 0, 0, 0, 0), 13.0)
 
     assert peers[0].state is ALIVE

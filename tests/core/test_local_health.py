@@ -22,24 +22,24 @@ def seconds_until_down(replica, began, *, gap=TICK, lag=0.0):
 def test_a_single_delay_is_a_pause():
     health = LocalHealth()
 
-    assert [health.ticked(delay, 1.0) for delay in (0.0, 5.0, 0.0)] == [1, 1, 1]
+    assert [health.on_tick(delay, 1.0) for delay in (0.0, 5.0, 0.0)] == [1, 1, 1]
     assert health.overload(1.0) is None
 
 
 def test_lasting_delays_slow_the_clock_for_some_ticks():
     health = LocalHealth()
-    health.ticked(3 * TICK, 1.0)
+    health.on_tick(3 * TICK, 1.0)
 
-    assert health.ticked(60.0, 2.0) == 4
-    assert health.ticked(60.0, 3.0) == SLOWDOWN_MAX
-    after = [health.ticked(0.0, 4.0) for _ in range(DELAYS_KEPT)]
+    assert health.on_tick(60.0, 2.0) == 4
+    assert health.on_tick(60.0, 3.0) == SLOWDOWN_MAX
+    after = [health.on_tick(0.0, 4.0) for _ in range(DELAYS_KEPT)]
     assert (after[0], after[-1]) == (SLOWDOWN_MAX, 1)
 
 
 def test_an_overload_lasts_a_while_longer_than_its_delays():
     health = LocalHealth()
     for now, delay in ((1.0, 0.6), (2.0, 0.6), (3.0, 0.9), (4.0, 0.9), (5.0, 0.0)):
-        health.ticked(delay, now)
+        health.on_tick(delay, now)
 
     assert health.overload(4.0 + OVERLOAD_ENDS) == (2.0 + OVERLOAD_ENDS, 0.9)
     assert health.overload(4.1 + OVERLOAD_ENDS) is None

@@ -70,11 +70,11 @@ class TestAcquaintances:
 
     def test_ages_are_real_time(self, members: Membership) -> None:
         """The clock that stands still while we sleep is for our own verdicts alone."""
-        members.real = 100.0
+        members.now_real = 100.0
         peer = meet(members, B)
         join(members, peer, snapshot(B))
-        peer.beat = 7
-        members.real = 160.0
+        peer.liveness.beat = 7
+        members.now_real = 160.0
 
         assert member_report(members, "b", 10.5) == MemberReport(
             B, "b:1", 1, Standing.ALIVE, 60_000, 7
@@ -85,13 +85,13 @@ class TestAcquaintances:
     ) -> None:
         """A refusal from before the last sign is outdated."""
         peer = meet(members, B)
-        peer.refused = 10.5
+        peer.port.refused_at = 10.5
         told = member_report(members, "b", 11.0)
 
         assert told is not None
         assert told.refused_ms == 500
 
-        peer.heard = 10.75
+        peer.liveness.direct_at = 10.75
         told = member_report(members, "b", 11.0)
 
         assert told is not None
@@ -100,7 +100,7 @@ class TestAcquaintances:
     def test_a_mute_port_is_a_refusal_only_if_there_is_a_grace(self, members: Membership) -> None:
         """Without one, an agent that was stopped for a second would be down for all that ask."""
         peer = meet(members, B)
-        peer.refused, peer.mute = 10.5, True
+        peer.port.refused_at, peer.port.is_mute = 10.5, True
         told = member_report(members, "b", 11.0)
         assert told is not None
         assert told.refused_ms == 500
@@ -120,7 +120,7 @@ class TestAcquaintances:
         assert told is not None
         assert told.standing is Standing.ALIVE
 
-        peer.farewell = True
+        peer.liveness.is_stopping = True
         told = member_report(members, "b", 11.0)
         assert told is not None
         assert (told.standing, told.refused_ms) == (Standing.RESTARTING, -1)

@@ -44,7 +44,7 @@ class TestLearning:
 
         assert peer is not None
         assert effects == [Connect("b:1"), StateChanged(B, None, NodeState.ALIVE, "")]
-        assert (peer.heard, peer.reported) == (9.5, -float("inf"))
+        assert (peer.liveness.direct_at, peer.liveness.indirect_at) == (9.5, -float("inf"))
         assert members.targets() == ("b:1",)
 
     def test_reported_signs_are_separate(self, members: Membership) -> None:
@@ -52,7 +52,11 @@ class TestLearning:
         peer, _ = members.learn(B, "b:1", 0.5, 10.0, direct=False)
 
         assert peer is not None
-        assert (peer.heard, peer.reported, peer.sign) == (-float("inf"), 9.5, 9.5)
+        assert (peer.liveness.direct_at, peer.liveness.indirect_at, peer.liveness.alive_at) == (
+            -float("inf"),
+            9.5,
+            9.5,
+        )
 
     def test_the_same_incarnation_again(self, members: Membership) -> None:
         """Directly: a sign with the present endpoint. As a report: nothing new."""
@@ -63,7 +67,7 @@ class TestLearning:
             peer,
             [Disconnect("b:1"), Connect("b:2")],
         )
-        assert peer.sign == 12.0
+        assert peer.liveness.alive_at == 12.0
 
     def test_an_older_incarnation_is_over(self, members: Membership) -> None:
         """A node that reports it is behind."""
@@ -75,11 +79,20 @@ class TestLearning:
         """Visible entries are held; the former incarnation's evidence is void."""
         peer = meet(members, B)
         join(members, peer, snapshot(B, E1))
-        peer.beat, peer.farewell, peer.refused, peer.welcomed = 7, True, 9.0, True
+        peer.liveness.beat, peer.liveness.is_stopping, peer.port.refused_at, peer.handshake_done = (
+            7,
+            True,
+            9.0,
+            True,
+        )
 
         assert members.learn(B2, "b:1", 0.0, 12.0, direct=False) == (peer, [])
-        assert (peer.beat, peer.farewell, peer.welcomed) == (0, False, False)
-        assert peer.refused == -float("inf")
+        assert (peer.liveness.beat, peer.liveness.is_stopping, peer.handshake_done) == (
+            0,
+            False,
+            False,
+        )
+        assert peer.port.refused_at == -float("inf")
         assert peer.node.held == {(E1.kind, "web"): {"1": E1}}
         assert members.index.groups(E1.kind) == ["web"]
 
@@ -159,16 +172,16 @@ class TestForgetting:
         members.check()
         assert join(members, peer, late) == []
         members.check()
-        assert peer.shows
+        assert peer.may_be_visible
 
     def test_its_old_beats_are_known(self, members: Membership) -> None:
         """A beat from before the node was forgotten is no sign afterwards."""
         peer = meet(members, B)
-        peer.beat = 7
+        peer.liveness.beat = 7
         down(members, peer)
         forget(members, peer)
 
-        assert meet(members, B).beat == 7
+        assert meet(members, B).liveness.beat == 7
 
     def test_a_newer_incarnation_is_shown_at_once(self, members: Membership) -> None:
         """Even if it comes while the one that was forgotten is not shown yet."""
@@ -315,12 +328,12 @@ def test_a_state_is_reported_once(members: Membership) -> None:
         StateChanged(B, NodeState.ALIVE, NodeState.SUSPECT, "silent")
     ]
     assert members.set_state(peer, NodeState.SUSPECT, "still silent", 13.0) == []
-    assert (peer.since, peer.evidence) == (12.0, "still silent")
+    assert (peer.state_since, peer.state_reason) == (12.0, "still silent")
 
 
 def test_only_present_nodes_are_in_the_digests(members: Membership) -> None:
     """A newcomer, which has no node that is down, agrees with peers that do."""
-    members.count_own()
+    members.refresh_own_digests()
     alone = members.digests.set, members.digests.vector
     peer = meet(members, B)
 

@@ -5,7 +5,13 @@ from collections import Counter
 
 import pytest
 
-from discoagent.core import failure_detector as detector_module
+from discoagent.core import prober
+from discoagent.core.dialler import (
+    ACCEPTED_DIAL_INTERVAL,
+    DIAL_TIMEOUT,
+    DOWN_DIAL_INTERVAL,
+    DOWN_DIALS_PER_SECOND,
+)
 from discoagent.core.effects import (
     Dial,
     DialOutcome,
@@ -14,17 +20,11 @@ from discoagent.core.effects import (
     Send,
 )
 from discoagent.core.entry import ReplicaId
-from discoagent.core.failure_detector import (
-    ACCEPTED_DIAL_INTERVAL,
-    DIAL_TIMEOUT,
-    DOWN_DIAL_INTERVAL,
-    DOWN_DIALS_PER_SECOND,
-    QUESTION_LIFE,
-    FailureDetector,
-)
+from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, Probe
 from discoagent.core.peer import NEVER, Peer, PendingQuestion
+from discoagent.core.prober import PROBE_TIMEOUT
 from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK
 from tests.core.vocabulary import B, C, D, entry, forget, meet, refuses
 
@@ -36,12 +36,12 @@ def test_a_new_connection_carries_a_message_at_once(
     detector: FailureDetector, members: Membership
 ) -> None:
     """Without a message the peer could not see that this connection replaces the former one."""
-    assert detector.link_up("b:1", 10.0) == []
+    assert detector.prober.on_link_up("b:1", 10.0) == []
     peer = meet(members, B)
-    assert detector.link_up("b:1", 10.0) == []  # its Hello is on the way
+    assert detector.prober.on_link_up("b:1", 10.0) == []  # its Hello is on the way
 
-    peer.welcomed = True
-    assert detector.link_up("b:1", 10.0) == [Send(("b:1",), Probe(1, ()))]
+    peer.handshake_done = True
+    assert detector.prober.on_link_up("b:1", 10.0) == [Send(("b:1",), Probe(1, ()))]
 
 
 class TestDials:
@@ -55,7 +55,7 @@ class TestDials:
 
         assert [dials(at) for at in (11.0, 11.75, 12.0, 12.25)] == [False, True, False, False]
 
-        detector.dialled("b:1", SILENT, 12.4)
+        detector.on_dial_outcome("b:1", SILENT, 12.4)
 
         assert [dials(at) for at in (12.5, 12.75)] == [True, False]
         assert not dials(13.75)  # nothing came of the last one yet
@@ -63,9 +63,9 @@ class TestDials:
     def test_a_dial_without_an_outcome_times_out(self, detector: FailureDetector, b: Peer) -> None:
         """The next one goes."""
         dial = Dial("b:1", LONG_CONNECT_TIMEOUT)
-        assert detector.link_down("b:1", 11.0) == [dial]
-        assert detector.link_down("b:1", 11.0 + DIAL_TIMEOUT - 0.1) == []
-        assert detector.link_down("b:1", 11.0 + DIAL_TIMEOUT) == [dial]
+        assert detector.dialler.on_link_down("b:1", 11.0) == [dial]
+        assert detector.dialler.on_link_down("b:1", 11.0 + DIAL_TIMEOUT - 0.1) == []
+        assert detector.dialler.on_link_down("b:1", 11.0 + DIAL_TIMEOUT) == [dial]
 
     def test_a_mute_one_is_spared(self, detector: FailureDetector, b: Peer) -> None:
         """Each dial takes a place in its accept queue."""
@@ -79,11 +79,11 @@ class TestDials:
         self, detector: FailureDetector, b: Peer
     ) -> None:
         """The old connections may be deaf; where that is of no use, less and less often."""
-        b.redials = 0  # they have worked
-        b.redialled = NEVER
+        b.liveness.redial_exponent = 0  # they have worked
+        b.liveness.redialled_at = NEVER
 
         def tick(at: float) -> bool:
-            b.reported = at
+            b.liveness.indirect_at = at
             return Redial("b:1") in detector.tick(at)
 
         assert [tick(at) for at in (12.5, 12.75, 13.0, 17.5, 17.75)] == [
@@ -102,12 +102,12 @@ class TestDials:
         """
 
         def tick(number: int, at: float) -> bool:
-            b.beat, b.reported = number, at
-            assert detector.beat(b, Heartbeat(0, 1, number, 0, 0, 0, 0), at) is None
+            b.liveness.beat, b.liveness.indirect_at = number, at
+            assert detector.on_heartbeat(b, Heartbeat(0, 1, number, 0, 0, 0, 0), at) is None
             return Redial("b:1") in detector.tick(at)
 
         assert not any(tick(number, 11.0 + number) for number in range(1, 20))
-        assert b.heard == 30.0
+        assert b.liveness.direct_at == 30.0
         assert not any(tick(19, at) for at in (30.5, 32.0))
         assert tick(19, 32.75)
 
@@ -115,7 +115,7 @@ class TestDials:
         """To replace it would lose the Hello on it, and make two busy hosts busier."""
 
         def tick(at: float) -> bool:
-            b.reported = at
+            b.liveness.indirect_at = at
             return Redial("b:1") in detector.tick(at)
 
         assert not any(tick(at) for at in (12.75, 15.0, 19.75))
@@ -123,7 +123,7 @@ class TestDials:
 
     def test_one_that_answers_is_spared(self, detector: FailureDetector, b: Peer) -> None:
         """Its port is open."""
-        b.answered = 11.5
+        b.liveness.answered_probe_at = 11.5
 
         assert Dial("b:1") not in detector.tick(13.0)
         assert Dial("b:1") in detector.tick(13.25)
@@ -140,7 +140,7 @@ class TestDials:
                 for effect in detector.tick(at):
                     if isinstance(effect, Dial):
                         found += 1
-                        detector.dialled(effect.endpoint, SILENT, at)
+                        detector.on_dial_outcome(effect.endpoint, SILENT, at)
             self.now += seconds
             return found
 
@@ -149,12 +149,12 @@ class TestDials:
 
     def test_of_an_unknown_endpoint(self, members: Membership, detector: FailureDetector) -> None:
         """Nor of a node that is down: it has no link."""
-        assert detector.link_down("x:1", 10.0) == []
-        assert detector.dialled("x:1", REFUSED, 10.0) == (False, [])
+        assert detector.dialler.on_link_down("x:1", 10.0) == []
+        assert detector.on_dial_outcome("x:1", REFUSED, 10.0) == (False, [])
 
         members.hide(meet(members, B), NodeState.DOWN, members.cause("node-down"), "", 10.0)
 
-        assert detector.link_down("b:1", 10.0) == []
+        assert detector.dialler.on_link_down("b:1", 10.0) == []
 
     @staticmethod
     def down(members: Membership, count: int) -> list[str]:
@@ -171,8 +171,8 @@ class TestDials:
         endpoints = self.down(members, 2)
 
         assert detector.tick(10.25) == [Dial(it, LONG_CONNECT_TIMEOUT) for it in endpoints]
-        assert detector.dialled("n00:1", OPEN, 10.6) == (True, [])
-        assert detector.dialled("n01:1", REFUSED, 10.6) == (False, [])
+        assert detector.on_dial_outcome("n00:1", OPEN, 10.6) == (True, [])
+        assert detector.on_dial_outcome("n01:1", REFUSED, 10.6) == (False, [])
         assert members.peers["n01"].state is NodeState.DOWN
 
     @pytest.mark.parametrize("count", [1, 5, DOWN_DIALS_PER_SECOND])
@@ -222,21 +222,21 @@ class TestDials:
         """As long as it is mute."""
         (endpoint,) = self.down(members, 1)
         assert detector.tick(10.25) == [Dial(endpoint, LONG_CONNECT_TIMEOUT)]
-        detector.dialled(endpoint, MUTE, 11.0)
+        detector.on_dial_outcome(endpoint, MUTE, 11.0)
 
         assert detector.tick(11.5) == []
         assert detector.tick(12.25) == [Dial(endpoint, LONG_CONNECT_TIMEOUT)]
-        detector.dialled(endpoint, SILENT, 12.75)
+        detector.on_dial_outcome(endpoint, SILENT, 12.75)
         assert detector.tick(13.25) == [Dial(endpoint, LONG_CONNECT_TIMEOUT)]
 
     def test_an_answer_of_a_present_peer_is_nothing_new(
         self, detector: FailureDetector, b: Peer
     ) -> None:
         """Its heartbeats already show it."""
-        detector.link_down("b:1", 10.0)
+        detector.dialler.on_link_down("b:1", 10.0)
 
-        assert detector.dialled("b:1", OPEN, 10.1) == (False, [])
-        assert b.dialling == -float("inf")
+        assert detector.on_dial_outcome("b:1", OPEN, 10.1) == (False, [])
+        assert b.port.pending_since == -float("inf")
 
     def test_not_of_a_node_whose_endpoint_another_node_has(
         self, members: Membership, detector: FailureDetector, b: Peer
@@ -305,7 +305,7 @@ class TestProbes:
         """One or two that reported signs of a silent peer, by turns, and always another one."""
         self.silent(members, *(ReplicaId(f"n{number}", 1) for number in range(9)))
         d = meet(members, D)
-        members.peers["b"].reported_by, d.reported_by = "n4", "n7"
+        members.peers["b"].liveness.reported_by, d.liveness.reported_by = "n4", "n7"
 
         for at, reporters in ((12.0, ["n4", "n7"]), (12.5, ["n4"]), (13.0, ["n4", "n7"])):
             asked = [name for name, about in self.questions(detector, at) if about]
@@ -332,7 +332,7 @@ class TestProbes:
         times: int,
     ) -> None:
         """At each turn each silent peer is named at least once, and itself asked at each second."""
-        monkeypatch.setattr(detector_module, "PROBED_MAX", 4)
+        monkeypatch.setattr(prober, "PROBED_MAX", 4)
         silent = {f"s{number:02}" for number in range(unheard)}
         for name in silent:
             meet(members, ReplicaId(name, 1))
@@ -354,9 +354,9 @@ class TestProbes:
         b = members.peers["b"]
         refuses(detector, 11.5, REFUSED)
         assert [it.endpoints for it in self.probes(detector, 12.0)] == [("c:1",)]
-        members.peers["c"].heard, b.refused = 12.0, NEVER
+        members.peers["c"].liveness.direct_at, b.port.refused_at = 12.0, NEVER
         assert [it.endpoints for it in self.probes(detector, 12.5)] == [("c:1",), ("b:1",)]
-        detector.farewell(b, 12.6)
+        detector.on_farewell(b, 12.6)
         assert [it.endpoints for it in self.probes(detector, 13.0)] == [("c:1",)]
 
     def test_a_peer_with_recent_reports_is_not_asked(
@@ -364,7 +364,7 @@ class TestProbes:
     ) -> None:
         """Questions would only pile up on a link that is cut."""
         self.silent(members, C)
-        members.peers["b"].reported = 11.0
+        members.peers["b"].liveness.indirect_at = 11.0
 
         assert self.questions(detector, 12.0) == [("c", ("b",))]
         assert self.questions(detector, 12.75) == [("c", ("b",)), ("b", ())]
@@ -377,9 +377,9 @@ class TestProbes:
         self.probes(detector, 13.0)
         c = members.peers["c"]
 
-        assert detector.answered(1, C) == PendingQuestion(1, 13.0, 0.0, "c", ("b",))
-        assert (c.answered, c.sign) == (13.0, 13.0)
-        assert detector.answered(1, C) is None
+        assert detector.on_probe_reply(1, C) == PendingQuestion(1, 13.0, 0.0, "c", ("b",))
+        assert (c.liveness.answered_probe_at, c.liveness.alive_at) == (13.0, 13.0)
+        assert detector.on_probe_reply(1, C) is None
         assert members.counters == {"probe-unasked": 1}
 
     def test_of_one_that_is_alive_and_still_known(
@@ -389,20 +389,20 @@ class TestProbes:
         self.silent(members, C)
         c = members.peers["c"]
         self.probes(detector, 13.0)
-        detector.paused(13.1)
-        answered = c.answered
+        detector.on_pause(13.1)
+        answered = c.liveness.answered_probe_at
 
-        assert detector.answered(1, C) is not None
-        assert c.answered == answered
+        assert detector.on_probe_reply(1, C) is not None
+        assert c.liveness.answered_probe_at == answered
 
         self.silent(members)
-        members.peers["b"].heard = 10.0
+        members.peers["b"].liveness.direct_at = 10.0
         probe = self.probes(detector, 13.5)[0]
         members.hide(c, NodeState.DOWN, members.cause("node-down"), "", 13.6)
         forget(members, c)
 
         assert isinstance(probe.message, Probe)
-        assert detector.answered(probe.message.number, C) is not None
+        assert detector.on_probe_reply(probe.message.number, C) is not None
 
     def test_by_another_than_was_asked(
         self, members: Membership, detector: FailureDetector
@@ -411,7 +411,7 @@ class TestProbes:
         self.silent(members, C)
         self.probes(detector, 12.0)
 
-        assert detector.answered(1, B) is None
+        assert detector.on_probe_reply(1, B) is None
         assert members.counters == {"probe-unasked": 1}
 
     def test_a_question_times_out(self, members: Membership, detector: FailureDetector) -> None:
@@ -421,8 +421,8 @@ class TestProbes:
         members.learn(C, "c:1", 0.0, 17.5, direct=True)
         members.learn(D, "d:1", 0.0, 15.9, direct=True)
 
-        assert self.probes(detector, 12.0 + QUESTION_LIFE + 0.5) != []
-        assert detector.answered(1, C) is None
+        assert self.probes(detector, 12.0 + PROBE_TIMEOUT + 0.5) != []
+        assert detector.on_probe_reply(1, C) is None
 
     def test_an_answer_lists_present_nodes(
         self, members: Membership, detector: FailureDetector
@@ -431,4 +431,4 @@ class TestProbes:
         self.silent(members, C)
         members.hide(members.peers["c"], NodeState.DOWN, members.cause("node-down"), "", 13.0)
 
-        assert [it.replica for it in detector.asked(("b", "c", "x"), 13.0)] == [B]
+        assert [it.replica for it in detector.prober.reports_on(("b", "c", "x"), 13.0)] == [B]

@@ -58,7 +58,7 @@ def test_ours_is_held_for_forget_after(members: Membership, forgetting: MemberRe
     """Until all peers have forgotten the node by themselves, or the node is back."""
     for peer in (restarting(members), restarting(members, C)):
         forgetting.forget(peer.replica.node, FORGOTTEN, 13.0)
-    meet(members, C).heard = 20.0
+    meet(members, C).liveness.direct_at = 20.0
 
     forgetting.tick(20.0)
     assert [it.body for it in members.own] == [B]
@@ -102,7 +102,7 @@ def test_not_where_it_is_alive(members: Membership, forgetting: MemberRemoval) -
     peer = meet(members, B)
     say(members, D, B)
     assert forgetting.apply_requests(15.0) == []
-    peer.heard = 16.0
+    peer.liveness.direct_at = 16.0
     members.set_state(peer, NodeState.SUSPECT, "", 18.5)
     assert forgetting.tick(19.0) == []
     assert members.peers["b"] is peer

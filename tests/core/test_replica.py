@@ -18,6 +18,7 @@ from discoagent.core.effects import (
 )
 from discoagent.core.entry import Kind, ReplicaId
 from discoagent.core.limits import ENDED_MAX
+from discoagent.core.local_health import ProtocolClock
 from discoagent.core.messages import (
     Delta,
     DeltaMessage,
@@ -28,7 +29,7 @@ from discoagent.core.messages import (
     Parting,
     Removal,
 )
-from discoagent.core.replica import Replica, WitnessedClock
+from discoagent.core.replica import Replica
 from discoagent.core.timing import LONG_CONNECT_TIMEOUT, TICK, Timing
 from tests.core.cluster import Cluster
 from tests.core.vocabulary import (
@@ -55,21 +56,21 @@ class TestClock:
     """A clock that stands still while the agent is paused."""
 
     def test_it_advances_by_two_ticks_at_most(self) -> None:
-        """The witnessed clock does so; the returned pause is the real one."""
-        clock = WitnessedClock(100.0)
+        """The protocol clock does so; the returned pause is the real one."""
+        clock = ProtocolClock(100.0)
 
-        assert clock.witness(100.25) == 0.25
+        assert clock.advance(100.25) == 0.25
         assert clock.now == 100.25
-        assert clock.witness(109.25) == 9.0
+        assert clock.advance(109.25) == 9.0
         assert clock.now == 100.25 + 2 * TICK
-        assert clock.real == 109.25
+        assert clock.now_real == 109.25
 
     def test_it_never_goes_back(self) -> None:
-        """The witnessed clock never goes back, even if the shell's clock does."""
-        clock = WitnessedClock(100.0)
+        """The protocol clock never goes back, even if the shell's clock does."""
+        clock = ProtocolClock(100.0)
 
-        assert clock.witness(99.0) == 0.0
-        assert (clock.now, clock.real) == (100.0, 100.0)
+        assert clock.advance(99.0) == 0.0
+        assert (clock.now, clock.now_real) == (100.0, 100.0)
 
 
 def hello(by: str) -> Envelope:
@@ -310,7 +311,7 @@ class TestTime:
         waits = set()
         for number in range(80):
             if alone.tick(cluster.now + number * TICK):
-                waits.add(round(alone._next_beat - alone._clock.now, 6))
+                waits.add(round(alone._next_heartbeat_real - alone._clock.now, 6))
 
         assert len(waits) > 5
         assert all(0.9 <= wait <= 1.0 for wait in waits)
@@ -321,11 +322,11 @@ class TestTime:
 
         assert a.deadline() <= TICK
 
-        a._sync.behind(a._members.peers["b"], 9, "b", a._clock.now, 0.1)
+        a._sync.note_missing(a._members.peers["b"], 9, "b", a._clock.now, 0.1)
 
         assert a.deadline() == pytest.approx(0.1)
 
-        a._sync.behind(a._members.peers["b"], 9, "b", a._clock.now - 1)
+        a._sync.note_missing(a._members.peers["b"], 9, "b", a._clock.now - 1)
 
         assert a.deadline() == 0.0
 

@@ -138,7 +138,7 @@ def test_the_last_removal_outlives_its_segment() -> None:
     change(busy, STEPS)
     assert steps_after(quiet.node, 2) is None
 
-    assert meet(members, ReplicaId(quiet.replica.node, 2)).former == (1, 3)
+    assert meet(members, ReplicaId(quiet.replica.node, 2)).former_position == (1, 3)
 
 
 def test_a_change_costs_the_same_among_many_peers() -> None:

@@ -52,7 +52,7 @@ class TestAsking:
     def test_the_owner_is_asked_while_it_is_alive(self, members: Membership, sync: Sync) -> None:
         """Even if another node reported the new clock first: the owner's chain is the newest."""
         meet(members, C)
-        sync.behind(meet(members, B), 5, "c", 10.0)
+        sync.note_missing(meet(members, B), 5, "c", 10.0)
 
         assert sync.pump(10.0) == [ask(B, 1, Want(B, 0))]
         assert sync.pump(10.0) == []  # one in flight a chain
@@ -60,7 +60,7 @@ class TestAsking:
     def test_else_a_holder(self, members: Membership, sync: Sync) -> None:
         """Peers that reported a higher clock, in the order of their reports."""
         meet(members, C)
-        sync.behind(meet(members, B, heard=False), 5, "c", 10.0)
+        sync.note_missing(meet(members, B, heard=False), 5, "c", 10.0)
 
         assert sync.pump(10.0) == [ask(C, 1, Want(B, 0))]
 
@@ -71,19 +71,19 @@ class TestAsking:
         monkeypatch.setattr(sync_module, "CHAINS_PER_REQUEST", 2)
         meet(members, B)
         for replica in (B, C, D):
-            sync.behind(meet(members, replica, heard=replica is B), 5, "b", 10.0)
+            sync.note_missing(meet(members, replica, heard=replica is B), 5, "b", 10.0)
 
         assert sync.pump(10.0) == [ask(B, 1, Want(B, 0), Want(C, 0)), ask(B, 2, Want(D, 0))]
 
     def test_patience(self, members: Membership, sync: Sync) -> None:
         """A heartbeat's clock may be ahead of its delta; a gap is none of that."""
         peer = meet(members, B)
-        sync.behind(peer, 5, "b", 10.0, patience=0.5)
+        sync.note_missing(peer, 5, "b", 10.0, patience=0.5)
 
         assert sync.due() == 10.5
         assert sync.tick(10.4) == []
 
-        sync.behind(peer, 6, "b", 10.4)
+        sync.note_missing(peer, 6, "b", 10.4)
 
         assert sync.tick(10.4) == [ask(B, 1, Want(B, 0))]
         assert sync.due() == 10.4 + REQUEST_TIMEOUT
@@ -93,9 +93,9 @@ class TestAsking:
     ) -> None:
         """Not what we have, not of a node that is down: what it had, its host's end took."""
         peer = meet(members, B)
-        sync.behind(peer, 0, "b", 10.0)
+        sync.note_missing(peer, 0, "b", 10.0)
         members.hide(peer, NodeState.DOWN, members.cause("node-down"), "", 10.0)
-        sync.behind(peer, 5, "c", 10.0)
+        sync.note_missing(peer, 5, "c", 10.0)
 
         assert not sync.lacking
         assert sync.due() == INFINITE
@@ -105,7 +105,7 @@ class TestAsking:
     ) -> None:
         """A delta that overtook the heartbeat's patience ends the lack."""
         peer = meet(members, B)
-        sync.behind(peer, 1, "b", 10.0, patience=0.5)
+        sync.note_missing(peer, 1, "b", 10.0, patience=0.5)
         join(members, peer, snapshot(B))
 
         assert sync.tick(10.5) == []
@@ -116,10 +116,10 @@ class TestAsking:
     ) -> None:
         """A new incarnation has another chain."""
         peer = meet(members, B)
-        sync.behind(peer, 5, "b", 10.0, patience=0.5)
+        sync.note_missing(peer, 5, "b", 10.0, patience=0.5)
         newer = ReplicaId("b", 2)
         meet(members, newer)
-        sync.behind(peer, 2, "b", 10.0)
+        sync.note_missing(peer, 2, "b", 10.0)
 
         assert sync.tick(10.5) == [ask(B, 1, Want(newer, 0))]
 
@@ -129,7 +129,7 @@ class TestAsking:
             meet(members, holder)
         peer = meet(members, B, heard=False)
         for node in ("c", "d", "gone"):
-            sync.behind(peer, 5, node, 10.0)
+            sync.note_missing(peer, 5, node, 10.0)
         want = Want(B, 0)
 
         assert sync.pump(10.0) == [ask(C, 1, want)]
@@ -148,8 +148,8 @@ class TestBeingAnswered:
         for other in (C, D):
             meet(members, other)
         peer = meet(members, B)
-        sync.behind(peer, 3, "b", 10.0)
-        sync.behind(peer, 3, "c", 10.0)
+        sync.note_missing(peer, 3, "b", 10.0)
+        sync.note_missing(peer, 3, "c", 10.0)
         sync.pump(10.0)
         return peer
 
@@ -252,8 +252,8 @@ class TestBeingAnswered:
         meet(members, C)
         meet(members, D)
         peer = meet(members, B, heard=False)
-        sync.behind(peer, 3, "c", 10.0)
-        sync.behind(peer, 3, "d", 10.0)
+        sync.note_missing(peer, 3, "c", 10.0)
+        sync.note_missing(peer, 3, "d", 10.0)
         sync.pump(10.0)
 
         assert sync.chunk(chunk(1, Absent(B)), C, 10.1) == [ask(D, 2, Want(B, 0))]
@@ -265,8 +265,8 @@ class TestBeingAnswered:
         meet(members, D)
         peer = meet(members, B, heard=False)
         members.set_state(peer, NodeState.RESTARTING, "", 10.0)
-        sync.behind(peer, 3, "c", 10.0)
-        sync.behind(peer, 3, "d", 10.0)
+        sync.note_missing(peer, 3, "c", 10.0)
+        sync.note_missing(peer, 3, "d", 10.0)
         assert sync.pump(10.0) == [ask(C, 1, Want(B, 0))]
         return peer
 
@@ -275,7 +275,7 @@ class TestBeingAnswered:
         assert sync.chunk(chunk(2, Absent(B)), D, 10.2) == []
         assert not sync.lacks("b")
 
-        sync.behind(stopped, 3, "c", 10.3)
+        sync.note_missing(stopped, 3, "c", 10.3)
         assert sync.pump(10.3) == [ask(C, 3, Want(B, 0))]
 
     @pytest.mark.usefixtures("stopped")
@@ -300,7 +300,7 @@ class TestBeingAnswered:
         """A server whose chunks were full is not one that cannot serve."""
         meet(members, B)
         for replica in (C, D):
-            sync.behind(meet(members, replica, heard=False), 1, "b", 10.0)
+            sync.note_missing(meet(members, replica, heard=False), 1, "b", 10.0)
         sync.pump(10.0)
 
         assert sync.chunk(chunk(1, snapshot(C)), B, 10.1) == [ask(B, 2, Want(D, 0))]
@@ -313,7 +313,7 @@ class TestBeingAnswered:
         meet(members, C)
         peer = meet(members, D, heard=False)
         for holder in ("b", "c"):
-            sync.behind(peer, 3, holder, 10.0)
+            sync.note_missing(peer, 3, holder, 10.0)
         sync.pump(10.0)
 
         assert sync.chunk(chunk(1), B, 10.1) == [ask(C, 2, Want(D, 0))]
@@ -353,7 +353,7 @@ class TestBeingAnswered:
         """Its timeout does not end the question for the new incarnation."""
         newer = ReplicaId("b", 2)
         meet(members, newer)
-        sync.behind(peer, 2, "b", 10.1)
+        sync.note_missing(peer, 2, "b", 10.1)
 
         assert sync.pump(10.1) == [ask(B, 2, Want(newer, 0))]
         assert sync.tick(10.0 + REQUEST_TIMEOUT) == []

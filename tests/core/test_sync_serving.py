@@ -65,7 +65,7 @@ class TestScans:
         meet(members, D)
         peer = meet(members, B, heard=False)
         for holder in ("c", "d"):
-            sync.behind(peer, 6, holder, 10.0)
+            sync.note_missing(peer, 6, holder, 10.0)
         sync.pump(10.0)
         return peer
 
@@ -96,7 +96,7 @@ class TestScans:
     def test_a_late_first_page_does_not_reset_a_scan(self, peer: Peer, sync: Sync) -> None:
         """Nor does it begin another one, once its clock is reached."""
         first, last = self.PAGES
-        sync.behind(peer, 9, "c", 10.0)
+        sync.note_missing(peer, 9, "c", 10.0)
         sync.tick(11.5)
         sync.chunk(chunk(2, first, Page(B, 2, 6, {5: E2}), last=False), D, 11.6)
         sync.chunk(chunk(1, first, last=False), C, 11.7)
@@ -157,7 +157,7 @@ class TestScans:
         join(members, peer, snapshot(B, E1))
         newer = ReplicaId("b", 2)
         meet(members, newer)
-        sync.behind(peer, 6, "b", 10.0)
+        sync.note_missing(peer, 6, "b", 10.0)
         sync.pump(10.0)
         until = peer.node.held_until
         sync.chunk(chunk(1, Page(newer, 0, 4, {1: member()}), last=False), B, until - 1)
@@ -172,7 +172,7 @@ class TestScans:
         join(members, peer, snapshot(B, E1))
         newer = ReplicaId("b", 2)
         meet(members, newer)
-        sync.behind(peer, 6, "b", 10.0)
+        sync.note_missing(peer, 6, "b", 10.0)
         sync.pump(10.0)
         record = member(settled=False)
         delta = Delta(newer, 0, 1, {1: (record, REGISTERED)}, {})

@@ -14,7 +14,7 @@ from discoagent.core.effects import (
 )
 from discoagent.core.entry import ReplicaId
 from discoagent.core.failure_detector import FailureDetector
-from discoagent.core.handshake import Handshake
+from discoagent.core.greeter import Greeter
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Hello, MemberReport, Notice, Standing
 from discoagent.core.peer import Peer, PendingQuestion
@@ -54,8 +54,8 @@ class Listener:
 @pytest.fixture
 def listener(members: Membership) -> Listener:
     """Return a."""
-    members.real = 10.0
-    detector, handshake, sync = FailureDetector(members), Handshake(members), Sync(members)
+    members.now_real = 10.0
+    detector, handshake, sync = FailureDetector(members), Greeter(members), Sync(members)
     return Listener(members, detector, sync, ThirdPartyReports(members, detector, handshake, sync))
 
 
@@ -73,7 +73,11 @@ class TestStrangers:
             Connect("b:1"),
             Send(("b:1",), Hello(1, "home", "a:1", (1, 1), (), 0)),
         ]
-        assert (peer.seen, peer.reported, peer.beat) == (8.5, 8.5, 3)
+        assert (peer.liveness.alive_at_real, peer.liveness.indirect_at, peer.liveness.beat) == (
+            8.5,
+            8.5,
+            3,
+        )
         assert listener.sync.lacking
 
     def test_a_node_with_an_old_beat_gets_time_to_answer(self, listener: Listener) -> None:
@@ -83,7 +87,7 @@ class TestStrangers:
         peer, _ = listener.hears(B, 3.5)
 
         assert peer is not None
-        assert (peer.seen, peer.reported) == (5.5, 8.0)
+        assert (peer.liveness.alive_at_real, peer.liveness.indirect_at) == (5.5, 8.0)
 
     def test_one_that_was_not(self, listener: Listener) -> None:
         """Is not met: the dead are not passed on."""
@@ -97,7 +101,7 @@ class TestStrangers:
         peer, effects = listener.hears(B, 9.0, standing=Standing.RESTARTING)
 
         assert peer is not None
-        assert peer.farewell
+        assert peer.liveness.is_stopping
         assert effects[2] == StateChanged(
             B, NodeState.ALIVE, NodeState.RESTARTING, "c reports that it restarts"
         )
@@ -109,8 +113,8 @@ class TestStrangers:
         peer, _ = listener.hears(B, 9.0, standing=Standing.RESTARTING, refused=0.5)
 
         assert peer is not None
-        assert not peer.farewell
-        assert (peer.refused, peer.gone) == (8.5, 8.5)
+        assert not peer.liveness.is_stopping
+        assert (peer.port.refused_at, peer.port.refused_since) == (8.5, 8.5)
         assert peer.state is NodeState.RESTARTING
 
     def test_a_newer_incarnation(self, listener: Listener) -> None:
@@ -169,7 +173,7 @@ class TestBudget:
         assert list(members.peers) == ["b"]
 
         members.budgets = replace(members.budgets, reported_nodes=1_000)
-        listener.third_party.go_on(10.1)
+        listener.third_party.apply_deferred(10.1)
         assert len(members.peers) == 1 + REPORTERS_MAX
 
 
@@ -181,7 +185,7 @@ class TestKnown:
         peer = meet(listener.members, B)
 
         assert listener.hears(B, 0.5) == (peer, [])
-        assert peer.beat == 3
+        assert peer.liveness.beat == 3
         assert listener.sync.lacking
 
     def test_that_it_has_left(self, listener: Listener) -> None:
@@ -189,7 +193,7 @@ class TestKnown:
         peer = meet(listener.members, B)
         assert listener.hears(B, 60.0, standing=Standing.LEFT) == (None, [])
 
-        peer.heard -= listener.members.timing.down_after
+        peer.liveness.direct_at -= listener.members.timing.down_after
         _, effects = listener.hears(B, 60.0, standing=Standing.LEFT)
 
         assert peer.state is NodeState.LEFT

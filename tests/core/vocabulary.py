@@ -147,10 +147,10 @@ def refuses(
     detector: FailureDetector, at: float, outcome: DialOutcome = DialOutcome.REFUSED
 ) -> list[Effect]:
     """Let b be dialled, and the dial show this."""
-    *_, dial = detector.link_down("b:1", at)
+    *_, dial = detector.dialler.on_link_down("b:1", at)
     assert isinstance(dial, Dial)
     assert dial.endpoint == "b:1"
-    back, effects = detector.dialled("b:1", outcome, at)
+    back, effects = detector.on_dial_outcome("b:1", outcome, at)
     assert not back
     return effects
 

@@ -195,7 +195,7 @@ def test_a_suspect_that_answers_keeps_its_name_against_a_clone(full_disks):
     world.run(5)
     world.cut("b", "a")
     peer = members_of(world.replica("a")).peers["b"]
-    world.until(lambda: world.hosts["a"].clock() - peer.sign > 1.5, within=2)
+    world.until(lambda: world.hosts["a"].clock() - peer.liveness.alive_at > 1.5, within=2)
     clone = world.hosts[world.clone("b", seeds=("a",))]
     world.until(lambda: peer.state is NodeState.SUSPECT, within=2)
     world.heal()

@@ -4,8 +4,7 @@ from collections.abc import Sequence
 
 from discoagent.core.effects import Answer, Effect, HelloRefused, NameConflict, SeenBy
 from discoagent.core.entry import ReplicaId
-from discoagent.core.handshake import WIRE
-from discoagent.core.messages import Hello, Message, Refusal, RefusalKind, Welcome
+from discoagent.core.messages import WIRE, Hello, Message, Refusal, RefusalKind, Welcome
 from discoagent.sim import World
 from discoagent.wire import codec
 from tests.sim.worlds import state, three
@@ -60,7 +59,7 @@ def hello(
 
 def said_to(world: World, name: str, endpoint: str) -> int:
     """Return the number of the greeting that is under way to an endpoint."""
-    return world.replica(name)._handshake._said[endpoint].number
+    return world.replica(name)._greeter._pending_by_endpoint[endpoint].number
 
 
 # ---- acknowledgements

@@ -13,9 +13,11 @@ from discoagent.core import (
     failure_detector,
     membership,
     node,
+    prober,
     replica,
     sync,
     third_party_reports,
+    verdict,
 )
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.entry import Entry, ReplicaId
@@ -23,6 +25,7 @@ from discoagent.core.index import VisibleIndex
 from discoagent.core.messages import Delta, Page
 from discoagent.core.peer import PRESENT, ForgottenMember, Peer
 from discoagent.core.ring import Segment
+from discoagent.core.timing import Timing
 from tests.sim import test_repair, test_restarts, test_silence, test_stories
 from tests.sim.mutation import Mutants, seeds, seeds_from
 
@@ -59,7 +62,7 @@ def no_gap_check(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(test_repair.test_a_lost_delta_of_a_busy_owner)
 def no_tail(patch: pytest.MonkeyPatch) -> None:
     """Deltas beyond a gap are dropped."""
-    patch.setattr(chain.Chain, "_keep", lambda *_: None)
+    patch.setattr(chain.Chain, "_store_beyond_gap", lambda *_: None)
 
 
 @mutants.caught_by(test_repair.test_the_last_delta_is_lost)
@@ -128,7 +131,7 @@ def grace_counted_from_the_last_life(patch: pytest.MonkeyPatch) -> None:
 @mutants.found_in_world(seed=22, check="agreement")
 def our_former_self_is_ignored(patch: pytest.MonkeyPatch) -> None:
     """An agent ignores reports on a higher incarnation of itself."""
-    patch.setattr(third_party_reports.ThirdPartyReports, "about_us", lambda *_: [])
+    patch.setattr(third_party_reports.ThirdPartyReports, "on_report_of_us", lambda *_: [])
 
 
 @mutants.caught_by(test_restarts.test_a_reboot_ends_what_ran_before)
@@ -145,25 +148,27 @@ def boots_do_not_count(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(test_stories.test_a_cut_pair_has_no_event_and_replicates_through_the_third)
 def nobody_is_asked(patch: pytest.MonkeyPatch) -> None:
     """No witness is asked about a silent node."""
-    patch.setattr(failure_detector.FailureDetector, "_probe", lambda *_: [])
+    patch.setattr(prober.Prober, "probe_silent", lambda *_: [])
 
 
 @mutants.caught_by(test_silence.test_a_line_of_four)
 def only_direct_evidence_is_told(patch: pytest.MonkeyPatch) -> None:
     """A witness reports only on nodes whose heartbeats it receives itself."""
 
-    def asked(self: failure_detector.FailureDetector, names: tuple[str, ...], now: float) -> object:
-        heard = {name for name, peer in self._members.peers.items() if now - peer.heard < 2}
+    def asked(self: prober.Prober, names: tuple[str, ...], now: float) -> object:
+        heard = {
+            name for name, peer in self._members.peers.items() if now - peer.liveness.direct_at < 2
+        }
         return original(self, [name for name in names if name in heard], now)
 
-    original = failure_detector.FailureDetector.asked
-    patch.setattr(failure_detector.FailureDetector, "asked", asked)
+    original = prober.Prober.reports_on
+    patch.setattr(prober.Prober, "reports_on", asked)
 
 
 @mutants.caught_by(test_stories.test_a_stopped_process_raises_no_alarm)
 def mute_is_down(patch: pytest.MonkeyPatch) -> None:
     """A port that accepts connections but sends nothing counts as no answer."""
-    original = failure_detector.FailureDetector.dialled
+    original = failure_detector.FailureDetector.on_dial_outcome
 
     def dialled(
         self: failure_detector.FailureDetector, endpoint: str, outcome: DialOutcome, now: float
@@ -171,34 +176,32 @@ def mute_is_down(patch: pytest.MonkeyPatch) -> None:
         heard = DialOutcome.SILENT if outcome is DialOutcome.MUTE else outcome
         return original(self, endpoint, heard, now)
 
-    patch.setattr(failure_detector.FailureDetector, "dialled", dialled)
+    patch.setattr(failure_detector.FailureDetector, "on_dial_outcome", dialled)
 
 
 @mutants.caught_by(test_silence.test_an_agent_is_killed_and_its_host_dies_later)
 def one_refusal_holds_for_ever(patch: pytest.MonkeyPatch) -> None:
     """After one refused connection the host counts as running from then on."""
 
-    def gone(
-        self: failure_detector.FailureDetector, peer: Peer, silence: float, now: float
-    ) -> object:
-        peer.refused = now
-        return original(self, peer, silence, now)
+    def judge(peer: Peer, timing: Timing, now: float) -> verdict.Verdict:
+        peer.port.refused_at = now
+        return original(peer, timing, now)
 
-    original = failure_detector.FailureDetector._judge_gone
-    patch.setattr(failure_detector.FailureDetector, "_judge_gone", gone)
+    original = verdict._judge_refusing
+    patch.setattr(verdict, "_judge_refusing", judge)
 
 
 @mutants.caught_by(test_silence.test_a_long_sleep)
 def our_own_pause_counts(patch: pytest.MonkeyPatch) -> None:
     """Time in which the agent itself did not run counts as silence of its peers."""
 
-    def witness(self: replica.WitnessedClock, now: float) -> float:
-        gap = max(0.0, now - self.real)
-        self.real = self.now = max(self.real, now)
+    def witness(self: replica.ProtocolClock, now: float) -> float:
+        gap = max(0.0, now - self.now_real)
+        self.now_real = self.now = max(self.now_real, now)
         return gap
 
-    patch.setattr(replica.WitnessedClock, "witness", witness)
-    patch.setattr(failure_detector.FailureDetector, "paused", lambda *_: None)
+    patch.setattr(replica.ProtocolClock, "advance", witness)
+    patch.setattr(failure_detector.FailureDetector, "on_pause", lambda *_: None)
 
 
 @mutants.caught_by(test_silence.test_a_split_that_outlasts_forgetting)
@@ -213,13 +216,13 @@ def the_forgotten_are_banned(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(test_silence.test_back_through_a_peer_that_cannot_catch_up)
 def shown_from_clock_0(patch: pytest.MonkeyPatch) -> None:
     """A forgotten node that returns is visible before its chain has reached the old clock."""
-    patch.setattr(Peer, "shows", property(lambda self: self.state in PRESENT))
+    patch.setattr(Peer, "may_be_visible", property(lambda self: self.state in PRESENT))
 
 
 @mutants.caught_by(test_silence.test_leaving_while_two_are_cut_off)
 def nobody_tells_who_left(patch: pytest.MonkeyPatch) -> None:
     """Reports that a node has left are ignored."""
-    patch.setattr(third_party_reports.ThirdPartyReports, "_left", lambda *_: [])
+    patch.setattr(third_party_reports.ThirdPartyReports, "_on_report_of_leave", lambda *_: [])
 
 
 @mutants.caught_by(test_silence.test_leaving_while_two_are_cut_off)
@@ -247,8 +250,8 @@ def a_report_revives_the_down(patch: pytest.MonkeyPatch) -> None:
             effects += self._members.show(peer, "a report", rest[-1])
         return effects
 
-    original = failure_detector.FailureDetector.reported
-    patch.setattr(failure_detector.FailureDetector, "reported", reported)
+    original = failure_detector.FailureDetector.on_report
+    patch.setattr(failure_detector.FailureDetector, "on_report", reported)
 
 
 # ---- peace
@@ -271,17 +274,20 @@ def vectors_need_not_stand_still(patch: pytest.MonkeyPatch) -> None:
     """An exchange is due even while the clocks change."""
 
     def heard(self: anti_entropy.AntiEntropy, peer: Peer, heartbeat: object, now: float) -> object:
-        before = peer.still
+        before = peer.digests.vector_mismatches
         effects = original(self, peer, heartbeat, now)  # type: ignore[arg-type]
         ours = self._members.digests
-        if peer.last_digests[0] == ours.set and peer.last_digests[1] != ours.vector:
-            peer.still = before + 1
-            if peer.still >= anti_entropy.DUE_AFTER and not effects:
-                return self._ask(peer, now)
+        if (
+            peer.digests.their_digests[0] == ours.set
+            and peer.digests.their_digests[1] != ours.vector
+        ):
+            peer.digests.vector_mismatches = before + 1
+            if peer.digests.vector_mismatches >= anti_entropy.DUE_AFTER and not effects:
+                return self._send_digest(peer, now)
         return effects
 
-    original = anti_entropy.AntiEntropy.heard
-    patch.setattr(anti_entropy.AntiEntropy, "heard", heard)
+    original = anti_entropy.AntiEntropy.on_heartbeat
+    patch.setattr(anti_entropy.AntiEntropy, "on_heartbeat", heard)
 
 
 # ---- random worlds

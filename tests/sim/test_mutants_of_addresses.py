@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
-from discoagent.core import handshake
+from discoagent.core import greeter
 from discoagent.core.effects import Disconnect, Effect
+from discoagent.core.greeter import Greeter
 from discoagent.core.handshake import Handshake
 from discoagent.core.membership import Membership
 from discoagent.core.peer import PRESENT
@@ -21,13 +22,13 @@ mutants = Mutants()
 @mutants.caught_by(test_addresses.test_an_idle_host_that_gets_another_address)
 def the_down_are_not_greeted_back(patch: pytest.MonkeyPatch) -> None:
     """A peer that is down and sends messages will greet when it wants to return."""
-    patch.setattr(Handshake, "greet_back", lambda *_: [])
+    patch.setattr(Greeter, "greet_if_hidden", lambda *_: [])
 
 
 @mutants.caught_by(test_addresses.test_an_idle_host_that_gets_another_address)
 def a_greeting_in_vain_is_kept_to_oneself(patch: pytest.MonkeyPatch) -> None:
     """A peer knows by itself whether it is reached."""
-    patch.setattr(Handshake, "_notify_hidden", lambda *_: [])
+    patch.setattr(Greeter, "_notify_hidden_senders", lambda *_: [])
 
 
 @mutants.caught_by(test_addresses.test_a_host_that_was_forgotten_gets_another_address)
@@ -37,8 +38,8 @@ def the_forgotten_are_not_notified(patch: pytest.MonkeyPatch) -> None:
     def notice(members: Membership, replica: Any, now: float) -> Any:
         return original(members, replica, now) if replica.node in members.peers else None
 
-    original = vars(handshake)["hidden_notice"]
-    patch.setattr(handshake, "hidden_notice", notice)
+    original = vars(greeter)["hidden_notice"]
+    patch.setattr(greeter, "hidden_notice", notice)
 
 
 @mutants.caught_by(test_addresses.test_a_wrong_address_is_advertised_for_good)
@@ -48,8 +49,8 @@ def an_answer_from_anywhere_will_do(patch: pytest.MonkeyPatch) -> None:
     def welcome(self: Handshake, welcome: Any, sender: Any, asked: Any, now: float) -> Any:
         return original(self, welcome, sender, asked._replace(target=welcome.endpoint), now)
 
-    original = Handshake.welcome
-    patch.setattr(Handshake, "welcome", welcome)
+    original = Handshake.on_welcome
+    patch.setattr(Handshake, "on_welcome", welcome)
 
 
 @mutants.caught_by(test_addresses.test_a_restarted_host_has_the_address_of_a_living_one)
@@ -79,13 +80,13 @@ def a_wrong_answer_is_followed_by_a_question(patch: pytest.MonkeyPatch) -> None:
 
     def welcome(self: Handshake, *rest: Any) -> Any:
         peer, effects = original(self, *rest)
-        for endpoint, asked in list(self._said.items()):
+        for endpoint, asked in list(self.greeter._pending_by_endpoint.items()):
             if not asked.number:
-                del self._said[endpoint]
+                del self.greeter._pending_by_endpoint[endpoint]
         return peer, effects
 
-    original = Handshake.welcome
-    patch.setattr(Handshake, "welcome", welcome)
+    original = Handshake.on_welcome
+    patch.setattr(Handshake, "on_welcome", welcome)
 
 
 @pytest.mark.parametrize("name", mutants.names())

@@ -9,10 +9,12 @@ import pytest
 from discoagent.core import entry
 from discoagent.core.dispatch import Dispatcher
 from discoagent.core.effects import Effect
+from discoagent.core.greeter import Greeter
 from discoagent.core.handshake import Handshake
 from discoagent.core.identity import Identities
 from discoagent.core.membership import Membership
 from discoagent.core.messages import Heartbeat, Hello, MemberReport
+from discoagent.core.name_conflict import NameConflictResolver
 from discoagent.core.peer import Peer
 from discoagent.core.third_party_reports import ThirdPartyReports
 from discoagent.core.timing import Timing
@@ -45,7 +47,7 @@ def a_clock_that_is_behind_is_late(patch: pytest.MonkeyPatch) -> None:
     """A clock that is behind is always taken for a late message."""
 
     def doubt(self: Dispatcher, peer: Peer, heartbeat: Heartbeat, now: float) -> list[Effect]:
-        return original(self, peer, heartbeat._replace(clock=peer.held), now)
+        return original(self, peer, heartbeat._replace(clock=peer.clock_at_heartbeat), now)
 
     original = Dispatcher._notify_if_behind
     patch.setattr(Dispatcher, "_notify_if_behind", doubt)
@@ -66,8 +68,8 @@ def nobody_knows_more_of_us(patch: pytest.MonkeyPatch) -> None:
     def about_us(self: ThirdPartyReports, told: MemberReport, now: float) -> list[Effect]:
         return [] if told.replica == self._members.id else original(self, told, now)
 
-    original = ThirdPartyReports.about_us
-    patch.setattr(ThirdPartyReports, "about_us", about_us)
+    original = ThirdPartyReports.on_report_of_us
+    patch.setattr(ThirdPartyReports, "on_report_of_us", about_us)
 
 
 @mutants.caught_by(
@@ -105,7 +107,7 @@ def an_agent_may_move(patch: pytest.MonkeyPatch) -> None:
 )
 def every_hello_of_ours_was_sent_by_us(patch: pytest.MonkeyPatch) -> None:
     """A Hello with our own replica id is always taken for our own."""
-    patch.setattr(Handshake, "_met_ourselves", lambda *_: [])
+    patch.setattr(Handshake, "_on_own_hello", lambda *_: [])
 
 
 @mutants.caught_by(
@@ -115,7 +117,7 @@ def every_hello_of_ours_was_sent_by_us(patch: pytest.MonkeyPatch) -> None:
 )
 def a_fresh_sign_proves_that_a_peer_runs(patch: pytest.MonkeyPatch) -> None:
     """A name is refused without probing the node that has it."""
-    patch.setattr(Dispatcher, "_hello", lambda self, *rest: self._greeted(*rest))
+    patch.setattr(Dispatcher, "_on_hello", lambda self, *rest: self._answer_hello(*rest))
 
 
 @mutants.caught_by(partial(test_copies.test_a_restored_snapshot_of_a_node_that_has_left, 1.0))
@@ -127,7 +129,7 @@ def a_node_that_has_left_knows_it(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(partial(test_copies.test_a_clone_on_the_other_side_of_a_split, True))
 def a_refusal_ends_every_clone(patch: pytest.MonkeyPatch) -> None:
     """Two agents with one name and key need not settle it between them."""
-    patch.setattr(Handshake, "greet_clone", lambda *_: [])
+    patch.setattr(NameConflictResolver, "on_clone_hello", lambda *_: [])
 
 
 @mutants.caught_by(partial(test_copies.test_a_clone_on_the_other_side_of_a_split, True))
@@ -139,7 +141,7 @@ def clones_have_a_peer_in_common(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(partial(test_copies.test_a_clone_ends_and_its_original_stays, True, True))
 def the_advertised_endpoint_is_ours(patch: pytest.MonkeyPatch) -> None:
     """An agent never greets the endpoint that it advertises."""
-    patch.setattr(Handshake, "greet_own_endpoint", lambda *_: [])
+    patch.setattr(Greeter, "greet_own_endpoint", lambda *_: [])
 
 
 @mutants.caught_by(test_copies.test_a_namesake_with_another_key_ends_no_agent)

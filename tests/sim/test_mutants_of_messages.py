@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from discoagent.core import chain, ring, sync
+from discoagent.core import chain, ring, sync, verdict
 from discoagent.core.failure_detector import FailureDetector
-from discoagent.core.handshake import Handshake
+from discoagent.core.greeter import Greeter
 from discoagent.core.messages import MemberReport, Page
 from discoagent.core.peer import NEVER, Peer, PendingQuestion
 from discoagent.core.ring import weight_of
@@ -30,14 +30,7 @@ def scenario(name: str) -> None:
 @mutants.found_in_world(seed=6, check="agreement")
 def a_refusal_outweighs_a_later_sign(patch: pytest.MonkeyPatch) -> None:
     """A refused connection counts even if a heartbeat arrived after it."""
-
-    def judge(self: FailureDetector, peer: Peer, now: float) -> Any:
-        if peer.refused != NEVER and not peer.farewell:
-            return self._judge_gone(peer, now - peer.sign, now)
-        return original(self, peer, now)
-
-    original = FailureDetector._judge
-    patch.setattr(FailureDetector, "_judge", judge)
+    patch.setattr(verdict, "has_no_agent", lambda peer, _: peer.port.refused_at != NEVER)
 
 
 @mutants.caught_by(test_silence.test_a_host_dies_while_answers_are_slow)
@@ -49,11 +42,11 @@ def ages_are_dated_by_arrival(patch: pytest.MonkeyPatch) -> None:
         self: FailureDetector, peer: Peer, told: MemberReport, asked: PendingQuestion, *rest: Any
     ) -> object:
         (_, now) = rest
-        fresh = replace(told, beat=peer.beat + 1)
-        return original(self, peer, fresh, asked._replace(at=now), *rest)
+        fresh = replace(told, beat=peer.liveness.beat + 1)
+        return original(self, peer, fresh, asked._replace(sent_at=now), *rest)
 
-    original = FailureDetector.reported
-    patch.setattr(FailureDetector, "reported", reported)
+    original = FailureDetector.on_report
+    patch.setattr(FailureDetector, "on_report", reported)
 
 
 @mutants.caught_by(test_stories.test_thirty_agents_that_boot_together)
@@ -62,14 +55,14 @@ def newcomers_do_not_greet_each_other(patch: pytest.MonkeyPatch) -> None:
 
     def stranger(self: ThirdPartyReports, *arguments: Any) -> Any:
         with pytest.MonkeyPatch.context() as silent:
-            silent.setattr(Handshake, "greet", lambda *_: [])
+            silent.setattr(Greeter, "greet", lambda *_: [])
             peer, effects = original(self, *arguments)
         if peer is not None:
-            peer.welcomed = True
+            peer.handshake_done = True
         return peer, effects
 
-    original = ThirdPartyReports._accept
-    patch.setattr(ThirdPartyReports, "_accept", stranger)
+    original = ThirdPartyReports._learn_incarnation
+    patch.setattr(ThirdPartyReports, "_learn_incarnation", stranger)
 
 
 @mutants.caught_by(partial(scenario, "newcomer"))
@@ -106,8 +99,8 @@ def no_other_holder_is_asked(patch: pytest.MonkeyPatch) -> None:
         if holder == peer.replica.node:
             original(self, peer, clock, holder, *rest)
 
-    original = sync.Sync.behind
-    patch.setattr(sync.Sync, "behind", behind)
+    original = sync.Sync.note_missing
+    patch.setattr(sync.Sync, "note_missing", behind)
 
 
 @mutants.caught_by(partial(scenario, "cut-pair"))

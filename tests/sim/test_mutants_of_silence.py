@@ -5,12 +5,13 @@ from typing import Any
 
 import pytest
 
-from discoagent.core import failure_detector
+from discoagent.core import prober
 from discoagent.core.digest import mix
 from discoagent.core.effects import Effect
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.node import Node
-from discoagent.core.peer import NEVER, PRESENT, Peer
+from discoagent.core.peer import NEVER, PRESENT, Liveness, Peer
+from discoagent.core.prober import Prober
 from tests.sim import test_restarts, test_silence
 from tests.sim.mutation import Mutants
 
@@ -28,7 +29,7 @@ def the_witness_is_cut_off() -> None:
 
 def names_of_a_probe() -> int:
     """Return the limit that the running world has set."""
-    limit = vars(failure_detector)["PROBED_MAX"]
+    limit = vars(prober)["PROBED_MAX"]
     assert isinstance(limit, int)
     return limit
 
@@ -40,88 +41,88 @@ def names_of_a_probe() -> int:
 def witnesses_go_by_name(patch: pytest.MonkeyPatch) -> None:
     """Witnesses are asked in the order of their names."""
 
-    def in_turn(self: FailureDetector, peers: list[Peer], number: int) -> list[Peer]:
+    def in_turn(self: Prober, peers: list[Peer], number: int) -> list[Peer]:
         row = sorted(peers, key=lambda peer: peer.replica.node)
-        start = 3 * self._turns % max(len(row), 1)
+        start = 3 * self._rounds % max(len(row), 1)
         return (row[start:] + row[:start])[:number]
 
-    patch.setattr(FailureDetector, "_in_turn", in_turn)
-    patch.setattr(Peer, "reported_by", property(lambda _: "", lambda *_: None))
+    patch.setattr(Prober, "_least_recently_probed", in_turn)
+    patch.setattr(Liveness, "reported_by", property(lambda _: "", lambda *_: None))
 
 
 @mutants.caught_by(cut_off_from_all_but_one)
 def pairs_ask_each_other(patch: pytest.MonkeyPatch) -> None:
     """If one node asks another first, the other asks that node first, too."""
 
-    def in_turn(self: FailureDetector, peers: list[Peer], number: int) -> list[Peer]:
+    def in_turn(self: Prober, peers: list[Peer], number: int) -> list[Peer]:
         mine = self._members.me.hash
-        return sorted(peers, key=lambda it: (it.questioned, it.node.hash ^ mine))[:number]
+        return sorted(peers, key=lambda it: (it.probed_at, it.node.hash ^ mine))[:number]
 
-    patch.setattr(FailureDetector, "_in_turn", in_turn)
+    patch.setattr(Prober, "_least_recently_probed", in_turn)
 
 
 @mutants.caught_by(cut_off_from_all_but_one)
 def all_ask_the_same(patch: pytest.MonkeyPatch) -> None:
     """All nodes ask the witnesses in the same order."""
 
-    def in_turn(_: FailureDetector, peers: list[Peer], number: int) -> list[Peer]:
-        return sorted(peers, key=lambda it: (it.questioned, mix(it.node.hash)))[:number]
+    def in_turn(_: Prober, peers: list[Peer], number: int) -> list[Peer]:
+        return sorted(peers, key=lambda it: (it.probed_at, mix(it.node.hash)))[:number]
 
-    patch.setattr(FailureDetector, "_in_turn", in_turn)
+    patch.setattr(Prober, "_least_recently_probed", in_turn)
 
 
 @mutants.caught_by(test_silence.test_the_only_witness_is_found_once)
 def reporters_are_forgotten(patch: pytest.MonkeyPatch) -> None:
     """The peer that last reported a sign has no precedence as a witness."""
-    patch.setattr(Peer, "reported_by", property(lambda _: "", lambda *_: None))
+    patch.setattr(Liveness, "reported_by", property(lambda _: "", lambda *_: None))
 
 
 @mutants.caught_by(the_witness_is_cut_off)
 def reporters_alone_are_asked(patch: pytest.MonkeyPatch) -> None:
     """Only the peer that last reported a sign is asked."""
 
-    def witnesses(self: FailureDetector, silent: list[Peer], *rest: Any) -> list[Peer]:
+    def witnesses(self: Prober, silent: list[Peer], *rest: Any) -> list[Peer]:
         chosen = original(self, silent, *rest)
-        reporters = {peer.reported_by for peer in silent}
+        reporters = {peer.liveness.reported_by for peer in silent}
         return [peer for peer in chosen if peer.replica.node in reporters] or chosen
 
-    original = FailureDetector._witnesses
-    patch.setattr(FailureDetector, "_witnesses", witnesses)
+    original = Prober._choose_witnesses
+    patch.setattr(Prober, "_choose_witnesses", witnesses)
 
 
 @mutants.caught_by(test_silence.test_more_silent_nodes_than_a_probe_names)
 def one_probe_is_enough(patch: pytest.MonkeyPatch) -> None:
     """Only as many silent nodes are asked about as one probe can name."""
 
-    def probe(self: FailureDetector, silent: list[Peer], now: float) -> list[Effect]:
+    def probe(self: Prober, silent: list[Peer], now: float) -> list[Effect]:
         return original(self, silent[: names_of_a_probe()], now)
 
-    original = FailureDetector._probe
-    patch.setattr(FailureDetector, "_probe", probe)
+    original = Prober.probe_silent
+    patch.setattr(Prober, "probe_silent", probe)
 
 
 @mutants.caught_by(test_silence.test_more_silent_nodes_than_a_probe_names)
 def half_a_probe_is_none(patch: pytest.MonkeyPatch) -> None:
     """Silent nodes that do not fill a probe are not asked about."""
 
-    def probe(self: FailureDetector, silent: list[Peer], now: float) -> list[Effect]:
+    def probe(self: Prober, silent: list[Peer], now: float) -> list[Effect]:
         full = len(silent) // names_of_a_probe() * names_of_a_probe()
         return original(self, silent[:full] or silent, now)
 
-    original = FailureDetector._probe
-    patch.setattr(FailureDetector, "_probe", probe)
+    original = Prober.probe_silent
+    patch.setattr(Prober, "probe_silent", probe)
 
 
 @mutants.caught_by(test_silence.test_a_rack_behind_a_firewall)
 def three_are_asked_themselves(patch: pytest.MonkeyPatch) -> None:
     """At most three silent nodes at a time are probed themselves."""
-    patch.setattr(failure_detector, "TURNS_MAX", 1_000)
+    patch.setattr(prober, "ROUNDS_PER_DIRECT_PROBE", 1_000)
 
 
 @mutants.caught_by(test_silence.test_a_rack_behind_a_firewall)
 def the_same_are_asked_again(patch: pytest.MonkeyPatch) -> None:
     """The time of the last probe is not recorded, so the same peers are asked again."""
-    patch.setattr(Peer, "questioned", property(lambda _: NEVER, lambda *_: None))
+    patch.setattr(Peer, "probed_at", property(lambda _: NEVER, lambda *_: None))
 
 
 # ---- pauses
@@ -129,11 +130,11 @@ def the_same_are_asked_again(patch: pytest.MonkeyPatch) -> None:
 
 def restart(detector: FailureDetector, peers: list[Peer], now: float) -> None:
     """Restart the silence of these peers after a pause, and void what was asked before it."""
-    detector._void_before = now
+    detector._pause_ended_at = now
     for peer in detector._members.peers.values():
-        peer.dialling = NEVER
+        peer.port.pending_since = NEVER
     for peer in peers:
-        peer.heard = max(peer.heard, now)
+        peer.liveness.direct_at = max(peer.liveness.direct_at, now)
 
 
 @mutants.caught_by(pauses)
@@ -144,7 +145,7 @@ def each_pause_restarts_every_silence(patch: pytest.MonkeyPatch) -> None:
         present = [peer for peer in self._members.peers.values() if peer.state in PRESENT]
         restart(self, present, now)
 
-    patch.setattr(FailureDetector, "paused", paused)
+    patch.setattr(FailureDetector, "on_pause", paused)
 
 
 @mutants.caught_by(pauses)
@@ -152,17 +153,17 @@ def a_pause_is_a_sign(patch: pytest.MonkeyPatch) -> None:
     """A silence that was restarted by a pause counts as a sign at the next pause."""
 
     def paused(self: FailureDetector, now: float) -> None:
-        before = self._void_before
+        before = self._pause_ended_at
         peers = [peer for peer in self._members.peers.values() if peer.state in PRESENT]
-        restart(self, [peer for peer in peers if peer.heard >= before], now)
+        restart(self, [peer for peer in peers if peer.liveness.direct_at >= before], now)
 
-    patch.setattr(FailureDetector, "paused", paused)
+    patch.setattr(FailureDetector, "on_pause", paused)
 
 
 @mutants.caught_by(test_silence.test_links_come_back_late_after_a_pause)
 def a_pause_restarts_no_silence(patch: pytest.MonkeyPatch) -> None:
     """No silence restarts after a pause."""
-    patch.setattr(FailureDetector, "paused", lambda self, now: restart(self, [], now))
+    patch.setattr(FailureDetector, "on_pause", lambda self, now: restart(self, [], now))
 
 
 @mutants.caught_by(test_silence.test_an_old_report_after_a_pause)
@@ -172,10 +173,10 @@ def the_down_are_heard_after_a_pause(patch: pytest.MonkeyPatch) -> None:
     def paused(self: FailureDetector, now: float) -> None:
         original(self, now)
         for peer in self._members.down.values():
-            peer.heard = now
+            peer.liveness.direct_at = now
 
-    original = FailureDetector.paused
-    patch.setattr(FailureDetector, "paused", paused)
+    original = FailureDetector.on_pause
+    patch.setattr(FailureDetector, "on_pause", paused)
 
 
 @mutants.caught_by(test_silence.test_an_old_report_after_a_pause)
@@ -187,8 +188,8 @@ def an_old_report_raises_the_dead(patch: pytest.MonkeyPatch) -> None:
             return self._members.show(peer, evidence, now)
         return original(self, peer, evidence, now)
 
-    original = FailureDetector._signed
-    patch.setattr(FailureDetector, "_signed", signed)
+    original = FailureDetector._on_sign_of_life
+    patch.setattr(FailureDetector, "_on_sign_of_life", signed)
 
 
 # ---- long handovers

@@ -21,9 +21,10 @@ from discoagent.core.effects import (
 from discoagent.core.entry import UNKNOWN, Cause, Entry, ReplicaId
 from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.former_peers import FormerPeers
-from discoagent.core.handshake import WIRE, Handshake
+from discoagent.core.handshake import Handshake
 from discoagent.core.membership import Membership
 from discoagent.core.messages import (
+    WIRE,
     Delta,
     Hello,
     MemberReport,
@@ -87,8 +88,8 @@ def told_of_a_new_life_after_a_refusal() -> None:
     """
     members = Membership(A, "home", "a:1", Timing())
     detector, peer = FailureDetector(members), meet(members, B)
-    detector.link_down("b:1", 11.0)
-    detector.dialled("b:1", DialOutcome.REFUSED, 11.0)
+    detector.dialler.on_link_down("b:1", 11.0)
+    detector.on_dial_outcome("b:1", DialOutcome.REFUSED, 11.0)
     members.learn(ReplicaId("b", 2), "b:1", 1.6, 12.0, direct=False)
 
     effects = detector.tick(12.1)
@@ -100,12 +101,14 @@ def refusals_of_an_earlier_life_count(patch: pytest.MonkeyPatch) -> None:
     """A refused connection still counts after the node has a new incarnation."""
 
     def begin(self: Peer, replica: ReplicaId) -> None:
-        known = self.refused, self.gone, self.mute, self.refuser
+        port = self.port
+        known = port.refused_at, port.refused_since, port.is_mute, port.refusal_seen_by
         original(self, replica)
-        self.refused, self.gone, self.mute, self.refuser = known
+        port = self.port
+        port.refused_at, port.refused_since, port.is_mute, port.refusal_seen_by = known
 
-    original = Peer.begin
-    patch.setattr(Peer, "begin", begin)
+    original = Peer.begin_incarnation
+    patch.setattr(Peer, "begin_incarnation", begin)
 
 
 @mutants.caught_by(seeds)
@@ -131,10 +134,12 @@ def any_beat_is_news(patch: pytest.MonkeyPatch) -> None:
     """A report is a sign that a node is alive, even if its heartbeat number is not new."""
 
     def reported(self: FailureDetector, peer: Peer, told: MemberReport, *rest: Any) -> object:
-        return original(self, peer, replace(told, beat=max(told.beat, peer.beat + 1)), *rest)
+        return original(
+            self, peer, replace(told, beat=max(told.beat, peer.liveness.beat + 1)), *rest
+        )
 
-    original = FailureDetector.reported
-    patch.setattr(FailureDetector, "reported", reported)
+    original = FailureDetector.on_report
+    patch.setattr(FailureDetector, "on_report", reported)
 
 
 @mutants.caught_by(test_silence.test_an_answer_that_waited_during_a_pause)
@@ -142,12 +147,12 @@ def old_testimony_counts(patch: pytest.MonkeyPatch) -> None:
     """Answers to questions from before a pause of the agent still count."""
 
     def paused(self: FailureDetector, now: float) -> None:
-        before = self._void_before
+        before = self._pause_ended_at
         original(self, now)
-        self._void_before = before
+        self._pause_ended_at = before
 
-    original = FailureDetector.paused
-    patch.setattr(FailureDetector, "paused", paused)
+    original = FailureDetector.on_pause
+    patch.setattr(FailureDetector, "on_pause", paused)
 
 
 @mutants.caught_by(test_silence.test_back_through_a_peer_that_cannot_catch_up)
@@ -173,11 +178,11 @@ def no_back_off(patch: pytest.MonkeyPatch) -> None:
 
     def ask(self: anti_entropy.AntiEntropy, peer: Peer, now: float) -> object:
         effects = original(self, peer, now)
-        peer.back_off = peer.ask_after = 0.0
+        peer.digests.backoff_seconds = peer.digests.next_exchange_at = 0.0
         return effects
 
-    original = anti_entropy.AntiEntropy._ask
-    patch.setattr(anti_entropy.AntiEntropy, "_ask", ask)
+    original = anti_entropy.AntiEntropy._send_digest
+    patch.setattr(anti_entropy.AntiEntropy, "_send_digest", ask)
 
 
 @mutants.caught_by(seeds_from(110))
@@ -217,8 +222,8 @@ def live_deltas_go_into_an_assembly(patch: pytest.MonkeyPatch) -> None:
                 missing.assembly.floor = delta.until
         return original(self, deltas, sender, now)
 
-    original = dispatch.Dispatcher._deltas
-    patch.setattr(dispatch.Dispatcher, "_deltas", deltas)
+    original = dispatch.Dispatcher._on_deltas
+    patch.setattr(dispatch.Dispatcher, "_on_deltas", deltas)
 
 
 @mutants.caught_by(partial(scenario, "phoenix-148-stale-transfer"))
@@ -265,7 +270,7 @@ def a_namesake_says_hello() -> None:
     meet(members, B)
     hello = Hello(1, "home", "elsewhere:1", WIRE, (), 1)
 
-    (answer, *_) = Handshake(members).hello(hello, ReplicaId("b", 2), 10.5)[1]
+    (answer, *_) = Handshake(members).on_hello(hello, ReplicaId("b", 2), 10.5)[1]
     assert isinstance(answer, Answer)
     assert isinstance(answer.message, Refusal)
     assert members.peers["b"].replica == B
@@ -283,7 +288,7 @@ def a_namesake_is_told_of() -> None:
     """
     members = Membership(A, "home", "a:1", Timing())
     detector, handshake = FailureDetector(members), Handshake(members)
-    third_party = ThirdPartyReports(members, detector, handshake, Sync(members))
+    third_party = ThirdPartyReports(members, detector, handshake.greeter, Sync(members))
     told = MemberReport(ReplicaId("a", 2), "elsewhere:1", 1, Standing.ALIVE, 300, 9, -1)
 
     effects = third_party.apply(told, PendingQuestion(1, 10.0, 10.0, "b"), "b", 10.1)[1]
@@ -298,16 +303,16 @@ def endless_bumping(patch: pytest.MonkeyPatch) -> None:
         later = told.replica.incarnation > self._members.id.incarnation
         return [IncarnationTooLow(told.replica.incarnation)] if later else []
 
-    patch.setattr(ThirdPartyReports, "about_us", own_name)
+    patch.setattr(ThirdPartyReports, "on_report_of_us", own_name)
 
 
 def a_restarting_node_has_moved() -> None:
     """It announced its restart, and comes back at another endpoint: its name is not in use."""
     members = Membership(A, "home", "a:1", Timing())
-    FailureDetector(members).farewell(meet(members, B), 10.1)
+    FailureDetector(members).on_farewell(meet(members, B), 10.1)
     hello = Hello(1, "home", "elsewhere:1", WIRE, (), 1)
 
-    Handshake(members).hello(hello, ReplicaId("b", 2), 10.5)
+    Handshake(members).on_hello(hello, ReplicaId("b", 2), 10.5)
     assert members.peers["b"].replica == ReplicaId("b", 2)
     assert members.peers["b"].endpoint == "elsewhere:1"
 
@@ -318,7 +323,7 @@ def a_restarting_node_defends_its_name(patch: pytest.MonkeyPatch) -> None:
 
     def is_name_taken(self: Membership, replica: ReplicaId, endpoint: str, now: float) -> bool:
         peer = self.peers.get(replica.node)
-        return peer is not None and peer.endpoint != endpoint and now - peer.sign <= 2
+        return peer is not None and peer.endpoint != endpoint and now - peer.liveness.alive_at <= 2
 
     patch.setattr(Membership, "is_name_taken", is_name_taken)
 
@@ -350,7 +355,7 @@ def the_second_forgetting_remembers_less(patch: pytest.MonkeyPatch) -> None:
     """A node that is forgotten a second time may return with older entries."""
 
     def reap(self: Membership, peer: Peer, *rest: Any) -> object:
-        peer.floor = 0
+        peer.min_visible_clock = 0
         return original(self, peer, *rest)
 
     original = Membership.forget

@@ -4,10 +4,11 @@ from functools import partial
 
 import pytest
 
+from discoagent.core.failure_detector import FailureDetector
 from discoagent.core.isolation import IsolationGuard
 from discoagent.core.peer import Peer
 from tests.sim import test_guard
-from tests.sim.mutation import Mutants
+from tests.sim.mutation import Mutants, rewrite
 
 mutants = Mutants()
 split_of_five = partial(test_guard.test_a_split_of_twelve_seconds, 3, 2, "smaller")
@@ -16,13 +17,13 @@ split_of_five = partial(test_guard.test_a_split_of_twelve_seconds, 3, 2, "smalle
 @mutants.caught_by(split_of_five)
 def no_guard(patch: pytest.MonkeyPatch) -> None:
     """Silent nodes are down even if most nodes are silent."""
-    patch.setattr(IsolationGuard, "holds", lambda *_: False)
+    patch.setattr(IsolationGuard, "protects", lambda *_: False)
 
 
 @mutants.caught_by(test_guard.test_three_of_five_really_die)
 def guard_for_ever(patch: pytest.MonkeyPatch) -> None:
     """No node is ever down while most nodes are silent."""
-    patch.setattr(IsolationGuard, "holds", lambda self, *_: self.isolated)
+    patch.setattr(IsolationGuard, "protects", lambda self, *_: self.is_isolated)
 
 
 @mutants.caught_by(partial(test_guard.test_a_split_of_twelve_seconds, 2, 2, ""))
@@ -46,20 +47,24 @@ def a_moment_without_end(patch: pytest.MonkeyPatch) -> None:
 @mutants.caught_by(test_guard.test_refusals_are_no_silence)
 def refusals_are_silence(patch: pytest.MonkeyPatch) -> None:
     """A refused connection counts as silence."""
-    patch.setattr("discoagent.core.isolation._silence", lambda peer, now: now - peer.sign)
+    patch.setattr(
+        "discoagent.core.isolation._silence", lambda peer, now: now - peer.liveness.alive_at
+    )
 
 
 @mutants.caught_by(test_guard.test_farewells_are_no_silence)
 def farewells_are_silence(patch: pytest.MonkeyPatch) -> None:
     """A node that announced its stop counts as silent."""
 
-    def count_silent(self: IsolationGuard, now: float) -> None:
-        said: list[Peer] = [peer for peer in self._members.peers.values() if peer.farewell]
+    def count_silent(self: IsolationGuard, doubtful: list[Peer], now: float) -> None:
+        said: list[Peer] = [
+            peer for peer in self._members.peers.values() if peer.liveness.is_stopping
+        ]
         for peer in said:
-            peer.farewell = False
-        original(self, now)
+            peer.liveness.is_stopping = False
+        original(self, doubtful, now)
         for peer in said:
-            peer.farewell = True
+            peer.liveness.is_stopping = True
 
     original = IsolationGuard.count_silent
     patch.setattr(IsolationGuard, "count_silent", count_silent)
@@ -70,18 +75,17 @@ def the_guard_holds_the_suspect_alone(patch: pytest.MonkeyPatch) -> None:
     """During an isolation, a node whose port refused before is down."""
 
     def holds(self: IsolationGuard, peer: Peer, now: float) -> bool:
-        return peer.gone == float("-inf") and original(self, peer, now)
+        return peer.port.refused_since == float("-inf") and original(self, peer, now)
 
-    original = IsolationGuard.holds
-    patch.setattr(IsolationGuard, "holds", holds)
+    original = IsolationGuard.protects
+    patch.setattr(IsolationGuard, "protects", holds)
 
 
 @mutants.caught_by(test_guard.test_nothing_is_forgotten_meanwhile)
 def it_is_forgotten_all_the_same(patch: pytest.MonkeyPatch) -> None:
     """Nodes are forgotten even during an isolation."""
-    patch.setattr(
-        "discoagent.core.failure_detector.FailureDetector._forgettable",
-        lambda self, peer, now: now - peer.since > self._members.timing.forget_after,
+    rewrite(
+        patch, FailureDetector, "_forget_if_expired", "self.isolation_guard.is_isolated", "False"
     )
 
 

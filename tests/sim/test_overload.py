@@ -4,10 +4,9 @@ from math import inf
 
 import pytest
 
-from discoagent.core import failure_detector
 from discoagent.core.effects import NodeState, StateChanged
-from discoagent.core.local_health import LocalHealth, WitnessedClock
-from discoagent.core.peer import Peer
+from discoagent.core.local_health import LocalHealth, ProtocolClock
+from discoagent.core.peer import Peer, PortEvidence
 from discoagent.sim import Profile, World, costs
 from discoagent.sim.checks import agreement
 from discoagent.sim.processor import Processor, Thread
@@ -157,11 +156,11 @@ def test_one_host_gets_half_of_what_it_needs(size):
 @pytest.fixture
 def no_rules(monkeypatch):
     """Take out the rules against overload."""
-    monkeypatch.setattr(LocalHealth, "ticked", lambda *_: 1.0)  # no clock is slow
-    monkeypatch.setattr(WitnessedClock, "limit", property(lambda _: inf, lambda *_: None))
-    monkeypatch.setattr(failure_detector, "_is_slow", lambda _: False)  # no grace for a slow peer
-    monkeypatch.setattr(failure_detector, "_is_explained", lambda _: False)  # all dials and probes
-    monkeypatch.setattr(Peer, "accepts", False)  # `down` closes the connections
+    monkeypatch.setattr(LocalHealth, "on_tick", lambda *_: 1.0)  # no clock is slow
+    monkeypatch.setattr(ProtocolClock, "stops_at", property(lambda _: inf, lambda *_: None))
+    monkeypatch.setattr(Peer, "is_slow", False)  # no grace for a slow peer
+    monkeypatch.setattr(Peer, "is_silence_explained", False)  # all dials and probes
+    monkeypatch.setattr(PortEvidence, "accepts", False)  # `down` closes the connections
     monkeypatch.setattr(costs.ChargedLinks, "dialled", lambda *_: None)  # no link rests
     monkeypatch.setattr(costs.ChargedLinks, "known_outcome", lambda *_: None)  # no dial is spared
     monkeypatch.setattr(costs, "SHORT_DIAL", costs.DIAL)

@@ -73,11 +73,15 @@ def test_a_trace_depends_on_its_seed_alone() -> None:
 
 def test_routine_heartbeats_have_the_effect_of_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """After each that takes the fast path, the peer is as the general path would leave it."""
-    original, compared = Dispatcher.routine, []
+    original, compared = Dispatcher.try_routine_heartbeat, []
 
     def routine(self: Dispatcher, heartbeat: Heartbeat, via: tuple[str, ...], now: float) -> bool:
-        peers, name = self._members.peers, self._members.by_hash.get(heartbeat.node_hash, "")
+        peers, name = self._members.peers, self._members.names_by_hash.get(heartbeat.node_hash, "")
         twin = copy(peers.get(name))
+        if twin is not None:
+            twin.liveness, twin.port, twin.digests = map(
+                copy, (twin.liveness, twin.port, twin.digests)
+            )
         if not original(self, heartbeat, via, now):
             return False
         assert twin is not None
@@ -88,7 +92,7 @@ def test_routine_heartbeats_have_the_effect_of_any_other(monkeypatch: pytest.Mon
         compared.append(name)
         return True
 
-    monkeypatch.setattr(Dispatcher, "routine", routine)
+    monkeypatch.setattr(Dispatcher, "try_routine_heartbeat", routine)
 
     assert [run_seed(seed).failure for seed in range(SEEDS, SEEDS + 3)] == [None] * 3
     assert len(compared) > 100

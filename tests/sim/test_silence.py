@@ -69,7 +69,9 @@ def test_a_host_dies_while_answers_are_slow() -> None:
         world.power_off("e")
         world.run(8)
 
-        assert max(members_of(world.replica(name)).peers["e"].beat for name in "abcd") <= last
+        assert (
+            max(members_of(world.replica(name)).peers["e"].liveness.beat for name in "abcd") <= last
+        )
         assert all("web/e@e" not in world.shown(name) for name in "abcd")
 
 
@@ -103,7 +105,7 @@ def test_a_late_answer_does_not_use_up_a_heartbeat() -> None:
     question = rules.keep("a", "b", lambda message: isinstance(message, Probe))
     detector, peers = world.replica("a")._detector, members_of(world.replica("a")).peers
     world.replica("a").members(a.clock())
-    a.done("asks b about c", [detector._ask(peers["b"], ("c",), a.clock())])
+    a.done("asks b about c", [detector.prober._send(peers["b"], ("c",), a.clock())])
     world.run(2)
     heartbeats = rules.keep("c", "a", is_heartbeat, ALWAYS)
     at_b = members_of(world.replica("b")).peers["c"]
@@ -113,7 +115,7 @@ def test_a_late_answer_does_not_use_up_a_heartbeat() -> None:
     rules.keep("a", "c", lambda message: isinstance(message, Probe), ALWAYS)
     question.release()
     world.run(0.02)
-    assert peers["c"].beat > peers["c"].arrived
+    assert peers["c"].liveness.beat > peers["c"].liveness.arrived_beat
     heartbeats.release()
     world.run(1.9)
 

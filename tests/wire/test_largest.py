@@ -9,9 +9,9 @@ from discoagent.core import limits
 from discoagent.core.anti_entropy import AntiEntropy
 from discoagent.core.effects import Answer, Effect, Send
 from discoagent.core.entry import Cause, Key, ReplicaId, latest_believed
-from discoagent.core.handshake import WIRE, Handshake
+from discoagent.core.handshake import Handshake
 from discoagent.core.membership import Membership
-from discoagent.core.messages import Hello
+from discoagent.core.messages import WIRE, Hello
 from discoagent.core.replica import Replica
 from discoagent.core.timing import Timing
 from discoagent.wire.codec import decode, encode
@@ -82,14 +82,14 @@ def test_of_the_largest_cluster() -> None:
         place = f"{number:0{limits.ENDPOINT_BYTES_MAX}}"
         peer, _ = members.learn(other, place, 0.0, 10.0, direct=False)
         if peer is not None:
-            peer.beat = peer.node.chain.clock = limits.NUMBER_MAX
-    greeter, exchange = Handshake(members), AntiEntropy(members)
+            peer.liveness.beat = peer.node.chain.clock = limits.NUMBER_MAX
+    handshake, exchange = Handshake(members), AntiEntropy(members)
     peer = next(iter(members.peers.values()))
     hello = Hello(limits.NUMBER_MAX, "c", peer.endpoint, WIRE, (), 1)
 
     assert members.counters == {"too-many-nodes": 1}
-    assert all_are_read(greeter.hello(hello, peer.replica, 10.5)[1], members.id)
-    assert all_are_read(exchange._ask(peer, 10.5), members.id)
+    assert all_are_read(handshake.on_hello(hello, peer.replica, 10.5)[1], members.id)
+    assert all_are_read(exchange._send_digest(peer, 10.5), members.id)
 
 
 @pytest.mark.parametrize(
@@ -105,6 +105,6 @@ def test_refusals_with_the_longest_names(greeting: Hello) -> None:
     """The refused agent can read the reason."""
     own = ReplicaId("a" * limits.NAME_BYTES_MAX, 1)
     cluster, endpoint = "c" * limits.NAME_BYTES_MAX, "e" * limits.ENDPOINT_BYTES_MAX
-    greeter = Handshake(Membership(own, cluster, endpoint, Timing()))
+    handshake = Handshake(Membership(own, cluster, endpoint, Timing()))
 
-    assert all_are_read(greeter.hello(greeting, own._replace(incarnation=2), 10.5)[1], own)
+    assert all_are_read(handshake.on_hello(greeting, own._replace(incarnation=2), 10.5)[1], own)

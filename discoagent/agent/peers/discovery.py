@@ -15,7 +15,7 @@ from discoagent.agent.local_api.replies import ALONE_AFTER, Readiness
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.seeds import NOT_OF_US, WELCOME_ROUND_TRIPS, JoinOutcome, Joins, Seeds
 from discoagent.core.effects import Greeted, HelloRefused
-from discoagent.core.handshake import GREETING_TIMEOUT
+from discoagent.core.greeter import GREETING_TIMEOUT
 from discoagent.errors import DiscoError
 from discoagent.store.rows import KnownPeer
 

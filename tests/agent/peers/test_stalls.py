@@ -176,7 +176,7 @@ def test_a_quarantined_peer_has_its_own_report(mesh, caplog):
     assert not members.fits(members.peers["b"], 100, 0, mesh.world.replica("a")._clock.now)
     mesh.run(40)
 
-    assert members.peers["b"].quarantined
+    assert members.peers["b"].quarantine_reason
     assert caplog.messages == []
 
 

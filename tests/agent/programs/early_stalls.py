@@ -2,7 +2,7 @@
 
 from discoagent.agent.command import main
 from discoagent.agent.peers import stalls
-from discoagent.core.handshake import GREETING_TIMEOUT
+from discoagent.core.greeter import GREETING_TIMEOUT
 
 STALL_SECONDS = 2.5 * GREETING_TIMEOUT
 

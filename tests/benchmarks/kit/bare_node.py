@@ -14,9 +14,8 @@ import time
 import zmq
 
 from discoagent.core.entry import ReplicaId
-from discoagent.core.handshake import WIRE
 from discoagent.core.limits import GREETINGS_IN_FLIGHT
-from discoagent.core.messages import Heartbeat, Hello
+from discoagent.core.messages import WIRE, Heartbeat, Hello
 from discoagent.core.timing import TICK
 from discoagent.mesh.curve import Authenticator, NodeKey, dial, serve
 from discoagent.mesh.sockets import (

@@ -21,8 +21,9 @@ import msgpack
 
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.entry import Cause, CauseWord, Entry, Kind
-from discoagent.core.handshake import NO_MEMBERS, WIRE
 from discoagent.core.messages import (
+    NO_MEMBERS,
+    WIRE,
     Delta,
     DeltaMessage,
     Farewell,

@@ -15,10 +15,11 @@ import msgpack
 from discoagent.core.chain import Chain
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Cause, Entry, MemberRecord, ReplicaId
-from discoagent.core.handshake import GREETING_TIMEOUT, WIRE
+from discoagent.core.greeter import GREETING_TIMEOUT
 from discoagent.core.limits import KEY_BYTES
 from discoagent.core.membership import member_entry
 from discoagent.core.messages import (
+    WIRE,
     Delta,
     DeltaMessage,
     Heartbeat,

@@ -21,9 +21,9 @@ from functools import partial
 
 import msgpack
 
-from discoagent.core.handshake import NO_MEMBERS as NO_LIST
-from discoagent.core.handshake import WIRE
+from discoagent.core.messages import NO_MEMBERS as NO_LIST
 from discoagent.core.messages import (
+    WIRE,
     Absent,
     Digest,
     DigestReply,
