@@ -20,7 +20,7 @@ class PresenceBatching:
 
     def __init__(self) -> None:
         self._busy: OrderedDict[str, float] = OrderedDict()  # each peer's last push, oldest first
-        self._pushed_at = -inf
+        self._pushed_real = -inf
         self._steps = 0  # since then, and only those that may wait
         self._bytes = 0
         self._topics: set[str] = set()
@@ -49,7 +49,7 @@ class PresenceBatching:
 
     def pushed(self, now: float) -> None:
         """Record that all steps were pushed, which begins the next pause."""
-        self._pushed_at = now
+        self._pushed_real = now
         self.release()
 
     def pause(self, now: float) -> float:
@@ -65,7 +65,7 @@ class PresenceBatching:
         """
         if unpushed > self._steps or self._bytes > HELD_BYTES_MAX:
             return 0.0
-        return max(0.0, self._pushed_at + self.pause(now) - now)
+        return max(0.0, self._pushed_real + self.pause(now) - now)
 
     def _drop_idle_peers(self, now: float) -> None:
         busy = self._busy

@@ -181,7 +181,7 @@ class Chain:
 
     def deltas_after(self, clock: int) -> list[tuple[Delta, ...]]:
         """Return all changes after `clock` in batches of deltas, for the owner to push."""
-        return self.ring.made_after(clock, self.replica)
+        return self.ring.take_for_push(clock, self.replica)
 
     # ---- joining
 
@@ -394,8 +394,7 @@ def _size_of(delta: Delta) -> int:
 def _hash(dot: int, entry: Entry) -> int:
     """Return a live entry's share of the chain's hash.
 
-    The hash covers the body as well as the dot. If an owner used one clock twice, because a
-    snapshot was restored, or if a delta was forged, the bodies differ, at least by their times.
+    It covers the body as well as the dot: two steps with one clock differ at least by their times.
     """
     body = entry.body
     return mix(dot ^ crc32(body) << 32 if type(body) is bytes else dot)

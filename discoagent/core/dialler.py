@@ -75,8 +75,8 @@ class Dialler:
         dial = _dial(peer, LONG_CONNECT_TIMEOUT, now)  # a far host needs longer to refuse
         return [Rest(endpoint), *dial] if peer.liveness.is_stopping else dial
 
-    def on_pause(self) -> None:
-        """Abandon the pending dials: after our own pause, the time of their outcome is unknown."""
+    def abandon_pending_dials(self) -> None:
+        """Call it after our own pause, which makes the time of their outcomes unknown."""
         for peer in self._members.peers.values():
             peer.port.pending_since = NEVER
 

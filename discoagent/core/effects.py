@@ -50,7 +50,7 @@ class Connect:
 
 
 class DialOutcome(StrEnum):
-    """The outcome of a plain TCP connection attempt. Connect and greeting may take 1 s each."""
+    """The outcome of a plain TCP connection attempt."""
 
     OPEN = "open"  # a ZMTP greeting arrived
     REFUSED = "refused"  # the host is up, and no process listens

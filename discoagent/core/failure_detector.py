@@ -80,7 +80,7 @@ class FailureDetector:
             most = min(TICK, timing.heartbeat_interval / 4)
             liveness.backdate_heartbeat(max(witness_read_at, liveness.arrived_at - most))
 
-    def on_first_report(
+    def on_introducing_report(
         self, peer: Peer, report: MemberReport, asked: PendingQuestion, witness: str, now: float
     ) -> list[Effect]:
         """Process the report by which we have just learned of the peer's incarnation.
@@ -89,7 +89,7 @@ class FailureDetector:
         own reports keep the real age.
         """
         is_restarting = report.standing is Standing.RESTARTING
-        peer.liveness.on_first_report(
+        peer.liveness.on_introducing_report(
             witness,
             report.beat,
             now - self._members.timing.suspect_after,
@@ -142,7 +142,7 @@ class FailureDetector:
         """
         previous_pause_ended_at_real = self._pause_ended_at_real
         self._pause_ended_at, self._pause_ended_at_real = now, self._members.now_real
-        self.dialler.on_pause()
+        self.dialler.abandon_pending_dials()
         for peer in self._members.peers.values():
             liveness = peer.liveness
             heard_at_real = max(liveness.alive_at_real, liveness.direct_at_real)

@@ -45,7 +45,7 @@ def steps_of(node: Node, segment: Segment) -> list[EntryEvent]:
             for dot, (entry, cause) in segment.added.items()
             if entry.kind in SHOWN_KINDS
         ]
-    exact = node.held is None and segment.complete
+    exact = node.held is None and segment.has_every_step
     gone = {entry.key: (entry, taken) for entry, taken in segment.gone.values() if entry.shown}
     steps: list[_Step] = []
     for dot, (entry, cause) in segment.added.items():
@@ -302,7 +302,7 @@ class VisibleIndex:
             return [EntryEvent(EventKind.REMOVED, node.name, None, before, cause, clock)]
         return []
 
-    def restored(self, node: Node) -> None:
+    def on_own_entries_restored(self, node: Node) -> None:
         """Update the index after this node itself has added entries without events."""
         for group in sorted(node.groups()):
             self._names.setdefault(group, {})[node.name] = None

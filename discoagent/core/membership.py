@@ -178,7 +178,7 @@ class Membership:
             peer.liveness.on_indirect_sign(now - age, self.now_real - age)
 
     def is_name_taken(self, replica: ReplicaId, endpoint: str, now: float) -> bool:
-        """Return whether the name is in use at another endpoint. No incarnation ever moves."""
+        """Return whether the name is in use at another endpoint."""
         peer = self.peers.get(replica.node)
         if peer is None or peer.endpoint == endpoint:
             return False

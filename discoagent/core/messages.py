@@ -176,9 +176,9 @@ class Standing(IntEnum):
 class MemberReport:
     """A node's state as another node sees it, in the answer to a question.
 
-    `age_ms` is the time since the reporting node had its last evidence that the node is alive; that
-    was heartbeat `beat`. `refused_ms` is the time since the node's port last refused a connection,
-    if that was later, else -1.
+    `age_ms` is the time since the reporting node had its last evidence that the node is alive, and
+    `beat` is the highest heartbeat that it knows. `refused_ms` is the time since the node's port
+    last refused a connection, if that was later, else -1.
     """
 
     replica: ReplicaId
@@ -248,13 +248,13 @@ class Want:
     """One chain of a `SyncRequest`, needed from the clock `since`.
 
     If the server's ring does not reach back that far, it answers with a scan in order of birth. To
-    continue a scan, `after` is the last dot received, and `floor` the highest clock at which a page
-    was read; both are 0 at the start. A `floor` of 1 asks for a scan in any case.
+    continue a scan, `scan_after_dot` is the last dot received, and `floor` the highest clock at
+    which a page was read; both are 0 at the start. A `floor` of 1 asks for a scan in any case.
     """
 
     replica: ReplicaId
     since: int
-    after: int = 0
+    scan_after_dot: int = 0
     floor: int = 0
 
 

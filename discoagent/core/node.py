@@ -20,10 +20,8 @@ class Node:
     """The state that one replica has of one node.
 
     Visible are the entries of the chain, and the `held` entries: those of the previous incarnation
-    whose key has not appeared in the new chain yet. `held` is None outside a handover. The handover
-    ends when the new incarnation is settled, when the node is hidden, or `restart_grace` after
-    `handed_over`, the first handover since the node was last settled. A long transfer extends the
-    handover, up to `HANDOVER_SECONDS_MAX`, unless its incarnation began after that grace.
+    whose key has not appeared in the new chain yet. `held` is None outside a handover.
+    `handed_over` is the start of the first handover since the node was last settled.
 
     A hidden node shows only its `leftovers`: presence metas that are being removed in slices.
     """

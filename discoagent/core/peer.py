@@ -53,7 +53,7 @@ class Liveness:
 
     - `beat` and `arrived_beat` never decrease.
     - `alive_at` never decreases, except that `backdate_heartbeat` may take back one tick.
-    - While `is_stopping`, no heartbeat or report advances `alive_at`.
+    - While `is_stopping`, no new heartbeat, received or reported, advances `alive_at`.
     - `witness_reports` has at most one report of each witness, the oldest first.
     """
 
@@ -90,7 +90,7 @@ class Liveness:
         if beat > self.arrived_beat:
             self.arrived_beat, self.arrived_at, self.redial_exponent = beat, now, 0
             if beat == self.beat and state is NodeState.ALIVE:
-                self.direct_at = now  # a report was faster, but is dated by an older question
+                self.direct_at = now  # a report of it was faster
         if beat <= self.beat or state is NodeState.LEFT:
             return False
         self.beat = beat
@@ -123,7 +123,7 @@ class Liveness:
         self.on_indirect_sign(at, at_real)
         return True
 
-    def on_first_report(
+    def on_introducing_report(
         self, witness: str, beat: int, at: float, at_real: float, *, is_stopping: bool
     ) -> None:
         """Record the report that introduced this incarnation. It counts even with an old beat."""
@@ -304,7 +304,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class ForgottenMember:
-    """The record of a forgotten incarnation, so that outdated reports cannot bring it back."""
+    """What remains of a forgotten incarnation."""
 
     endpoint: str
     incarnation: int

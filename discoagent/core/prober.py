@@ -18,7 +18,7 @@ from discoagent.core.messages import MemberReport, Probe, ProbeReply
 from discoagent.core.peer import NEVER, PRESENT, Peer, PendingQuestion
 
 PROBE_INTERVAL = 0.5  # between two rounds
-ROUNDS_PER_DIRECT_PROBE = 2  # each silent peer gets a direct probe within so many rounds
+ROUNDS_PER_DIRECT_PROBE = 2  # the peers that need a direct probe get one within so many rounds
 EXPLAINED_PEERS_PER_SECOND = 1  # peers with an explained silence share this rate of rounds
 EXPLAINED_PROBE_INTERVAL_MAX = 6.0
 PROBE_TIMEOUT = 5.0

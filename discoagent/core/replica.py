@@ -140,7 +140,7 @@ class Replica:
         """Add the entries of the previous incarnation, before any other. There are no events."""
         self._advance_clock(now)
         self.own.extend(steps)
-        self._members.index.restored(self._members.me)
+        self._members.index.on_own_entries_restored(self._members.me)
 
     def withdraw(self, key: Key, cause: Cause, now: float) -> list[Effect]:
         """Remove the entry with this key, if there is one."""

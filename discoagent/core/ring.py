@@ -93,7 +93,7 @@ class Segment:
                 return
 
     @property
-    def complete(self) -> bool:
+    def has_every_step(self) -> bool:
         """True if the segment has every single step: none was merged into a net change."""
         steps = {removal.clock for _, removal in self.gone.values()} | self.added.keys()
         return len(steps) == self.until - self.since and 0 not in steps
@@ -226,7 +226,7 @@ class Ring:
         while self._segments:
             self._drop_first()
 
-    def made_after(self, clock: int, replica: ReplicaId) -> list[tuple[Delta, ...]]:
+    def take_for_push(self, clock: int, replica: ReplicaId) -> list[tuple[Delta, ...]]:
         """Return the changes after `clock`, one delta a segment, in batches of about a chunk.
 
         Afterwards a new segment begins, so steps that were already pushed are not pushed again.
@@ -278,7 +278,7 @@ class Ring:
                 break
             newer.append(segment)
             if segment.since <= clock:
-                return newer[::-1] if segment.since == clock or segment.complete else None
+                return newer[::-1] if segment.since == clock or segment.has_every_step else None
         return None
 
     def _append(self, segment: Segment) -> None:

@@ -326,8 +326,9 @@ class Sync:
                 return []
             case Delta():
                 chain = peer.node.chain
-                false = self._is_false(closes=chain.closes(part), request=request, name=name)
-                if false or self._bound(peer, *chain.totals_after(part), now):
+                if self._reject_foreign_close(name, request, closes=chain.closes(part)):
+                    return []
+                if self._stop_if_over_budget(peer, *chain.totals_after(part), now):
                     return []
                 segments = chain.join(part)
                 if segments:
@@ -346,7 +347,9 @@ class Sync:
             self._members.counters["page-out-of-line"] += 1
             return []
         missing.assembly = assembly
-        if self._bound(peer, len(missing.assembly.entries), missing.assembly.size, now):
+        if self._stop_if_over_budget(
+            peer, len(missing.assembly.entries), missing.assembly.size, now
+        ):
             return []
         request.came.add(page.replica.node)
         missing.progressed = now
@@ -359,11 +362,11 @@ class Sync:
             self._members.counters["scan-broken"] += 1
             return []
         closes = all(entry.kind is not Kind.MEMBER for entry in state.values())
-        if self._is_false(closes=closes, request=request, name=peer.replica.node):
+        if self._reject_foreign_close(peer.replica.node, request, closes=closes):
             return []
         return self._members.install_scan(peer, page.clock, state, now)
 
-    def _bound(self, peer: Peer, entries: int, size: int, now: float) -> bool:
+    def _stop_if_over_budget(self, peer: Peer, entries: int, size: int, now: float) -> bool:
         """Stop fetching the chain of a peer that exceeds its budget; return whether it does."""
         if self._members.fits(peer, entries, size, now):
             return False
@@ -371,8 +374,8 @@ class Sync:
         self._idle.pop(peer.node.name, None)
         return True
 
-    def _is_false(self, *, closes: bool, request: PendingRequest, name: str) -> bool:
-        """Return whether a holder closes the chain of another node, which only its owner can do.
+    def _reject_foreign_close(self, name: str, request: PendingRequest, *, closes: bool) -> bool:
+        """Count and skip a holder that closes another node's chain; return whether it does.
 
         No holder serves the chain of a node that has left.
         """
@@ -436,10 +439,10 @@ def _serve(chain: Chain, want: Want) -> Iterator[Part]:
     if chain.clock <= want.since or chain.clock < want.floor:
         yield Absent(chain.replica)
         return
-    if want.after == want.floor == 0 and (deltas := _deltas(chain, want.since)):
+    if want.scan_after_dot == want.floor == 0 and (deltas := _deltas(chain, want.since)):
         yield from deltas
         return
-    page = chain.page(want.after)
+    page = chain.page(want.scan_after_dot)
     yield page
     while page.live is None:
         page = chain.page(max(page.entries))

@@ -41,10 +41,7 @@ class ThirdPartyReports:
     def apply(
         self, report: MemberReport, asked: PendingQuestion, reported_by: str, now: float
     ) -> tuple[Peer | None, list[Effect]]:
-        """Process the report of `reported_by` on one node; the peer is None if it is not accepted.
-
-        Ages count from the time of our question, so no report looks newer than it is.
-        """
+        """Process a report on one node. The returned peer is None unless it is accepted."""
         members = self._members
         if report.replica.node == members.id.node:
             return None, self.on_report_of_us(report, now)
@@ -158,7 +155,7 @@ class ThirdPartyReports:
             return None, self._greeter.greet([report.endpoint], now)
         if peer is None or peer.replica != report.replica:
             return None, effects
-        effects += self._detector.on_first_report(peer, report, asked, reported_by, now)
+        effects += self._detector.on_introducing_report(peer, report, asked, reported_by, now)
         return peer, effects + self._greeter.greet([peer.endpoint], now)
 
     def _sends_heartbeats(self, peer: Peer, now: float) -> bool:
@@ -167,12 +164,7 @@ class ThirdPartyReports:
         return bool(peer.public_key) and silence <= self._members.timing.probe_after
 
     def on_report_of_us(self, report: MemberReport, now: float) -> list[Effect]:
-        """Process a report on this node itself.
-
-        An incarnation that is active elsewhere may be a clone. A report proves nothing, so it gets
-        a Hello. Any other later incarnation is our own, from before the clock was set back. If the
-        peer knows more of the current incarnation than we do, a snapshot was restored.
-        """
+        """Process a report on this node itself. A report proves nothing, so none ends us."""
         members = self._members
         if report.replica == members.id:
             more = report.clock > members.own.clock or report.beat > members.beat

@@ -15,6 +15,9 @@ The first row that applies decides. *Silence* is the time since the last sign of
                         over `suspect_after`                          suspect
                         otherwise                                     alive
 
+A slow peer's grace also ends when its host has failed. If `restart_grace` is 0, a mute port is only
+silence.
+
 The failure detector applies the verdict, and postpones `down` while this node may be cut off.
 """
 

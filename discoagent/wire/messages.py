@@ -273,7 +273,10 @@ def _read_member(reader: Reader) -> MemberReport:
 
 
 def _pack_sync_request(it: SyncRequest) -> list[Any]:
-    return [it.number, [[*want.replica, want.since, want.after, want.floor] for want in it.wants]]
+    return [
+        it.number,
+        [[*want.replica, want.since, want.scan_after_dot, want.floor] for want in it.wants],
+    ]
 
 
 def _read_sync_request(reader: Reader) -> SyncRequest:

@@ -78,7 +78,7 @@ def told(message: Message) -> str:  # noqa: C901, PLR0911, PLR0912 - a case a me
         case SyncRequest():
             wants = ", ".join(
                 f"{want.replica} after {want.since}"
-                + (f", scan after {want.after} at {want.floor}" if want.floor else "")
+                + (f", scan after {want.scan_after_dot} at {want.floor}" if want.floor else "")
                 for want in message.wants
             )
             return f"SyncRequest {wants}"

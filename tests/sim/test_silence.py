@@ -109,7 +109,7 @@ def test_a_late_answer_does_not_use_up_a_heartbeat() -> None:
     world.run(2)
     heartbeats = rules.keep("c", "a", is_heartbeat, ALWAYS)
     at_b = members_of(world.replica("b")).peers["c"]
-    while not heartbeats.met or at_b.beat < members_of(world.replica("c")).beat:
+    while not heartbeats.met or at_b.liveness.beat < members_of(world.replica("c")).beat:
         world.run(0.01)
     rules.keep("a", "b", lambda message: isinstance(message, Probe), ALWAYS)
     rules.keep("a", "c", lambda message: isinstance(message, Probe), ALWAYS)

@@ -169,7 +169,7 @@ BOUNDS = [
         lambda n: SyncRequest(1, (Want(SENDER, 0),) * n),
     ),
     Bound("want.since", "range", NUMBER_MAX, lambda n: SyncRequest(1, (Want(SENDER, n),))),
-    Bound("want.after", "range", NUMBER_MAX, lambda n: SyncRequest(1, (Want(SENDER, 0, after=n),))),
+    Bound("want.after", "range", NUMBER_MAX, lambda n: SyncRequest(1, (Want(SENDER, 0, n),))),
     Bound("want.floor", "range", NUMBER_MAX, lambda n: SyncRequest(1, (Want(SENDER, 0, floor=n),))),
     Bound(
         "sync.parts",

@@ -105,7 +105,7 @@ class Stalls:
         want = next((it for it in request.wants if it.replica == own), None)
         if want is None or self._replica.contact(node) is None:
             return
-        position = want.since, want.after
+        position = want.since, want.scan_after_dot
         if (stall := self._stalls.get(key)) is not None and stall.position == position:
             stall.asked_again_at = self._now()
         else:
