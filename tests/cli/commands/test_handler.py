@@ -22,13 +22,18 @@ print(json.dumps([sys.argv[1:], [os.environb[it].decode() for it in names], inpu
 """
 
 
-def test_a_message_comes_by_stdin_and_environment(disco, monkeypatch):
+def test_a_message_comes_by_stdin_and_environment(disco, monkeypatch, tmp_path):
     """No shell reads it, and it is UTF-8 even where the locale is ASCII."""
     for name, value in {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}.items():
         monkeypatch.setenv(name, value)
-    # There, Python 3.11 cannot read a .pth file with a non-ASCII path. -S skips those files.
-    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(sys.path))
-    monkeypatch.setattr(ctl, "ARGV", (sys.executable, "-S", *ctl.ARGV[1:]))
+    # In that locale, a non-ASCII path breaks .pth files in Python 3.11, and C extensions in 3.15.
+    if not str(tmp_path).isascii():
+        pytest.skip("needs a temporary directory with an ASCII path")
+    links = [tmp_path / str(number) for number in range(len(sys.path))]
+    for link, directory in zip(links, sys.path, strict=True):
+        link.symlink_to(os.path.abspath(directory))
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(map(str, links)))
+    monkeypatch.setattr(ctl, "ARGV", (sys.executable, "-S", "-P", *ctl.ARGV[1:]))
     topic, event, payload = "$(exit 1); *", "`exit` '木\" $HOME", {"text": "a\nb\0\x9b"}
     command = (sys.executable, "-S", "-c", NOTING, "$DISCO_EVENT", "{}")
     with started("listen", topic, "--count", "1", "--", *command) as listen:
