@@ -119,7 +119,7 @@ def test_a_failure_shows_how_to_repeat_it(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its last steps, what it broke, and one command."""
-    monkeypatch.setattr(VisibleIndex, "applied", lambda *_: [])
+    monkeypatch.setattr(VisibleIndex, "on_joined", lambda *_: [])
     flags = "--nodes 3 --services 1 --seconds 8 --loss 0.4 --churn 6 --restart 1.5s"
 
     assert main(["--seed", "3", "--seeds", "2", *flags.split()]) == 1

@@ -76,7 +76,7 @@ def test_of_the_largest_cluster() -> None:
     members = Membership(
         ReplicaId("a" * limits.NAME_BYTES_MAX, limits.NUMBER_MAX), "c", endpoint, Timing()
     )
-    members.real = 1e10
+    members.now_real = 1e10
     for number in range(limits.NODES_MAX):
         other = ReplicaId(f"{number:0{limits.NAME_BYTES_MAX}}", latest_believed(0))
         place = f"{number:0{limits.ENDPOINT_BYTES_MAX}}"
