@@ -22,13 +22,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
 from discoagent import __version__
 from discoagent.agent.door_processes import DoorStart
-from discoagent.agent.host.threads import AgentLoop
+from discoagent.agent.host.threads import AgentLoop, is_any_worker_busy
 from discoagent.config import config
 from discoagent.config.config import Config, ConfigError, DoorPlace
 from discoagent.config.settings import DOORS
@@ -200,7 +200,18 @@ def main(*, config_file: Path | None, check_config: bool, **flags: Any) -> None:
             "insecure: every host that can connect to %s can read and change the cluster",
             loaded.bind,
         )
-    sys.exit(run(loaded, load, children))
+    _exit(run(loaded, load, children))
+
+
+def _exit(code: int) -> NoReturn:
+    """End the process. While a worker thread is busy, skip the exit handlers of C libraries.
+
+    That of OpenSSL would free the tables of a thread that is still loading certificates.
+    """
+    if is_any_worker_busy():
+        logging.shutdown()
+        os._exit(code)
+    sys.exit(code)
 
 
 def _doors(

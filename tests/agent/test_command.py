@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.agent.harness import scratch_directory, start_agent
 from tests.processes import Running, agent, clean_environment
 from tests.waiting import DEADLINE, wait_until
 
@@ -236,3 +237,10 @@ def test_hangup_reads_the_configuration_again(tmp_path: Path) -> None:
 
         running.signal(signal.SIGTERM)
         assert running.code() == 0
+
+
+def test_a_busy_worker_thread_does_not_crash_the_stop():
+    program = "tests.agent.programs.busy_worker"
+    with scratch_directory() as directory, start_agent(directory, program=program) as busy:
+        assert busy.stop() == 0
+        assert busy.lines[-1].endswith("stopped")

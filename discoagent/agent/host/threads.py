@@ -17,6 +17,13 @@ WORKERS_MAX = 8
 T = TypeVar("T")
 Job = Callable[[], None]
 
+_unfinished_jobs: set[Job] = set()  # of all pools
+
+
+def is_any_worker_busy() -> bool:
+    """Return whether a thread of any pool has work, also after its event loop was closed."""
+    return bool(_unfinished_jobs)
+
 
 class Workers:
     """A thread pool that starts its threads when they are needed."""
@@ -51,6 +58,7 @@ class Workers:
             )
             return future
         self._unfinished += 1
+        _unfinished_jobs.add(job)
         self._jobs.put(job)
         return future
 
@@ -89,6 +97,7 @@ class Workers:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             job()
+            _unfinished_jobs.discard(job)
             del job  # its result may be large
 
 
