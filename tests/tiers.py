@@ -35,6 +35,7 @@ DEAR = {
         "test_an_update_is_one_diff",
     ),
     "adapters/test_phoenix_disconnect.py": (),
+    "adapters/test_phoenix_isolation.py": (),
     "adapters/test_phoenix_logouts.py": (
         "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
     ),
