@@ -9,19 +9,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from discoagent.agent.host.credentials import same_identity
+from discoagent.agent.recovery.merge_input import MergeInput, joined_tombstones
 from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.node_health import StoredNode
-from discoagent.agent.stored.rows import (
-    FormerEntry,
-    RowReader,
-    boot_of,
-    carried_over,
-    node_of,
-    node_row,
-    tombstone_of,
-    tombstone_row,
-)
-from discoagent.agent.stored.tombstones import Tombstones, tombstones_of
+from discoagent.agent.stored.rows import FormerEntry, boot_of, carried_over, node_row, tombstone_row
+from discoagent.agent.stored.tombstones import tombstones_of
 from discoagent.core.chain import MEMBER_KEY, Chain
 from discoagent.core.entry import Entry, Kind
 from discoagent.model.check import PENDING, Json, after_reboot, of
@@ -30,20 +22,11 @@ from discoagent.store.recall import Recalled
 from discoagent.store.rows import StoredEntry
 
 
-class _State:
+class _State(MergeInput):
     """The rows of the stored state, or of the present one."""
 
-    def __init__(self, rows: Sequence[StoredEntry], own: Chain) -> None:
-        others = [row for row in rows if row.kind == Kind.MEMBER]
-        self._reader = RowReader(others, boot_of(own))
-        self.rows = {row.key: row for row in rows if row.kind != Kind.MEMBER}
-        self.tombstones = dict.fromkeys(filter(None, map(tombstone_of, others)))
-        node = self._reader.node_row
-        self.has_node = node is not None
-        self.maint, self.checks = (None, {}) if node is None else node_of(node)
-
     def get(self, key: tuple[int, str, str]) -> FormerEntry | None:
-        return self._reader.read(self.rows[key]) if key in self.rows else None
+        return self.reader.read(self.rows[key]) if key in self.rows else None
 
     def checked(self, old: FormerEntry, new: FormerEntry | None) -> FormerEntry:
         """Return a stored entry with the results that its checks have had since."""
@@ -73,7 +56,7 @@ class _State:
     def result(self, stored: Json, later: Sequence[Json]) -> Json:
         """Return a stored check with its later result, or else as a start would restore it."""
         same = (it for it in later if it["state"] != PENDING and of(it) == of(stored))
-        return next(same, after_reboot(stored) if self._reader.rebooted else stored)
+        return next(same, after_reboot(stored) if self.reader.rebooted else stored)
 
 
 def merged(interim: Interim, stored: Recalled, present: Recalled, own: Chain) -> Recalled:
@@ -92,11 +75,9 @@ def merged(interim: Interim, stored: Recalled, present: Recalled, own: Chain) ->
 def _rows(
     interim: Interim, stored: Sequence[StoredEntry], present: Sequence[StoredEntry], own: Chain
 ) -> list[StoredEntry]:
-    then, now = _State(stored, own), _State(present, own)
+    then, now = _State(stored, boot_of(own)), _State(present, boot_of(own))
     node = _node(interim, then, now)
-    tombstones = Tombstones()
-    for name in (*then.tombstones, *now.tombstones):
-        tombstones.add(name)
+    tombstones = joined_tombstones(then, now)
     rows = [row for row in present if row.key == MEMBER_KEY]
     rows += [node_row(node)] if then.has_node or now.has_node else []
     for key in dict.fromkeys((*then.rows, *now.rows)):

@@ -19,19 +19,12 @@ from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
 
+from discoagent.agent.recovery.merge_input import MergeInput, joined_tombstones
 from discoagent.agent.registry.instances import fitted
 from discoagent.agent.stored.interim import ref_of
 from discoagent.agent.stored.node_health import NodeCheck, StoredNode
-from discoagent.agent.stored.rows import (
-    FormerEntry,
-    RowReader,
-    carried_over,
-    node_of,
-    node_row,
-    tombstone_of,
-    tombstone_row,
-)
-from discoagent.agent.stored.tombstones import Tombstones, deregistered, replaced, tombstones_of
+from discoagent.agent.stored.rows import FormerEntry, carried_over, node_row, tombstone_row
+from discoagent.agent.stored.tombstones import deregistered, replaced, tombstones_of
 from discoagent.core.chain import MEMBER_KEY
 from discoagent.core.digest import name_hash
 from discoagent.core.entry import Entry, Kind
@@ -54,19 +47,13 @@ class _Version(NamedTuple):
 _UNKNOWN = _Version(0, _ENDED)
 
 
-class _State:
+class _State(MergeInput):
     """The rows of one node name, and the versions of its facts."""
 
     def __init__(self, read: Read, boot: int | None, after: int = 0) -> None:
         """`boot` is the present one. Changes since the recorded versions are later than `after`."""
-        self.rows = read.entries
-        others = [row for row in self.rows.values() if row.kind == Kind.MEMBER]
-        reader = RowReader(others, boot)
-        self.rebooted = reader.rebooted
-        self.entries = {k: reader.read(it) for k, it in self.rows.items() if it.kind != Kind.MEMBER}
-        self.tombstones = dict.fromkeys(filter(None, map(tombstone_of, others)))
-        self.has_node = reader.node_row is not None
-        self.maint, self.checks = node_of(reader.node_row) if reader.node_row else (None, {})
+        super().__init__(read.entries.values(), boot)
+        self.entries = {key: self.reader.read(row) for key, row in self.rows.items()}
         self.recorded = _unpack(read.versions)
         self.versions = dict(self.recorded)
         now = max(read.incarnation, after + 1, self.time + 1)
@@ -89,7 +76,7 @@ class _State:
 
     def result(self, check: Json) -> Json:
         """Return a check without a result of an earlier boot."""
-        return after_reboot(check) if self.rebooted else check
+        return after_reboot(check) if self.reader.rebooted else check
 
     def _digests(self) -> dict[int, int]:
         facts: dict[int, object] = {_NODE_MAINT: self.maint}
@@ -114,9 +101,7 @@ def continued(own: Read, former: Read | None) -> Read:
     states = newer, older  # the first wins a tie: it has the latest results of the checks
     node = _node(states)
     rows = [mark, *([node_row(node)] if older.has_node or newer.has_node else [])]
-    tombstones = Tombstones()
-    for name in (*older.tombstones, *newer.tombstones):
-        tombstones.add(name)
+    tombstones = joined_tombstones(older, newer)
     facts = older.versions.keys() | newer.versions.keys()
     versions = {fact: _latest(states, fact).version(fact) for fact in facts}
     for key in dict.fromkeys((*older.entries, *newer.entries)):

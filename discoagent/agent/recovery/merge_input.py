@@ -1,0 +1,30 @@
+"""The rows of one state, in the form that both kinds of merge read."""
+
+from collections.abc import Collection
+
+from discoagent.agent.stored.rows import RowReader, node_of, tombstone_of
+from discoagent.agent.stored.tombstones import Tombstones
+from discoagent.core.entry import Kind
+from discoagent.store.rows import StoredEntry
+
+
+class MergeInput:
+    """The rows of a state's entries, its tombstones, and the health of its node."""
+
+    def __init__(self, rows: Collection[StoredEntry], boot: int | None) -> None:
+        """`boot` is the present one."""
+        others = [row for row in rows if row.kind == Kind.MEMBER]
+        self.reader = RowReader(others, boot)
+        self.rows = {row.key: row for row in rows if row.kind != Kind.MEMBER}
+        self.tombstones = dict.fromkeys(filter(None, map(tombstone_of, others)))
+        node = self.reader.node_row
+        self.has_node = node is not None
+        self.maint, self.checks = (None, {}) if node is None else node_of(node)
+
+
+def joined_tombstones(older: MergeInput, newer: MergeInput) -> Tombstones:
+    """Return the tombstones of both states. At the limit, those of `older` are dropped first."""
+    tombstones = Tombstones()
+    for name in (*older.tombstones, *newer.tombstones):
+        tombstones.add(name)
+    return tombstones
