@@ -227,29 +227,25 @@ def _answering_store(store: StateFacts) -> Iterator[Finding]:
     elif store.trouble is None:
         yield Finding("state", State.OK, f"{store.directory} is writable")
     if full:
-        yield Finding(
-            "disk",
-            State.PROBLEM,
-            f"the disk of {store.directory} has only {(store.free or 0) // 1024} KiB left"
-            + (f": {store.trouble}" if store.trouble else ""),
-            "free some space: a restart loses changes that cannot be written; the agent retries by "
-            "itself",
-        )
+        yield _full_disk(store, f"only {(store.free or 0) // 1024} KiB", "free some space")
     elif store.lacks_inodes:
-        yield Finding(
-            "disk",
-            State.PROBLEM,
-            f"the disk of {store.directory} has no inodes left"
-            + (f": {store.trouble}" if store.trouble else ""),
-            "delete some files to free inodes (see `df -i`): a restart loses changes that cannot "
-            "be written; the agent retries by itself",
-        )
+        yield _full_disk(store, "no inodes", "delete some files to free inodes (see `df -i`)")
     elif store.free is not None:
         yield Finding(
             "disk",
             State.OK,
             f"the disk of {store.directory} has {store.free // 1024**2} MiB left",
         )
+
+
+def _full_disk(store: StateFacts, left: str, remedy: str) -> Finding:
+    trouble = f": {store.trouble}" if store.trouble else ""
+    return Finding(
+        "disk",
+        State.PROBLEM,
+        f"the disk of {store.directory} has {left} left{trouble}",
+        f"{remedy}: a restart loses changes that cannot be written; the agent retries by itself",
+    )
 
 
 def _services(facts: Facts) -> Iterator[Finding]:
