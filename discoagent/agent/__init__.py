@@ -18,6 +18,7 @@ remote/         `Datacenters`: the entries of other datacenters
 peers/          `Peers`: discovery of the other agents, and the messages to and from them
 recovery/       `Recovery`: continues from the previous incarnation
 operator/       `AgentStatus`, `Doctor` and `Operator`: status, diagnosis, and the log as a stream
+multiplexing    `Multiplexing`: many idle topics in one stream
 reads           `Reads`: queries and streams
 
 What the subsystems use:

@@ -12,6 +12,7 @@ from discoagent.agent.context import Context
 from discoagent.agent.events.event_stream import EventStream
 from discoagent.agent.findings import Finding
 from discoagent.agent.keys.rotation import SEND_AGAIN
+from discoagent.agent.multiplexing import Multiplexing
 from discoagent.agent.operator.doctor import Doctor
 from discoagent.agent.operator.operator import Operator
 from discoagent.agent.operator.status import AgentStatus
@@ -72,6 +73,7 @@ class Incarnation:
             next_start=next_start,
         )
         self._operator = Operator(context, doctor, leave)
+        multiplexing = Multiplexing(context, watches=events.idle_watches, listeners=messaging)
         self._reads = Reads(
             context,
             instances=registry.instances,
@@ -79,6 +81,7 @@ class Incarnation:
             monitors=self._operator.monitors,
             datacenters=datacenters,
             messaging=messaging,
+            multiplexing=multiplexing,
         )
 
     def start(self, found: Collection[str] = ()) -> None:

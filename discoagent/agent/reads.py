@@ -1,7 +1,7 @@
 """The queries and streams of the local API.
 
 They span several subsystems: a query may be for another datacenter, and a stream may be a watch, a
-listener or the log.
+listener, a multiplexed stream or the log.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -16,6 +16,7 @@ from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.presence_index import PresenceIndex
 from discoagent.agent.local_api.queries import EntryQueries, Scope, pages_of
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Reading, Replies
+from discoagent.agent.multiplexing import Multiplexing
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.registry.instances import Instances
 from discoagent.agent.remote.datacenters import Datacenters
@@ -44,6 +45,7 @@ class Reads:
         monitors: LogStreams,
         datacenters: Datacenters,
         messaging: Messaging,
+        multiplexing: Multiplexing,
     ) -> None:
         self._replies: Replies = context.server
         self._now = context.driver.now
@@ -56,6 +58,7 @@ class Reads:
         self._monitors = monitors
         self._datacenters = datacenters
         self._messaging = messaging
+        self._multiplexing = multiplexing
         context.server.add(
             {
                 operations.ListCall: self._list,
@@ -217,6 +220,7 @@ class Reads:
     def _cancel(self, caller: Caller, call: operations.CancelCall) -> None:
         self._watches.cancel(caller.name, call.watch)
         self._monitors.cancel(caller.name, call.watch)
+        self._multiplexing.cancel(caller.name, call.watch)
         if (broadcasts := self._messaging.running) is not None:
             broadcasts.streams.cancel(caller.name, call.watch)
         self._replies.answer(caller, {})
@@ -230,5 +234,6 @@ class Reads:
         """End all streams of a closed connection."""
         self._watches.drop(name)
         self._monitors.drop(name)
+        self._multiplexing.drop(name)
         if (broadcasts := self._messaging.running) is not None:
             broadcasts.streams.drop(name)

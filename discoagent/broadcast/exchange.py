@@ -105,6 +105,12 @@ class Exchange:
         self.fetcher.want(self.fetcher.bits | self.listeners.bits)
         return listener
 
+    def listen_to_each(self, uid: int, topics: Iterable[str], now: float) -> list[Listener]:
+        """Add a listener for each topic. Raises InvalidRequest beyond the user's quota."""
+        listeners = self.listeners.open_each(uid, topics, now)
+        self.fetcher.want(self.fetcher.bits | self.listeners.bits)
+        return listeners
+
     def unlisten(self, listener: Listener) -> None:
         """Remove a listener."""
         self.listeners.close(listener)

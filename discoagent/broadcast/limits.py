@@ -26,7 +26,9 @@ FORGOTTEN_MAX = 1_024  # senders that were forgotten, and whose return is awaite
 DRIFT = 0.001  # the part by which the clock of another host may run faster
 
 LISTENERS_MAX, LISTENERS_PER_USER_MAX = 100_000, 50_000
-TOPICS_MAX = 200_000  # in all listeners; equal listeners of a user count once
+# Beside those, the listeners of multiplexed streams. Two users can resume in any order.
+SUBSCRIBED_MAX, SUBSCRIBED_PER_USER_MAX = 400_000, 125_000
+TOPICS_MAX = 500_000  # in all listeners; equal listeners of a user count once
 QUEUE_BYTES, QUEUES_BYTES = 8 * MIB, 64 * MIB
 
 REST_BYTES, RESTS_BYTES = MIB, 16 * MIB  # the last rows at a stop: of one listener, and of all

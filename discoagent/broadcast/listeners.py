@@ -21,6 +21,8 @@ from discoagent.broadcast.limits import (
     QUEUES_BYTES,
     REST_BYTES,
     RESTS_BYTES,
+    SUBSCRIBED_MAX,
+    SUBSCRIBED_PER_USER_MAX,
     TOPICS_MAX,
 )
 from discoagent.broadcast.messages import bit_of
@@ -79,10 +81,10 @@ class _Feed:
 class Listener:
     """One listener. `slow` has the topics for which it gets `missed` next."""
 
-    __slots__ = ("began", "feed", "place", "slow")
+    __slots__ = ("began", "feed", "is_multiplexed", "place", "slow")
 
-    def __init__(self, feed: _Feed, began: float) -> None:
-        self.feed, self.began = feed, began
+    def __init__(self, feed: _Feed, began: float, *, is_multiplexed: bool = False) -> None:
+        self.feed, self.began, self.is_multiplexed = feed, began, is_multiplexed
         self.place = feed.end
         self.slow: dict[str, None] = {}
         feed.listeners[self] = feed.idle[self] = None
@@ -119,6 +121,7 @@ class Listeners:
         self._of_bit: dict[int, dict[str, None]] = {}
         self._stand_ins: dict[_Feed, Listener] = {}
         self._places = Quota[int](LISTENERS_MAX, LISTENERS_PER_USER_MAX)
+        self._subscribed = Quota[int](SUBSCRIBED_MAX, SUBSCRIBED_PER_USER_MAX)
         self._names = Quota[int](TOPICS_MAX)
         self._waiting = Quota[int](queues_bytes)
 
@@ -148,9 +151,22 @@ class Listeners:
         self._places.add(uid)
         return Listener(feed, now)
 
+    def open_each(self, uid: int, topics: Iterable[str], now: float) -> list[Listener]:
+        """Add a multiplexed listener for each topic, or raise InvalidRequest and add none."""
+        feeds, scopes = self._feeds.get(uid, {}), [frozenset([it]) for it in topics]
+        if not self._subscribed.allows(uid, len(scopes)):
+            raise _over_quota(uid, f"has {self._subscribed.held(uid)} multiplexed listeners")
+        if (new := sum(it not in feeds for it in scopes)) and not self._names.allows(uid, new):
+            raise _over_quota(uid, f"listens to {self._names.held(uid)} topics")
+        self._subscribed.add(uid, len(scopes))
+        return [
+            Listener(feeds.get(it) or self._new_feed(uid, it), now, is_multiplexed=True)
+            for it in scopes
+        ]
+
     def close(self, listener: Listener) -> None:
         """Remove a listener."""
-        self._places.give_back(listener.feed.uid)
+        (self._subscribed if listener.is_multiplexed else self._places).give_back(listener.feed.uid)
         self._remove(listener)
 
     def _remove(self, listener: Listener) -> None:

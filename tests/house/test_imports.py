@@ -25,7 +25,7 @@ AGENT: tuple[tuple[str, ...], ...] = (
     ("local_api",),
     ("health", "keys"),
     ("context", "door_processes", "join", "next_start"),
-    ("broadcast", "registry"),
+    ("broadcast", "multiplexing", "registry"),
     ("events",),
     ("peers",),
     ("recovery", "remote"),

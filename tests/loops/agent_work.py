@@ -91,6 +91,12 @@ def streams(host):
     token = events.until(lambda it: it.kind == "synced").token
     opened = [raw.send("listen", topics=["room"]), raw.send("monitor", level="debug")]
     raw.ask("log-level", level="debug")  # a line for the monitor
+    yield "multiplexed streams"
+    for kind, position in (("watch", {"token": host.token or token}), ("listen", {"resume": 1})):
+        opened.append(stream := raw.send("multiplex", kind=kind))
+        raw.answer_to(stream)
+        raw.ask("subscribe", stream=stream, topics=["room", "idle"], **position)
+        raw.ask("unsubscribe", stream=stream, topic="idle")
     yield "presence"
     meta = Tracked.from_row(raw.ask("track", topic="room", key="alice")["row"])
     raw.ask("retrack", topic="room", id=meta.id, meta={"away": True})

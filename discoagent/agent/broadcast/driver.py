@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from discoagent.agent.broadcast import pause_file
 from discoagent.agent.broadcast.streams import ListenerStreams
@@ -15,7 +16,7 @@ from discoagent.agent.local_api.operations import BroadcastCall
 from discoagent.agent.local_api.replies import Caller
 from discoagent.broadcast import codec
 from discoagent.broadcast.exchange import Exchange
-from discoagent.broadcast.listeners import Listeners
+from discoagent.broadcast.listeners import Listener, Listeners
 from discoagent.broadcast.pause import Pause
 from discoagent.broadcast.ring import Ring
 from discoagent.core.effects import Answer, Greeted, Send, StateChanged, TopicPollReceived
@@ -24,6 +25,9 @@ from discoagent.core.messages import PackedBatch, PackedFetch
 from discoagent.core.peer import PRESENT
 from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
+
+if TYPE_CHECKING:  # a running agent of an earlier release may load this module
+    from discoagent.agent.local_api.multiplexed import Multiplexed
 
 TICK = 0.5
 SHARE, BURST = 0.25, 0.05  # of the time, at most; and the seconds of work that need not wait
@@ -137,10 +141,26 @@ class ExchangeDriver:
 
     def listen(self, caller: Caller, topics: frozenset[str], resume: int | None) -> None:
         """Add a listener, which the incarnation `resume` may have paused. Raises InvalidRequest."""
-        if not self._exchange.listeners.bits:  # first, so that what was lost before is no news
-            self._follow_all()
+        self._follow_all_if_unused()
         self.streams.open(caller, topics, resume, self._now())
         self._work_soon()
+
+    def subscribe(
+        self,
+        stream: "Multiplexed[Listener]",
+        topics: list[str],
+        resume: int | None,
+        answer: Callable[[list[str]], None],
+    ) -> None:
+        """Add a listener for each topic; `answer` gets the topics that could not resume."""
+        self._follow_all_if_unused()
+        self.streams.subscribe(stream, topics, resume, self._now(), answer)
+        self._work_soon()
+
+    def _follow_all_if_unused(self) -> None:
+        """Call this before adding a listener, so that earlier losses cause no `missed`."""
+        if not self._exchange.listeners.bits:
+            self._follow_all()
 
     # ---- other nodes
 

@@ -1,4 +1,4 @@
-"""The operations `broadcast` and `listen`.
+"""The operations `broadcast` and `listen`, and the listeners of multiplexed streams.
 
 The rest of this package is loaded at the first permitted request, or if the previous incarnation
 had listeners.
@@ -9,13 +9,15 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from discoagent.agent.context import Context
-from discoagent.agent.local_api.operations import BroadcastCall, ListenCall
+from discoagent.agent.local_api.multiplexed import Multiplexed
+from discoagent.agent.local_api.operations import BroadcastCall, ListenCall, SubscribeCall
 from discoagent.agent.local_api.replies import Caller, Handlers, Replies
-from discoagent.errors import AgentUnavailable, DiscoError
+from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, Refused
 from discoagent.store.files import LISTENERS_NAME
 
 if TYPE_CHECKING:
     from discoagent.agent.broadcast.driver import ExchangeDriver
+    from discoagent.broadcast.listeners import Listener
 
 
 class Messaging:
@@ -27,7 +29,7 @@ class Messaging:
         self.counters: Counter[str] = Counter()
         self.running: ExchangeDriver | None = None
         self._driver, self._socket = context.driver, context.socket
-        self._privileges = context.privileges
+        self._privileges, self._replies = context.privileges, context.server
         self._is_stopped = False
         context.server.add(self.handlers(context.server))
 
@@ -48,6 +50,34 @@ class Messaging:
             self._loaded().listen(caller, frozenset(call.topics), call.resume)
 
         return {BroadcastCall: broadcast, ListenCall: listen}
+
+    def subscribe(
+        self, stream: "Multiplexed[Listener]", caller: Caller, call: SubscribeCall
+    ) -> None:
+        """Add a listener for each topic that the policy permits, and answer."""
+        if call.token is not None:
+            raise InvalidRequest("token: is only for streams of the kind watch", field="token")
+        declined = {it: "policy" for it in call.topics if not self._may_listen(caller, it)}
+
+        def answer(missed: list[str]) -> None:
+            self._replies.answer(caller, {"declined": declined, "missed": missed})
+
+        if permitted := [it for it in call.topics if it not in declined]:
+            self._loaded().subscribe(stream, permitted, call.resume, answer)
+        else:
+            answer([])
+
+    def unsubscribe(self, stream: "Multiplexed[Listener]", topic: str) -> None:
+        """Remove a topic that the stream has."""
+        assert self.running is not None
+        self.running.streams.unsubscribe(stream, topic)
+
+    def _may_listen(self, caller: Caller, topic: str) -> bool:
+        try:
+            self._privileges.check_topics(caller.asker, "listen", (topic,), "topics")
+        except Refused:
+            return False
+        return True
 
     def restore(self, predecessor: int) -> None:
         """Let the listeners of this incarnation resume, if it has paused any."""

@@ -1,7 +1,11 @@
-"""The answers to `listen`: batches of rows, as far as each listener has credit, like a watch's."""
+"""The answers to `listen`: batches of rows, as far as each listener has credit, like a watch's.
+
+Each topic of a multiplexed stream has a listener too. It gets its stream with its first row.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from discoagent.agent.local_api.connections import LocalSocket
 from discoagent.agent.local_api.replies import Caller
@@ -11,12 +15,16 @@ from discoagent.broadcast.exchange import Exchange
 from discoagent.broadcast.listeners import Listener
 from discoagent.errors import InvalidRequest
 
+if TYPE_CHECKING:  # a running agent of an earlier release may load this module
+    from discoagent.agent.local_api.multiplexed import Multiplexed
+
 
 @dataclass(slots=True)
 class _Stream:
     name: bytes
     number: int
     listener: Listener
+    parent: "Multiplexed[Listener] | None" = None  # if that has opened this stream
     credit: int = protocol.WATCH_CREDIT
     is_sending: bool = False
 
@@ -28,6 +36,7 @@ class ListenerStreams:
         self._exchange, self._socket, self._wall_ms = exchange, socket, wall_ms
         self._streams: dict[Listener, _Stream] = {}
         self._of: dict[bytes, dict[int, _Stream]] = {}
+        self._idle: dict[Listener, Multiplexed[Listener]] = {}  # those without a stream
 
     def open(self, caller: Caller, topics: frozenset[str], resume: int | None, now: float) -> None:
         """Add a listener, and confirm that with a batch. Raises InvalidRequest.
@@ -38,8 +47,7 @@ class ListenerStreams:
         if number in self._of.get(name, ()):
             raise InvalidRequest(f"number: {number} is already an open listener", field="number")
         listener = self._exchange.listen(caller.asker.uid, topics, now)
-        stream = self._streams[listener] = _Stream(name, number, listener)
-        self._of.setdefault(name, {})[number] = stream
+        stream = self._add(_Stream(name, number, listener))
         resumes = resume is not None and self._exchange.resume(listener, resume)
         rows = [codec.resumed_row()] if resumes else []
         stream.credit -= len(rows)
@@ -47,10 +55,38 @@ class ListenerStreams:
             self.drop(name)  # it was closed while the request waited for its user's groups
         self.wake(listener)
 
+    def subscribe(
+        self,
+        parent: "Multiplexed[Listener]",
+        topics: list[str],
+        resume: int | None,
+        now: float,
+        answer: Callable[[list[str]], None],
+    ) -> None:
+        """Add a listener for each topic; `answer` gets the topics that could not resume.
+
+        Raises InvalidRequest.
+        """
+        listeners, missed = self._exchange.listen_to_each(parent.uid, topics, now), []
+        for topic, listener in zip(topics, listeners, strict=True):
+            parent.topics[topic] = listener
+            self._idle[listener] = parent
+            if resume is not None and not self._exchange.resume(listener, resume):
+                missed.append(topic)
+        answer(missed)
+        for listener in listeners:
+            self.wake(listener)
+
+    def unsubscribe(self, parent: "Multiplexed[Listener]", topic: str) -> None:
+        """Remove the listener of an idle topic."""
+        listener = parent.topics.pop(topic)
+        del self._idle[listener]
+        self._exchange.unlisten(listener)
+
     def pause(self, incarnation: int) -> None:
         """Send the listeners their remaining rows, whatever their credit, and then `paused`."""
         listeners, paused = self._exchange.listeners, codec.paused_row(incarnation)
-        for listener in listeners.pausable(self._streams):
+        for listener in listeners.pausable(self._pause_multiplexed(incarnation)):
             # Sending may close a connection, and with it other listeners.
             while (stream := self._streams.get(listener)) is not None:
                 rows = listeners.read(listener, self._wall_ms)
@@ -58,6 +94,26 @@ class ListenerStreams:
                 self._socket.send(stream.name, protocol.batch(stream.number, rows + last))
                 if last:
                     break
+
+    def _pause_multiplexed(self, incarnation: int) -> list[Listener]:
+        """Pause all multiplexed listeners without unread rows; return the other listeners.
+
+        One row stands for all of a stream's, and comes first. So it fits into the socket's buffer.
+        """
+        for listener in [it for it in self._idle if it.has_rows]:
+            self.wake(listener)
+        unread: dict[Multiplexed[Listener], list[int]] = {it: [] for it in {*self._idle.values()}}
+        others = []
+        for listener, stream in self._streams.items():
+            if stream.parent is not None and stream.parent.is_open:
+                numbers = unread.setdefault(stream.parent, [])
+                if not listener.has_rows:
+                    continue
+                numbers.append(stream.number)
+            others.append(listener)
+        for parent, numbers in unread.items():
+            parent.send_row("paused", incarnation, numbers)
+        return others
 
     def more(self, name: bytes, number: int, batches: int) -> None:
         """Add credit for more batches, if there is such a listener."""
@@ -78,10 +134,25 @@ class ListenerStreams:
 
     def wake(self, listener: Listener) -> None:
         """Send a listener's rows in its connection's next turn."""
+        if not listener.has_rows:
+            return
+        if (parent := self._idle.pop(listener, None)) is not None:
+            self._open_for(parent, listener)
         stream = self._streams.get(listener)
-        if stream is not None and stream.credit and not stream.is_sending and listener.has_rows:
+        if stream is not None and stream.credit and not stream.is_sending:
             stream.is_sending = True
             self._socket.stream(stream.name, self._frames(stream), light=True)
+
+    def _open_for(self, parent: "Multiplexed[Listener]", listener: Listener) -> None:
+        (topic,) = listener.feed.topics
+        del parent.topics[topic]
+        stream = self._add(_Stream(parent.name, parent.next_number(), listener, parent))
+        parent.announce(topic, stream.number)
+
+    def _add(self, stream: _Stream) -> _Stream:
+        self._streams[stream.listener] = stream
+        self._of.setdefault(stream.name, {})[stream.number] = stream
+        return stream
 
     def _close(self, stream: _Stream) -> None:
         stream.credit = 0

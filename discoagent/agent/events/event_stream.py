@@ -3,6 +3,7 @@
 from discoagent.agent.context import Context
 from discoagent.agent.events.event_log import EventLog
 from discoagent.agent.events.history_queries import HistoryQueries
+from discoagent.agent.events.idle_watches import IdleWatches
 from discoagent.agent.events.log_store import LogStore, continued
 from discoagent.agent.events.resume import Resumer
 from discoagent.agent.events.watches import Watches
@@ -57,6 +58,9 @@ class EventStream:
             days=context.config.history.days,
             rows=queries.rows,
         )
+        resumer = Resumer(
+            replica, self._event_log, self._log_store, queries.shown, wall_ms, rows=queries.rows
+        )
         self.watches = Watches(
             loop=loop,
             send=context.socket.send,
@@ -64,11 +68,10 @@ class EventStream:
             shown=queries.shown,
             rows=queries.rows,
             event_log=self._event_log,
-            resumer=Resumer(
-                replica, self._event_log, self._log_store, queries.shown, wall_ms, rows=queries.rows
-            ),
+            resumer=resumer,
             wall_ms=wall_ms,
         )
+        self.idle_watches = IdleWatches(context, self.watches, self._event_log, resumer)
         context.driver.publish_to(self.publish)
         context.readiness.wait(WAIT_MS_MAX, self.begin)  # before any query
         context.server.add(self.history.handlers(context.server))
@@ -95,7 +98,7 @@ class EventStream:
     @property
     def observed(self) -> bool:
         """False while entries of peers only become the log's baseline, and there is no watch."""
-        return self._event_log.begun or bool(self.watches)
+        return self._event_log.begun or bool(self.watches or self.idle_watches)
 
     @property
     def count(self) -> int:
@@ -107,6 +110,7 @@ class EventStream:
         for logged in self._event_log.follow(events):
             if logged.event.node == self._me:
                 self.persistence.note(logged.event)
+            self.idle_watches.activate(logged.event)
             self.watches.publish(logged)
         self._log_store.write_soon()
 
@@ -123,4 +127,5 @@ class EventStream:
         """Write and send everything that is left."""
         self.history.close()
         self._log_store.close()
+        self.idle_watches.close()
         self.watches.close()

@@ -252,7 +252,7 @@ class Watches:
         uid: int = 0,
         remote: RemoteEntries | None = None,
     ) -> OpenWatch:
-        """Add a watch for a user; its first event comes after `begin` or `go_on`."""
+        """Add a watch for a user; its first event comes after `begin`, `follow` or `go_on`."""
         if not scope.groups():
             raise InvalidRequest("services: a watch needs services or topics", field="services")
         if (name, number) in self._watches:
@@ -281,6 +281,11 @@ class Watches:
         if self._open(watch):
             watch.begun = True
             self._schedule(watch)
+
+    def follow(self, watch: OpenWatch) -> None:
+        """Send only the changes from now on, because the client knows the current entries."""
+        watch.begun = True
+        watch.feed.follow(watch)
 
     def go_on(self, watch: OpenWatch, request: ResumeRequest) -> None:
         """Send the missed events instead of the current entries, then further events."""

@@ -3,10 +3,13 @@
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+import msgpack
+
 from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.rows import RowFormat
 from discoagent.api import protocol
 from discoagent.core.replica import Shown
+from discoagent.model.rows import AFTER, BEFORE, NAME
 from discoagent.store.rows import LoggedEvent
 
 Present = Callable[[Scope], Iterable[Shown | None]]
@@ -34,6 +37,15 @@ def _change(rows: RowFormat, logged: LoggedEvent) -> tuple[Any, ...]:
         change.cause.word,
         change.cause.actor,
     )
+
+
+def name_in(packed: bytes) -> str | None:
+    """Return the service or topic of a packed event; None for a mark, and for BREATH."""
+    if packed == BREATH:
+        return None
+    fields = msgpack.unpackb(packed)
+    row = fields[AFTER] or fields[BEFORE]
+    return None if row is None else str(row[NAME])
 
 
 def mark(kind: str, at: int, token: str | None, node: str | None = None) -> bytes:

@@ -13,7 +13,7 @@ from discoagent.api.protocol import DOOR_TROUBLE_BYTES_MAX, DOOR_TROUBLES_MAX, W
 from discoagent.api.rules import LifetimeRequest, MetaName, Target
 from discoagent.api.token import Token, read
 from discoagent.config.settings import DOORS
-from discoagent.core.limits import NODES_MAX
+from discoagent.core.limits import NODES_MAX, NUMBER_MAX
 from discoagent.errors import InvalidRequest, shorten
 from discoagent.model import filters
 from discoagent.model.check import Check as HealthCheck
@@ -407,6 +407,33 @@ class ListenCall(NamedTuple):
     resume: int | None = None
 
 
+class MultiplexCall(NamedTuple):
+    """Open a stream for many idle topics; `kind` is `watch` or `listen`."""
+
+    kind: str
+
+
+class SubscribeCall(NamedTuple):
+    """Add topics to a multiplexed stream, from now on, or as in `WatchCall` and `ListenCall`."""
+
+    stream: int
+    topics: tuple[str, ...]
+    token: Token | None = None
+    resume: int | None = None
+
+
+class UnsubscribeCall(NamedTuple):
+    """Remove a topic from a multiplexed stream."""
+
+    stream: int
+    topic: str
+
+
+def _stream_number(value: Any, field: str) -> int:
+    """Validate the number of a request, or the negative one of a stream that the agent opened."""
+    return rules.integer(value, field, -NUMBER_MAX, NUMBER_MAX)
+
+
 def _filter(value: Any, field: str) -> Filter:
     if type(value) is not str:
         raise InvalidRequest(f"{field}: must be a text, not {shorten(value)}", field=field)
@@ -617,10 +644,21 @@ OPERATIONS: Mapping[str, Operation] = {
     "listen": Operation(
         ListenCall, {"topics": rules.some_topics, "resume": rules.or_none(rules.number)}
     ),
+    "multiplex": Operation(MultiplexCall, {"kind": rules.one_of(("watch", "listen"))}),
+    "subscribe": Operation(
+        SubscribeCall,
+        {
+            "stream": rules.number,
+            "topics": rules.some_topics,
+            "token": rules.or_none(_token),
+            "resume": rules.or_none(rules.number),
+        },
+    ),
+    "unsubscribe": Operation(UnsubscribeCall, {"stream": rules.number, "topic": rules.topic}),
     "seen": Operation(SeenCall, {"nodes": rules.or_none(_nodes), **_WAIT}),
     "converged": Operation(ConvergedCall, _WAIT),
-    "cancel": Operation(CancelCall, {"watch": rules.number}),
-    "more": Operation(MoreCall, {"watch": rules.number, "batches": _batches}),
+    "cancel": Operation(CancelCall, {"watch": _stream_number}),
+    "more": Operation(MoreCall, {"watch": _stream_number, "batches": _batches}),
     "log-level": Operation(LogLevelCall, {"level": rules.or_none(rules.log_level)}),
     "monitor": Operation(MonitorCall, {"level": rules.log_level}),
     "examine": Operation(ExamineCall, {}),

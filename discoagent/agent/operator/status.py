@@ -81,7 +81,7 @@ class AgentStatus:
             "api": API_VERSION,
             "wire": WIRE_VERSION,
             "pid": os.getpid(),
-            "offers": ["resume", "owner", "retry", "key", "only"],
+            "offers": ["resume", "owner", "retry", "key", "only", "multiplex"],
         }
 
     def report(self) -> dict[str, Any]:
