@@ -4,7 +4,7 @@
 
 frames    reads requests, and writes replies and pushes
 faults    bounded warnings about what fails on the server's side
-shared    a stream of the agent that the channels of a topic share
+shared    a subscription or a stream of the agent that the channels of a topic share
 state     the metas of a topic as JSON
 diffs     the unsent changes of a topic, merged for each channel
 topics    one watch for each topic, shared by all sockets; decides when a diff is sent

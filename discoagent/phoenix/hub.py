@@ -4,14 +4,16 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from discoagent.aio import AsyncDisco
+from discoagent.client._async.multiplexing import Multiplexer
 from discoagent.errors import AgentUnavailable
 from discoagent.phoenix.faults import Faults
 from discoagent.phoenix.relays import Pace, Relay
 from discoagent.phoenix.removals import Removals
-from discoagent.phoenix.shared import SharedStream
+from discoagent.phoenix.shared import SharedStream, Source
 from discoagent.phoenix.topics import Topic
 from discoagent.phoenix.turns import Turns
 
@@ -20,7 +22,7 @@ CALLS_AT_ONCE = 64  # further ones wait here, where their client's timeout does 
 CLIENT_TIMEOUT_SECONDS = 300.0
 CLIENT_CLOSE_SECONDS = 2.0
 
-S = TypeVar("S", bound=SharedStream[Any])
+S = TypeVar("S", bound=SharedStream[Any, Any])
 
 
 def patient_client(socket: str | None = None) -> AsyncDisco:
@@ -57,10 +59,9 @@ def agent_timeout() -> AgentUnavailable:
 class Streams(Generic[S]):
     """The watches or the listeners of a server, one for each topic that has users."""
 
-    def __init__(self, make: Callable[[str], S], start: Callable[[S], asyncio.Task[None]]) -> None:
-        self._make, self._start = make, start
+    def __init__(self, source: Source, make: Callable[[Source, str], S]) -> None:
+        self._source, self._make = source, make
         self._by_name: dict[str, S] = {}
-        self._running: dict[S, asyncio.Task[None]] = {}
         self._users = Counter[S]()
 
     def find(self, name: str) -> S | None:
@@ -71,8 +72,8 @@ class Streams(Generic[S]):
         """Return the stream of a topic, which runs until each user has released it."""
         stream = self._by_name.get(name)
         if stream is None or stream.error is not None:
-            stream = self._by_name[name] = self._make(name)
-            self._running[stream] = self._start(stream)
+            stream = self._by_name[name] = self._make(self._source, name)
+            stream.open()
         self._users[stream] += 1
         return stream
 
@@ -81,9 +82,11 @@ class Streams(Generic[S]):
         self._users[stream] -= 1
         if not self._users[stream]:
             del self._users[stream]
-            self._running.pop(stream).cancel()
+            stream.close()
             if self._by_name.get(stream.name) is stream:
                 del self._by_name[stream.name]
+            if not self._users:
+                self._source.multiplexer.close()
 
 
 class Hub:
@@ -99,10 +102,12 @@ class Hub:
         self.faults = faults or Faults()
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
         self.turns = Turns()
-        pace = Pace()
-        self.topics = Streams[Topic](lambda name: Topic(disco, name, grace=grace), self._follow)
+        watches, listeners = (
+            Source(Multiplexer(disco, it), self.faults, self._start) for it in ("watch", "listen")
+        )
+        self.topics = Streams[Topic](watches, partial(Topic, grace=grace))
         self.relays = Streams[Relay](
-            lambda name: Relay(disco, name, pace, self._before_message), self._follow
+            listeners, partial(Relay, pace=Pace(), before_message=self._before_message)
         )
         self.removals = Removals(disco, self.faults, self.topics.find, self._start)
         self._tasks: set[asyncio.Task[None]] = set()
@@ -111,9 +116,6 @@ class Hub:
         """Keep a message from overtaking its sender's join while the topic is paused."""
         if (topic := self.topics.find(name)) is not None:
             topic.send_arrivals()
-
-    def _follow(self, stream: SharedStream[Any]) -> asyncio.Task[None]:
-        return self._start(stream.run(self.faults))
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

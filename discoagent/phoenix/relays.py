@@ -8,16 +8,17 @@ needs a `Permission` of its own.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Protocol
 
-from discoagent.aio import AsyncDisco
+from discoagent.aio import AsyncDisco, AsyncListener
+from discoagent.client._async.multiplexing import Multiplexer
+from discoagent.client._async.subscriptions import ListenSubscription
 from discoagent.errors import AgentUnavailable, DiscoError, Refused
 from discoagent.model.message import Message
 from discoagent.phoenix import frames
-from discoagent.phoenix.faults import Faults
 from discoagent.phoenix.outbox import MESSAGES_PER_PASS, Kind, Unsent
-from discoagent.phoenix.shared import Failing, SharedStream, opened
+from discoagent.phoenix.shared import Failing, SharedStream, Source, opened
 
 MESSAGE_COST_BYTES = 1_024  # a larger message counts as several
 PERMISSION_SECONDS = 1.0  # for which joins wait for a `Permission`
@@ -87,17 +88,16 @@ async def _listen_briefly(disco: AsyncDisco, topic: str) -> None:
             raise AgentUnavailable("the agent has not answered")
 
 
-class Relay(SharedStream[Receiver]):
-    """The listener of a topic. `run` passes its messages to `subscribers`."""
+class Relay(SharedStream[Receiver, AsyncListener]):
+    """The listener of a topic, whose messages go to `subscribers`."""
 
     noun = "listener"
 
     def __init__(
-        self, disco: AsyncDisco, name: str, pace: Pace, before_message: Callable[[str], None]
+        self, source: Source, name: str, pace: Pace, before_message: Callable[[str], None]
     ) -> None:
         """`before_message` is called with the topic's name before each message is delivered."""
-        super().__init__(name)
-        self._disco = disco
+        super().__init__(source, name)
         self._pace = pace
         self._before_message = before_message
         self._is_away = False
@@ -108,34 +108,40 @@ class Relay(SharedStream[Receiver]):
 
         None: the listener is not in place, so the agent's answer to it decides.
         """
-        if not self._current.is_set():
+        if not self._is_current:
             return None
         if self._permission is None or self._permission.asking.done():
-            self._permission = Permission(self._disco, self.name)
+            self._permission = Permission(self._source.multiplexer.disco, self.name)
         return self._permission
 
-    async def run(self, faults: Faults) -> None:
-        """Follow the topic until this is cancelled, or the agent refuses the listener."""
-        try:
-            await super().run(faults)
-        finally:
-            if self._permission is not None:
-                self._permission.asking.cancel()
+    def close(self) -> None:
+        """Stop listening."""
+        super().close()
+        if self._permission is not None:
+            self._permission.asking.cancel()
 
-    async def _follow(self) -> None:
-        listener = await opened(lambda: self._disco.listen(self.name, on_link=self._take_link))
-        async with listener:
-            if not self._is_away:  # with `require=False`, it begins without the agent
-                self._current.set()
-            async for message in listener:
+    def take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
+        """Process that the agent has gone away, or that the listener is in place."""
+        self._is_away = not up
+        self._set_current(is_current=up)
+
+    def read(self, messages: Iterator[Message]) -> None:
+        """Deliver the unread messages of the subscription."""
+
+        async def deliver() -> None:
+            for message in messages:
                 await self._deliver(self._encoded(message))
 
-    def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
-        self._is_away = not up
-        if up:
-            self._current.set()
-        else:
-            self._current.clear()
+        self._start(deliver)
+
+    def _subscribe(self, multiplexer: Multiplexer) -> ListenSubscription:
+        return ListenSubscription(multiplexer, self)
+
+    async def _follow(self, listener: AsyncListener) -> None:
+        async with await opened(lambda: listener):
+            self._set_current(is_current=not self._is_away)  # it may have begun without the agent
+            async for message in listener:
+                await self._deliver(self._encoded(message))
 
     def _encoded(self, message: Message) -> Unsent:
         if message.event is None:

@@ -2,9 +2,10 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
-from typing import Generic, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from discoagent.client._async.multiplexing import Multiplexer, Subscription
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.phoenix.faults import Faults
 
@@ -19,27 +20,56 @@ class Failing(Protocol):
         """End the channel, because the stream has ended."""
 
 
+class Source(NamedTuple):
+    """What all watches, or all listeners, of a server share."""
+
+    multiplexer: Multiplexer
+    faults: Faults
+    start_task: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+
+
 S = TypeVar("S", bound=Failing)
+W = TypeVar("W")
 T = TypeVar("T")
 
 
-class SharedStream(ABC, Generic[S]):
-    """`run` follows the topic `name`, and passes what it reads to `subscribers`.
+class SharedStream(ABC, Generic[S, W]):
+    """Follows the topic `name` between `open` and `close`, for its `subscribers`.
 
-    `error`: the reason why the stream has ended, or None.
+    An idle topic is only a subscription, and has no task. `error`: the reason why the stream has
+    ended, or None.
     """
 
     noun: str
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, source: Source, name: str) -> None:
         self.name = name
         self.subscribers: set[S] = set()
         self.error: DiscoError | None = None
-        self._current = asyncio.Event()
+        self._source = source
+        self._subscription: Subscription | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._is_current = False
+        self._became_current: asyncio.Event | None = None  # only while awaited: it takes 1 KiB
+
+    def open(self) -> None:
+        """Begin to follow the topic; this waits while the agent is away."""
+        self._subscription = self._subscribe(self._source.multiplexer)
+        self._source.multiplexer.add(self._subscription)
+
+    def close(self) -> None:
+        """Stop following the topic."""
+        if self._subscription is not None:
+            self._subscription.close()
+        if self._task is not None:
+            self._task.cancel()
+        self._subscription = self._task = None  # both refer back to this stream
 
     async def current(self) -> None:
         """Wait until the stream is in place and the agent is there. Raises the stream's error."""
-        await self._current.wait()
+        if not self._is_current:
+            self._became_current = self._became_current or asyncio.Event()
+            await self._became_current.wait()
         self.check()
 
     def check(self) -> None:
@@ -47,11 +77,28 @@ class SharedStream(ABC, Generic[S]):
         if self.error is not None:
             raise self.error
 
-    async def run(self, faults: Faults) -> None:
-        """Follow the topic until this is cancelled, or the agent refuses the stream."""
+    def follow(self, make: Callable[[], W]) -> None:
+        """Read an ordinary watch or listener from now on."""
+
+        async def read() -> None:
+            await self._follow(make())
+            raise DiscoError("the client of the agent was closed", kind=CLOSED)
+
+        self._start(read)
+
+    def _set_current(self, *, is_current: bool) -> None:
+        self._is_current = is_current
+        if is_current and self._became_current is not None:
+            self._became_current.set()
+            self._became_current = None
+
+    def _start(self, read: Callable[[], Awaitable[None]]) -> None:
+        self._task = self._source.start_task(self._run(read))
+
+    async def _run(self, read: Callable[[], Awaitable[None]]) -> None:
+        faults = self._source.faults
         try:
-            await self._follow()
-            self.error = DiscoError("the client of the agent was closed", kind=CLOSED)
+            await read()
         except DiscoError as error:
             self.error = error
             if self.subscribers and error.kind != CLOSED:  # a join that waits reports it itself
@@ -59,13 +106,20 @@ class SharedStream(ABC, Generic[S]):
         except Exception as error:  # noqa: BLE001 - or its channels would silently get nothing
             self.error = DiscoError("internal error")
             faults.bug(self.noun, self.name, error)
-        self._current.set()
-        for subscriber in list(self.subscribers):
-            subscriber.fail()
+        self._task = None
+        if self.error is not None:
+            self.close()
+            self._set_current(is_current=True)
+            for subscriber in list(self.subscribers):
+                subscriber.fail()
 
     @abstractmethod
-    async def _follow(self) -> None:
-        """Read the stream until its client is closed, and keep `_current` up to date."""
+    def _subscribe(self, multiplexer: Multiplexer) -> Subscription:
+        """Return a subscription with this stream as its reader."""
+
+    @abstractmethod
+    async def _follow(self, stream: W, /) -> None:
+        """Read a watch or a listener until its client is closed."""
 
 
 async def opened(begin: Callable[[], Awaitable[T]]) -> T:

@@ -12,13 +12,15 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from discoagent.aio import AsyncDisco, AsyncPresenceWatch
+from discoagent.aio import AsyncPresenceWatch
 from discoagent.client._async.batches import has_backlog
+from discoagent.client._async.multiplexing import Multiplexer
+from discoagent.client._async.subscriptions import WatchSubscription
 from discoagent.model.presence import TopicEvent
 from discoagent.phoenix import frames
 from discoagent.phoenix.diffs import PendingDiff
 from discoagent.phoenix.lingering import LingeringMetas
-from discoagent.phoenix.shared import Failing, SharedStream, opened
+from discoagent.phoenix.shared import Failing, SharedStream, Source, opened
 from discoagent.phoenix.state import EncodedMeta, TopicState
 
 BURST_EVENTS_MAX = 200  # applied together; then other tasks get their turn
@@ -35,17 +37,17 @@ class Subscriber(Failing, Protocol):
         """Send a diff or a count."""
 
 
-class Topic(SharedStream[Subscriber]):
-    """The metas of a topic. `run` updates them, and sends the diffs to `subscribers`.
+class Topic(SharedStream[Subscriber, AsyncPresenceWatch]):
+    """The metas of a topic, whose diffs go to `subscribers`.
 
     The last meta of a key stays for `grace` seconds after its removal.
     """
 
     noun = "watch"
 
-    def __init__(self, disco: AsyncDisco, name: str, *, grace: float = 0) -> None:
-        super().__init__(name)
-        self._disco = disco
+    def __init__(self, source: Source, name: str, *, grace: float = 0) -> None:
+        super().__init__(source, name)
+        self._grace = grace
         self._state = TopicState()
         self._pending: PendingDiff[Subscriber] | None = None
         self._pause: asyncio.TimerHandle | None = None
@@ -54,7 +56,7 @@ class Topic(SharedStream[Subscriber]):
         self._sent_counts: dict[Subscriber, str] = {}  # of the subscribers that get no list
         self._count_is_stale = False
         self._watch: AsyncPresenceWatch | None = None
-        self._lingering = LingeringMetas(grace, self._expire, self._has_backlog) if grace else None
+        self._lingering: LingeringMetas | None = None  # from the first meta on
 
     def subscribe(self, subscriber: Subscriber) -> str:
         """Return the current payload of `presence_state`, and send later changes as diffs."""
@@ -74,11 +76,13 @@ class Topic(SharedStream[Subscriber]):
         self.subscribers.discard(subscriber)
         self._sent_counts.pop(subscriber, None)
 
-    async def _follow(self) -> None:
-        watch = await opened(lambda: self._disco.watch_presence(self.name, on_link=self._take_link))
+    def _subscribe(self, multiplexer: Multiplexer) -> WatchSubscription:
+        return WatchSubscription(multiplexer, self)
+
+    async def _follow(self, watch: AsyncPresenceWatch) -> None:
         self._watch = watch
         try:
-            async with watch:
+            async with await opened(lambda: watch):
                 async for event in watch:
                     self.apply(await _burst(event, watch))
                     if has_backlog(watch):
@@ -93,16 +97,16 @@ class Topic(SharedStream[Subscriber]):
     def _has_backlog(self) -> bool:
         return self._watch is not None and has_backlog(self._watch)
 
-    def _take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
+    def take_link(self, up: bool) -> None:  # noqa: FBT001 - a callback
+        """Process that the agent has gone away, or is there."""
         if self._lingering is not None:
             if up:
                 self._lingering.resume()
             else:
                 self._lingering.suspend()
-        if not up:
-            self._current.clear()
-        elif self._synced:
-            self._current.set()
+        if up and self._watch is None:  # the agent has accepted the subscription: it is empty
+            self._synced = True
+        self._set_current(is_current=up and self._synced)
 
     def apply(self, events: Iterable[TopicEvent]) -> None:
         """Change the state, and send the changes unless the topic is paused or held."""
@@ -131,11 +135,11 @@ class Topic(SharedStream[Subscriber]):
     def _take(self, event: TopicEvent) -> None:
         if event.kind == "synced":
             self._synced = True
-            self._current.set()
+            self._set_current(is_current=True)
         # The two metas are equal if only the owner or the lifetime has changed.
         if event.key is None or event.before == event.meta:
             return
-        if self._lingering is not None and self._take_with_grace(self._lingering, event.key, event):
+        if self._grace and self._take_with_grace(event.key, event):
             return
         old = self._state.pop(event.key, event.before["ref"]) if event.before else None
         new = None
@@ -144,8 +148,11 @@ class Topic(SharedStream[Subscriber]):
             self._state.add(new)
         self._queue_change(old, new)
 
-    def _take_with_grace(self, lingering: LingeringMetas, key: str, event: TopicEvent) -> bool:
+    def _take_with_grace(self, key: str, event: TopicEvent) -> bool:
         """Apply an event that starts or cancels a grace period; return False for any other."""
+        if self._lingering is None:
+            self._lingering = LingeringMetas(self._grace, self._expire, self._has_backlog)
+        lingering = self._lingering
         if event.meta is None:
             last = self._state.only_meta(key, event.before["ref"]) if event.before else None
             if last is not None:

@@ -146,13 +146,13 @@ async def test_sockets_share_a_watch_and_the_text_of_a_diff(app, disco, monkeypa
     async with connected(app) as one, connected(app) as other:
         for client in (one, other):
             await client.join("shared")
-        (watch,) = watches
         disco.track("shared", "a")
         for client in (one, other):
             await client.sees("shared", {"a": [{}]})
             assert await client.ask("shared", "phx_leave") == OK
 
         assert encoded.count("presence_diff") == 1
+        (watch,) = watches
         await until(lambda: watch.closed)
 
 

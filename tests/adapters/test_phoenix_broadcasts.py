@@ -9,6 +9,10 @@ import pytest
 from discoagent.adapters import phoenix
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
+from discoagent.api.protocol import Status
+from discoagent.client import calls
+from discoagent.client._async.multiplexing import Multiplexer
+from discoagent.client.session import Reply
 from discoagent.errors import AgentUnavailable, InvalidRequest, Refused
 from discoagent.phoenix import frames, hub, outbox, relays
 from tests.adapters.presence_app import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
@@ -41,14 +45,14 @@ def app(agent, monkeypatch):
 
 @pytest.fixture
 def listeners(monkeypatch):
-    """All listeners that are made in an event loop."""
-    made, listen = [], AsyncDisco.listen
+    """The subscriptions of all listeners that servers have opened."""
+    made, subscribe = [], relays.Relay._subscribe
 
-    def recorded(*arguments, **options):
-        made.append(listen(*arguments, **options))
+    def recorded(*arguments):
+        made.append(subscribe(*arguments))
         return made[-1]
 
-    monkeypatch.setattr(AsyncDisco, "listen", recorded)
+    monkeypatch.setattr(relays.Relay, "_subscribe", recorded)
     return made
 
 
@@ -65,13 +69,8 @@ async def test_a_channel_gets_the_messages_of_its_topic(app, disco):
 
 
 async def test_a_join_waits_for_its_listener(app, disco, monkeypatch):
-    may_listen, follow = asyncio.Event(), relays.Relay._follow
-
-    async def later(relay):
-        await may_listen.wait()
-        await follow(relay)
-
-    monkeypatch.setattr(relays.Relay, "_follow", later)
+    waiting, open_relay = [], relays.Relay.open
+    monkeypatch.setattr(relays.Relay, "open", lambda it: waiting.append(it))  # noqa: PLW0108
     async with connected(app) as client:
         joining = await client.send("first", "phx_join")
         async with connected(chat(broadcasts=False)) as other:  # a join that needs no listener
@@ -79,7 +78,7 @@ async def test_a_join_waits_for_its_listener(app, disco, monkeypatch):
         await client.beat()
         assert len(client.frames) == 1
 
-        may_listen.set()
+        open_relay(*waiting)
         assert await client.reply(joining) == OK
         disco.broadcast("first", "at once")
         assert await client.message() == ("at once", {})
@@ -123,9 +122,10 @@ async def test_channels_share_a_listener_and_the_text_of_a_message(
         await one.beat()
         assert one.messages() == [("both", {})]
 
-        (listener,) = (it for it in listeners if not it.closed)
+        (listener,) = listeners
+        assert listener.stream is not None
         assert await other.ask("shared", "phx_leave") == OK
-        await until(lambda: listener.closed)
+        assert listener.stream is None
 
 
 @pytest.mark.usefixtures("app")
@@ -228,6 +228,7 @@ async def test_a_refused_listener_refuses_the_join(app, disco, monkeypatch, capl
 
     async with connected(app) as client:
         with monkeypatch.context() as patch:
+            patch.setattr(Multiplexer, "add", lambda _, it: it.on_declined())
             patch.setattr(AsyncDisco, "listen", refuse)
             assert await client.ask(refusal.kind, "phx_join", {"key": "a"}) == error(refusal.kind)
         assert disco.presence(refusal.kind) == {}
@@ -257,7 +258,8 @@ async def test_a_channel_whose_listener_ends_is_told_to_join_again(app, disco, l
     async with connected(app) as client:
         await client.join("ends", key="a")
         await client.sees("ends", {"a": [{}]})
-        await listeners[0].close()
+        refusal = Refused("no more").to_json()
+        listeners[0].put(Reply(0, calls.listen(["ends"]), Status.ERROR, [], refusal))
 
         assert await client.read() == ["1", None, "ends", "phx_error", {}]
         await until(lambda: not disco.presence("ends"))
@@ -365,7 +367,9 @@ async def test_a_join_without_an_agent_gives_up(tmp_path, monkeypatch, listeners
         connected(chat(disco=disco)) as client,
     ):
         assert await client.ask("room", "phx_join") == error("unavailable")
-        await until(lambda: all(it.closed for it in listeners))
+        (listener,) = listeners
+        assert not listener.multiplexer._waiting
+        assert listener.multiplexer._task is None
 
 
 @pytest.mark.parametrize("option", ["broadcasts", "on_push"])

@@ -4,6 +4,7 @@ import asyncio
 import signal
 import socket
 import time
+from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 
 import pytest
@@ -11,11 +12,10 @@ import pytest
 from discoagent.adapters.phoenix import PresenceApp, disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
-from discoagent.client._async.resuming import TURNS_MAX
+from discoagent.client._async import multiplexing
 from tests.adapters.presence_app import authorize, on_connect
 from tests.agent.harness import Cluster, own_loopback
-from tests.client.withheld import Withheld
-from tests.phoenix.sockets import connected
+from tests.phoenix.sockets import OK, connected
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, until
 
@@ -65,10 +65,10 @@ class Server:
     def resumed(self):
         """Return the number of topics whose watch and listener are both in place."""
         kinds = self._hub.topics, self._hub.relays
-        return sum(all(it.find(name)._current.is_set() for it in kinds) for name in self._topics)
+        return sum(all(it.find(name)._is_current for it in kinds) for name in self._topics)
 
-    async def assert_join_and_logout_work(self, agent):
-        await self.visitor.join("new", key="alice")
+    async def assert_join_and_logout_work(self, agent, joining):
+        assert await self.visitor.reply(joining) == OK
         with Disco(agent.socket, timeout=DEADLINE) as disco:
             await asyncio.to_thread(disconnect, disco, "visitor")
         assert await self.visitor.close_code() == 1001
@@ -99,17 +99,27 @@ async def serving(agent, topics):
 
 
 async def test_a_join_and_a_logout_do_not_wait_for_the_topics(monkeypatch):
-    topics = TOPICS[: 3 * TURNS_MAX]
+    rounds, may_go_on = Counter(), asyncio.Event()
+    subscribe_some = multiplexing.Multiplexer._subscribe_some
+
+    async def only_one_round(multiplexer):
+        await subscribe_some(multiplexer)
+        rounds[multiplexer] += 1
+        await may_go_on.wait()
+
     with Cluster("a") as cluster:
-        async with serving(cluster["a"], topics) as server:
-            withheld = Withheld(monkeypatch, lambda it: it["topics"][0] in topics)
-            agent = await restart(cluster)
-            await until(lambda: len(withheld.streams) >= 2 * TURNS_MAX)
+        async with serving(cluster["a"], TOPICS[:100]) as server:
+            monkeypatch.setattr(multiplexing, "NAMES_MAX", 10)
+            monkeypatch.setattr(multiplexing.Multiplexer, "_subscribe_some", only_one_round)
+            await asyncio.to_thread(cluster["a"].stop)
+            joining = await server.visitor.send("new", "phx_join", {"key": "alice"})
+            await until(lambda: server._hub.relays.find("new"))
+            agent = await asyncio.to_thread(cluster.start, "a")
 
-            await server.assert_join_and_logout_work(agent)
+            await server.assert_join_and_logout_work(agent, joining)
 
-            assert len(withheld.streams) == 2 * TURNS_MAX  # watches, and listeners
-            withheld.release()
+            assert (server.resumed(), list(rounds.values())) == (10, [1, 1])
+            may_go_on.set()
             await server.assert_topics_work()
 
 
@@ -144,12 +154,11 @@ async def test_a_slow_server_keeps_its_connection():
         async with serving(cluster["a"], topics) as server:
             with third_of_a_core():
                 agent = await restart(cluster)
-                await server.assert_join_and_logout_work(agent)
-                resumed = server.resumed()
+                joining = await server.visitor.send("new", "phx_join", {"key": "alice"})
+                await server.assert_join_and_logout_work(agent, joining)
                 await server.assert_topics_work()
 
-            print(f"{resumed} of {len(topics)} topics had resumed after the join and the logout")
-            assert resumed < len(topics) == server.resumed()
+            assert server.resumed() == len(topics)
             assert_no_connection_was_closed(agent)
 
 
@@ -179,33 +188,12 @@ async def test_a_blocked_loop_keeps_its_connection():
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-async def test_the_time_to_resume():
-    links, resumed = [], asyncio.Event()
-
-    def on_link(up):
-        links.append(up)
-        if len(links) == 4 * len(TOPICS):  # each watch and listener is down, then up
-            resumed.set()
-
+async def test_100_000_topics_miss_nothing_at_a_restart():
+    topics = [f"user:{it}" for it in range(100_000)]
     with Cluster("a") as cluster:
-        async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
-            watches = [disco.watch_presence(it, on_link=on_link) for it in TOPICS]
-            listeners = [disco.listen(it, on_link=on_link) for it in TOPICS]
-            await in_batches(anext, watches)
-            await in_batches(lambda it: it, listeners)
-            events = [asyncio.ensure_future(anext(it)) for it in (*listeners, *watches)]
-            await asyncio.to_thread(cluster["a"].stop)
-            stopped_at, used = time.monotonic(), time.process_time()
-            await asyncio.to_thread(cluster.start, "a")
+        async with serving(cluster["a"], topics) as server:
+            await restart(cluster)
+            await server.assert_topics_work()
 
-            await resumed.wait()
-            await disco.track(TOPICS[-1], "alice")
-            assert (await events[-1]).key == "alice"
-            print(
-                f"all had resumed {time.monotonic() - stopped_at:.0f} s after the stop, with "
-                f"{time.process_time() - used:.0f} s of CPU time; "
-                f"{sum(it.done() for it in events[: len(listeners)])} listeners got `missed`"
-            )
-            assert links.count(False) == 2 * len(TOPICS)
-            for event in events:
-                event.cancel()
+            assert server.resumed() == len(topics)
+            assert all(it.messages() == [("mail", {})] for it in server._sockets)

@@ -70,9 +70,9 @@ async def test_a_period_restarts_when_the_agent_is_back():
     room = Room(1, grace=5)
     room.change(TOGGLE, TOGGLE)
     await room.wait(4)
-    room.topic._take_link(up=False)
+    room.topic.take_link(up=False)
     await room.wait(6)
-    room.topic._take_link(up=True)
+    room.topic.take_link(up=True)
     await room.wait(4)
     assert room.first.shown
     await room.wait(2)

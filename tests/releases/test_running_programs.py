@@ -343,21 +343,25 @@ def test_the_xds_door(site, installed, host):
     assert_door_stops(installed, door)
 
 
-@pytest.mark.parametrize("joined", [False, True], ids=["connected", "joined"])
-async def test_a_presence_app(site, installed, host, joined):
-    """What its first socket has done before the upgrade decides which of its modules are old."""
+@pytest.mark.parametrize("moment", ["late", "connected", "joined"])
+async def test_a_presence_app(site, installed, host, moment):
+    """What it has done before the upgrade decides which of its modules are old."""
     for name in ("uvicorn", "websockets"):
         pytest.importorskip(name, reason=f"missing: {name}")
     script = str(Path(__file__).with_name("presence_application.py"))
-    server = start(site, installed.code, [sys.executable, script, host.socket])
+    server = start(site, installed.code, [sys.executable, script, host.socket, moment])
+    if moment == "late":
+        server.line("^client used$")
+        installed.upgrade()
+        print(file=server.process.stdin, flush=True)
     address = SimpleNamespace(port=int(server.line(r"^port (\d+)$")[1]))
 
     async with connected(address) as alice:
         await alice.beat()
-        if not joined:
+        if moment == "connected":
             installed.upgrade()
         await alice.join("room", name="alice", away=False)
-        if joined:
+        if moment == "joined":
             installed.upgrade()
 
         async with connected(address) as bob:
@@ -372,8 +376,8 @@ async def test_a_presence_app(site, installed, host, joined):
             await disco.track("room", "carol", {})
             await alice.sees("room", {"alice": [{"away": False}], "carol": [{}]})
 
-    assert "adapters.phoenix" in installed.old(server.process.pid)
-    assert ("client.listening" in installed.new(server.process.pid)) != joined
+    assert ("adapters.phoenix" in installed.old(server.process.pid)) == (moment != "late")
+    assert ("client.listening" in installed.new(server.process.pid)) == (moment == "connected")
     assert not pending_beyond_the_client(installed, server)
 
 

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from functools import partial
 from itertools import islice
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Protocol, Self, TypeVar
 
 from discoagent.api import socket_path
 from discoagent.client import calls
@@ -25,6 +25,20 @@ T = TypeVar("T")
 
 REPLIES_PER_LOOK = 1_000  # then other tasks get their turn
 BUSY_SECONDS = 0.02  # between two attempts while the agent accepts no connections
+
+
+class Receiver(Protocol):
+    """Takes the replies to a request that has many."""
+
+    @property
+    def number(self) -> int:
+        """The number of the request."""
+
+    def put(self, reply: Reply | PackedBatch, /) -> None:
+        """Add a reply."""
+
+    def wake(self) -> None:
+        """Process that the connection is lost."""
 
 
 class Stream:
@@ -104,7 +118,7 @@ class AsyncConnection:
         self._loop = asyncio.get_running_loop()
         self._room = asyncio.Semaphore(WINDOW)
         self._waiting: dict[int, asyncio.Future[CallOutcome]] = {}
-        self._streams: dict[int, Stream] = {}
+        self._streams: dict[int, Receiver] = {}
         self._greeting: Greeting | None = None
         self._hello: asyncio.Future[CallOutcome] | None = None
         self._writing = False
@@ -215,7 +229,7 @@ class AsyncConnection:
             raise self.lost
         self._send(self._connection.session.notify(call))
 
-    def cancel(self, stream: Stream) -> None:
+    def cancel(self, stream: Receiver) -> None:
         """End a stream."""
         if self._streams.pop(stream.number, None) is not None and self.lost is None:
             if self._loop.is_closed():

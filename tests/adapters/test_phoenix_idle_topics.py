@@ -1,0 +1,152 @@
+"""A server keeps its idle topics in multiplexed streams, and browsers notice no difference."""
+
+import asyncio
+import signal
+from contextlib import asynccontextmanager
+
+import pytest
+
+from discoagent.adapters.phoenix import PresenceApp
+from discoagent.aio import AsyncDisco
+from discoagent.client import Disco
+from tests.adapters.presence_app import authorize
+from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
+from tests.agent.programs import few_topics
+from tests.doors import presence_socket
+from tests.doors.door import HttpDoor
+from tests.phoenix.sockets import OK, connected, error
+from tests.waiting import DEADLINE, until
+
+TOPICS = [f"user:{it}" for it in range(few_topics.SUBSCRIBED + few_topics.ORDINARY)]
+
+
+@asynccontextmanager
+async def serving(program=None):
+    """Yield a cluster, a blocking client, the server's client, and a browser."""
+    with Cluster() as cluster:
+        socket = cluster.start("a", **({"program": program.__name__} if program else {})).socket
+        with Disco(socket, timeout=DEADLINE) as disco:
+            async with AsyncDisco(socket, timeout=DEADLINE) as own:
+                app = PresenceApp(authorize, disco=own, broadcasts=True)
+                async with connected(app) as browser:
+                    yield cluster, disco, own, browser
+
+
+async def assert_mail_arrives(disco, browser, topics):
+    for topic in topics:
+        disco.broadcast(topic, "mail", {"to": topic})
+        assert await browser.message() == ("mail", {"to": topic})
+
+
+async def test_a_topic_without_metas_has_no_task():
+    async with serving() as (_, disco, _, browser):
+        await browser.beat()
+        tasks = len(asyncio.all_tasks())
+        for topic in TOPICS:
+            await browser.join(topic)
+        await assert_mail_arrives(disco, browser, TOPICS)
+
+        await until(lambda: len(asyncio.all_tasks()) == tasks)
+
+
+async def test_beyond_the_quota_a_topic_gets_ordinary_streams_and_then_an_error(caplog):
+    async with serving(few_topics) as (_, disco, _, browser):
+        for topic in TOPICS:
+            await browser.join(topic)
+
+        assert await browser.ask("one too many", "phx_join") == error("invalid")
+        assert "the maximum for one user" in caplog.text
+        await assert_mail_arrives(disco, browser, TOPICS)
+
+
+@pytest.mark.parametrize("others", [[], TOPICS[:1]], ids=["last topic", "beside another"])
+async def test_a_leave_that_crosses_the_first_event_leaves_nothing_in_the_agent(others):
+    async with serving(few_topics) as (_, disco, own, browser):
+        for topic in others:
+            await browser.join(topic)
+        for _ in range(len(TOPICS) + 1):
+            await browser.join("crossing")
+            connection = await own._pool.connect()
+            asyncio.get_running_loop().remove_reader(connection._connection.descriptor)
+            disco.track("crossing", "bob").close()
+            disco.broadcast("crossing", "unread")
+            assert await browser.ask("crossing", "phx_leave") == OK
+            connection._loop.add_reader(connection._connection.descriptor, connection._look)
+
+        for topic in TOPICS[len(others) :]:
+            await browser.join(topic)
+        await assert_mail_arrives(disco, browser, TOPICS)
+
+
+async def test_a_visit_before_the_topic_has_resumed_is_shown():
+    async with serving() as (cluster, disco, _, browser):
+        for topic in TOPICS:
+            await browser.join(topic)
+        await asyncio.to_thread(cluster["a"].stop)
+        cluster.start("a")  # the server is blocked from here on
+        with disco.track(TOPICS[0], "eve", {"step": 1}) as visit:
+            visit.update({"step": 2})
+        disco.track(TOPICS[1], "bob")
+
+        await browser.sees(TOPICS[1], {"bob": [{}]})
+        while not any("eve" in it["leaves"] and not it["joins"] for it in browser.diffs()):
+            await browser.read()
+        joins = (it["joins"]["eve"] for it in browser.diffs() if "eve" in it["joins"])
+        assert [meta["step"] for it in joins for meta in it["metas"]] == [1, 2]
+
+
+async def test_a_visit_before_the_join_is_not_shown_after_a_restart():
+    async with serving() as (cluster, disco, _, browser):
+        await browser.join("first")
+        disco.track("second", "eve").close()
+        await browser.join("second")
+        await asyncio.to_thread(cluster["a"].stop)
+        await asyncio.to_thread(cluster.start, "a")
+        await browser.join("third")
+        disco.track("second", "bob")
+
+        await browser.sees("second", {"bob": [{}]})
+        assert len(browser.diffs()) == 1
+
+
+async def test_a_crash_is_missed_once_the_listener_is_back():
+    async with serving() as (cluster, disco, _, browser):
+        for topic in TOPICS:
+            await browser.join(topic)
+        await assert_mail_arrives(disco, browser, TOPICS[:1])
+        cluster["a"].stop(signal.SIGKILL)
+        await asyncio.to_thread(cluster.start, "a")
+
+        assert [await browser.message() for _ in TOPICS] == [("missed", {})] * len(TOPICS)
+        await assert_mail_arrives(disco, browser, TOPICS)
+
+
+async def test_closing_the_client_ends_idle_channels():
+    async with serving() as (_, _, own, browser):
+        await browser.join("idle")
+        await own.close()
+
+        assert (await browser.read())[2:4] == ["idle", "phx_error"]
+
+
+@pytest.mark.root
+async def test_at_a_resume_the_policy_ends_only_the_topic_that_it_forbids():
+    with scratch_directory() as directory:
+        file = directory / "agent.toml"
+        file.write_text("")
+        options = {"settings": {"socket_mode": "0666", **NO_DOORS}}
+        options["arguments"] = ["--config", str(file)]
+        with (
+            start_agent(directory, **options) as agent,
+            HttpDoor(agent.socket, module="tests.doors.unprivileged") as door,
+            Disco(agent.socket) as disco,
+        ):
+            async with presence_socket.connected(door) as server:
+                for topic in ("secret", "open"):
+                    await server.join(topic, broadcasts=True)
+                file.write_text("[policy]\nlisten = { secret = [] }\n")
+                agent.stop()
+                with start_agent(directory, bind=agent.bind, **options):
+                    disco.broadcast("secret", "reserved")
+                    assert (await server.read())[2:4] == ["secret", "phx_error"]
+                    await assert_mail_arrives(disco, server, ["open"])
