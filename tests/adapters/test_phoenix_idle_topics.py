@@ -1,6 +1,7 @@
 """A server keeps its idle topics in multiplexed streams, and browsers notice no difference."""
 
 import asyncio
+import os
 import signal
 from contextlib import asynccontextmanager
 
@@ -8,10 +9,13 @@ import pytest
 
 from discoagent.adapters.phoenix import PresenceApp
 from discoagent.aio import AsyncDisco
+from discoagent.api.protocol import WATCH_CREDIT
 from discoagent.client import Disco
+from discoagent.client._async import multiplexing
+from discoagent.phoenix.relays import Relay
 from tests.adapters.presence_app import authorize
 from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
-from tests.agent.programs import few_topics
+from tests.agent.programs import few_topics, hung_lookups
 from tests.doors import presence_socket
 from tests.doors.door import HttpDoor
 from tests.phoenix.sockets import OK, connected, error
@@ -121,12 +125,66 @@ async def test_a_crash_is_missed_once_the_listener_is_back():
         await assert_mail_arrives(disco, browser, TOPICS)
 
 
+@pytest.mark.parametrize(("size", "is_lost"), [(1, False), (15_000, True)], ids=["few", "many"])
+async def test_unread_messages_at_a_restart_concern_only_their_topic(monkeypatch, size, is_lost):
+    may_deliver, deliver = asyncio.Event(), Relay._deliver
+
+    async def deliver_slowly(relay, message):
+        if relay.name == "busy":
+            await may_deliver.wait()
+        await deliver(relay, message)
+
+    monkeypatch.setattr(Relay, "_deliver", deliver_slowly)
+    async with serving() as (cluster, disco, own, browser):
+        for topic in ("busy", *TOPICS):
+            await browser.join(topic)
+        sent = [str(it) for it in range(100)]
+        for event in sent:
+            await own.broadcast("busy", event, {"text": "x" * size})
+        await assert_mail_arrives(disco, browser, TOPICS[:1])
+        await asyncio.to_thread(cluster["a"].stop)
+        await asyncio.to_thread(cluster.start, "a")
+        await assert_mail_arrives(disco, browser, TOPICS)
+
+        disco.broadcast("busy", "after")
+        may_deliver.set()
+        while (await browser.message())[0] not in ("missed", "after"):
+            pass
+
+    events = [event for event, _ in browser.messages() if event != "mail"]
+    assert events == ([*sent[:WATCH_CREDIT], "missed"] if is_lost else [*sent, "after"])
+
+
 async def test_closing_the_client_ends_idle_channels():
     async with serving() as (_, _, own, browser):
         await browser.join("idle")
         await own.close()
 
         assert (await browser.read())[2:4] == ["idle", "phx_error"]
+
+
+async def test_a_hung_lookup_of_groups_delays_only_the_topics_that_need_it(monkeypatch):
+    monkeypatch.setattr(multiplexing, "NAMES_MAX", 2)
+    with scratch_directory() as directory:
+        file, hang = directory / "agent.toml", directory / "agent.toml.hang"
+        file.write_text(f'[policy]\nlisten = {{ "user:*" = ["@{os.getegid()}"] }}\n')
+        hang.touch()
+        options = {"program": hung_lookups.__name__, "arguments": ["--config", str(file)]}
+        with start_agent(directory, **options) as agent, Disco(agent.socket) as disco:
+            async with (
+                AsyncDisco(agent.socket) as own,
+                connected(app := PresenceApp(authorize, disco=own, broadcasts=True)) as browser,
+            ):
+                joins = [await browser.send(it, "phx_join") for it in TOPICS]
+                await browser.join("open")
+                await assert_mail_arrives(disco, browser, ["open"])
+                assert {it[2] for it in browser.frames} == {"open"}
+
+                hang.unlink()
+                assert [await browser.reply(it) for it in joins] == [OK] * len(TOPICS)
+                await assert_mail_arrives(disco, browser, TOPICS)
+                (hub,) = app._hubs.values()
+                assert all(hub.relays.find(it)._subscription.stream for it in TOPICS)
 
 
 @pytest.mark.root

@@ -103,9 +103,10 @@ async def test_a_join_and_a_logout_do_not_wait_for_the_topics(monkeypatch):
     subscribe_some = multiplexing.Multiplexer._subscribe_some
 
     async def only_one_round(multiplexer):
-        await subscribe_some(multiplexer)
+        has_progress = await subscribe_some(multiplexer)
         rounds[multiplexer] += 1
         await may_go_on.wait()
+        return has_progress
 
     with Cluster("a") as cluster:
         async with serving(cluster["a"], TOPICS[:100]) as server:

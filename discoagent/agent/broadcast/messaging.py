@@ -12,7 +12,7 @@ from discoagent.agent.context import Context
 from discoagent.agent.local_api.multiplexed import Multiplexed
 from discoagent.agent.local_api.operations import BroadcastCall, ListenCall, SubscribeCall
 from discoagent.agent.local_api.replies import Caller, Handlers, Replies
-from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest, Refused
+from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
 from discoagent.store.files import LISTENERS_NAME
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class Messaging:
         """Add a listener for each topic that the policy permits, and answer."""
         if call.token is not None:
             raise InvalidRequest("token: is only for streams of the kind watch", field="token")
-        declined = {it: "policy" for it in call.topics if not self._may_listen(caller, it)}
+        declined = self._privileges.declined_topics(caller.asker, call.topics)
 
         def answer(missed: list[str]) -> None:
             self._replies.answer(caller, {"declined": declined, "missed": missed})
@@ -71,13 +71,6 @@ class Messaging:
         """Remove a topic that the stream has."""
         assert self.running is not None
         self.running.streams.unsubscribe(stream, topic)
-
-    def _may_listen(self, caller: Caller, topic: str) -> bool:
-        try:
-            self._privileges.check_topics(caller.asker, "listen", (topic,), "topics")
-        except Refused:
-            return False
-        return True
 
     def restore(self, predecessor: int) -> None:
         """Let the listeners of this incarnation resume, if it has paused any."""

@@ -1,10 +1,11 @@
 """The permissions of local users, according to `[policy]`.
 
 Root and the agent's own user may do everything. If permissions depend on names that are not known
-yet, each method raises NamesUnknownError.
+yet, each method raises NamesUnknownError, unless it says otherwise.
 """
 
 from collections.abc import Iterable, Sequence
+from functools import cache
 
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.host.user_names import NamesUnknownError, UserNames
@@ -106,6 +107,26 @@ class Privileges:
                     kind="policy",
                     field=field,
                 )
+
+    def declined_topics(self, asker: ClientCredentials, topics: Iterable[str]) -> dict[str, str]:
+        """Return the topics on which the client may not listen, with the cause `policy`.
+
+        It never waits for the client's groups: the topics that need them get the cause `retry`.
+        """
+
+        @cache  # each attempt counts among the user's requests that wait for a lookup
+        def cause(names: tuple[str, ...]) -> str | None:
+            try:
+                return None if self._may(asker, names) else "policy"
+            except (NamesUnknownError, AgentUnavailable):
+                return "retry"
+
+        declined = {}
+        for topic in () if self.is_trusted(asker.uid) else topics:
+            grant = self.policy.topic_grant("listen", topic)
+            if grant is not None and (found := cause(tuple(grant[1]))):
+                declined[topic] = found
+        return declined
 
     def sees_output(self, asker: ClientCredentials, owner: bytes) -> bool:
         """Return whether the client may see the output of this owner's checks (maybe secrets).

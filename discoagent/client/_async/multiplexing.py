@@ -11,7 +11,7 @@ its `opened` row directly, and the session drops batches whose number it does no
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -35,9 +35,9 @@ Position = tuple[str, Any] | None
 
 
 class Subscribed(NamedTuple):
-    """The answer to `subscribe`."""
+    """The answer to `subscribe`. `declined` has the cause for each topic."""
 
-    declined: Collection[str]
+    declined: Mapping[str, str]
     missed: Collection[str]
     token: str | None
 
@@ -227,11 +227,14 @@ class Multiplexer:
             self._stream.close()
             self._stream = None
 
+    def _is_waiting(self, subscription: Subscription) -> bool:
+        return subscription in self._waiting.get(subscription.position, ())
+
     def _stop_waiting(self, subscription: Subscription) -> bool:
         """Return whether it was waiting."""
-        group = self._waiting.get(subscription.position, {})
-        if subscription not in group:
+        if not self._is_waiting(subscription):
             return False
+        group = self._waiting[subscription.position]
         del group[subscription]
         if not group:
             del self._waiting[subscription.position]
@@ -242,13 +245,14 @@ class Multiplexer:
         try:
             while self._waiting:
                 try:
-                    await self._subscribe_some()
-                    failures = 0
+                    if await self._subscribe_some():
+                        failures = 0
+                        continue
                 except DiscoError as error:
                     self._take_failure(error)
-                    if self._waiting:
-                        await asyncio.sleep(pause_before(failures))
-                    failures += 1
+                if self._waiting:
+                    await asyncio.sleep(pause_before(failures))
+                failures += 1
         except Exception:  # a bug must not leave topics waiting
             self._decline_all()
             raise
@@ -264,18 +268,24 @@ class Multiplexer:
         elif not _is_transient(error):
             self._decline(list(self._waiting.get(None, ())))
 
-    async def _subscribe_some(self) -> None:
-        """Send one request for each position. Raises the errors that no topic has caused."""
+    async def _subscribe_some(self) -> bool:
+        """Send one request for each position; return whether any topic has stopped waiting.
+
+        Raises the errors that no topic has caused.
+        """
         if (stream := await self._connect()) is None:
             self._decline_all()
-            return
+            return True
         self._outage.end()
+        has_progress = False
         for position in list(self._waiting):
             if asked := list(islice(self._waiting.get(position, ()), NAMES_MAX)):
                 topics = [it.topic for it in asked]
                 stream.subscribe(topics, position, partial(self._take_answer, stream, asked))
                 if not await _is_accepted(stream):
                     self._decline(asked)
+                has_progress |= not all(map(self._is_waiting, asked))
+        return has_progress
 
     async def _connect(self) -> MultiplexedStream | None:
         """Return the stream; None if the agent does not offer one, or refuses it."""
@@ -300,7 +310,10 @@ class Multiplexer:
     ) -> None:
         for subscription in asked:
             topic = subscription.topic
-            if topic in answer.declined:
+            if answer.declined.get(topic) == "retry":
+                if self._stop_waiting(subscription):
+                    self.add(subscription, subscription.position)  # behind the others
+            elif topic in answer.declined:
                 self._decline([subscription])
             elif self._stop_waiting(subscription):
                 subscription.stream, stream.subscriptions[topic] = stream, subscription
@@ -333,5 +346,5 @@ def _is_transient(error: DiscoError) -> bool:
 
 
 def _read_subscribed(_: list[Any], body: Any) -> Subscribed:
-    declined, missed = frozenset(body["declined"]), frozenset(body.get("missed", ()))
+    declined, missed = dict(body["declined"]), frozenset(body.get("missed", ()))
     return Subscribed(declined, missed, body.get("token"))
