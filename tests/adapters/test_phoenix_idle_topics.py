@@ -13,6 +13,7 @@ from discoagent.api.protocol import WATCH_CREDIT
 from discoagent.client import Disco
 from discoagent.client._async import multiplexing
 from discoagent.phoenix.relays import Relay
+from discoagent.store.files import LISTENERS_NAME
 from tests.adapters.presence_app import authorize
 from tests.agent.harness import NO_DOORS, Cluster, scratch_directory, start_agent
 from tests.agent.programs import few_topics, hung_lookups
@@ -33,6 +34,7 @@ async def serving(program=None):
             async with AsyncDisco(socket, timeout=DEADLINE) as own:
                 app = PresenceApp(authorize, disco=own, broadcasts=True)
                 async with connected(app) as browser:
+                    browser.app = app
                     yield cluster, disco, own, browser
 
 
@@ -48,7 +50,7 @@ async def test_a_topic_without_metas_has_no_task():
         tasks = len(asyncio.all_tasks())
         for topic in TOPICS:
             await browser.join(topic)
-        await assert_mail_arrives(disco, browser, TOPICS)
+        await assert_mail_arrives(disco, browser, TOPICS + TOPICS[:1] * 2 * WATCH_CREDIT)
 
         await until(lambda: len(asyncio.all_tasks()) == tasks)
 
@@ -63,21 +65,62 @@ async def test_beyond_the_quota_a_topic_gets_ordinary_streams_and_then_an_error(
         await assert_mail_arrives(disco, browser, TOPICS)
 
 
-@pytest.mark.parametrize("others", [[], TOPICS[:1]], ids=["last topic", "beside another"])
-async def test_a_leave_that_crosses_the_first_event_leaves_nothing_in_the_agent(others):
-    async with serving(few_topics) as (_, disco, own, browser):
-        for topic in others:
-            await browser.join(topic)
-        for _ in range(len(TOPICS) + 1):
-            await browser.join("crossing")
-            connection = await own._pool.connect()
-            asyncio.get_running_loop().remove_reader(connection._connection.descriptor)
-            disco.track("crossing", "bob").close()
-            disco.broadcast("crossing", "unread")
-            assert await browser.ask("crossing", "phx_leave") == OK
-            connection._loop.add_reader(connection._connection.descriptor, connection._look)
+@asynccontextmanager
+async def unread(own):
+    """Leave the agent's answers to a client in the socket during the block."""
+    connection = await own._pool.connect()
+    loop, descriptor = asyncio.get_running_loop(), connection._connection.descriptor
+    loop.remove_reader(descriptor)
+    yield connection
+    loop.add_reader(descriptor, connection._look)
 
-        for topic in TOPICS[len(others) :]:
+
+async def leave_idle(disco, own, browser, topic):
+    await browser.join(topic)
+    assert await browser.ask(topic, "phx_leave") == OK
+
+
+async def leave_opened(disco, own, browser, topic):
+    await browser.join(topic, key="ann")
+    await assert_mail_arrives(disco, browser, [topic])
+    assert await browser.ask(topic, "phx_leave") == OK
+
+
+async def leave_while_opening(disco, own, browser, topic):
+    await browser.join(topic)
+    async with unread(own):
+        disco.track(topic, "bob").close()
+        disco.broadcast(topic, "unread")
+        assert await browser.ask(topic, "phx_leave") == OK
+
+
+async def leave_while_subscribing(disco, own, browser, topic):
+    async with unread(own) as connection:
+        requests = len(connection._streams)
+        async with connected(browser.app) as other:
+            await other.send(topic, "phx_join")
+            await until(lambda: len(connection._streams) == requests + 2)
+    await until(lambda: len(connection._streams) == requests)
+
+
+@pytest.mark.parametrize(
+    ("leave", "others"),
+    [
+        (leave_idle, 1),
+        (leave_opened, 1),
+        (leave_while_opening, 1),
+        (leave_while_opening, 0),  # the last leave also ends the multiplexed streams
+        (leave_while_subscribing, 1),
+    ],
+)
+async def test_a_leave_frees_the_quotas_in_the_agent(leave, others):
+    async with serving(few_topics) as (_, disco, own, browser):
+        for topic in TOPICS[:others]:
+            await browser.join(topic)
+        for number in range(len(TOPICS)):
+            await leave(disco, own, browser, f"left:{number}")
+
+        for topic in TOPICS[others:]:
             await browser.join(topic)
         await assert_mail_arrives(disco, browser, TOPICS)
 
@@ -113,12 +156,14 @@ async def test_a_visit_before_the_join_is_not_shown_after_a_restart():
         assert len(browser.diffs()) == 1
 
 
-async def test_a_crash_is_missed_once_the_listener_is_back():
+@pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=["crash", "lost file"])
+async def test_a_gap_is_missed_once_the_listener_is_back(stop):
     async with serving() as (cluster, disco, _, browser):
         for topic in TOPICS:
             await browser.join(topic)
         await assert_mail_arrives(disco, browser, TOPICS[:1])
-        cluster["a"].stop(signal.SIGKILL)
+        await asyncio.to_thread(cluster["a"].stop, stop)
+        (cluster["a"].state / LISTENERS_NAME).unlink(missing_ok=stop == signal.SIGKILL)
         await asyncio.to_thread(cluster.start, "a")
 
         assert [await browser.message() for _ in TOPICS] == [("missed", {})] * len(TOPICS)
