@@ -39,6 +39,7 @@ DEAR = {
     "adapters/test_phoenix_logouts.py": (
         "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
     ),
+    "adapters/test_phoenix_worlds.py": (),
     "adapters/test_shortages.py": (),
     "agent/broadcast/test_abuse.py": (),
     "agent/broadcast/test_agents.py": (
