@@ -35,6 +35,7 @@ DEAR = {
         "test_an_update_is_one_diff",
     ),
     "adapters/test_phoenix_disconnect.py": (),
+    "adapters/test_phoenix_idle_topics.py": ("test_a_topic_without_metas_has_no_task",),
     "adapters/test_phoenix_isolation.py": (),
     "adapters/test_phoenix_logouts.py": (
         "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
@@ -115,6 +116,7 @@ DEAR = {
     "agent/test_late_peers.py": (),
     "agent/test_lost_messages.py": (),
     "agent/test_many_topics.py": (),
+    "agent/test_multiplexing.py": (),
     "agent/test_next_start.py": (),
     "agent/test_node_names.py": (),
     "agent/test_troubles.py": (),
