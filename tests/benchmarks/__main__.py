@@ -10,7 +10,7 @@ from types import FrameType
 import click
 
 import discoagent
-from tests.benchmarks import browsers, busy, links, mesh, web_host
+from tests.benchmarks import browsers, busy, links, mesh, private_topics, web_host
 from tests.benchmarks.kit import report
 from tests.benchmarks.kit.keyed_mesh import AGENTS_MAX
 
@@ -19,6 +19,7 @@ CASES = {
     "browsers": browsers.CASES,
     "busy": busy.CASES,
     "links": tuple(links.CASES),
+    "private_topics": private_topics.CASES,
     "web_host": tuple(web_host.CASES),
 }
 OPTIONS = {
@@ -29,6 +30,7 @@ OPTIONS = {
     "soak": ("minutes", "seed"),
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
+    "private_topics": ("cases", "baseline"),
     "scale": ("baseline",),
     "wave": ("agents", "factor", "baseline"),
     "door_weight": ("baseline",),

@@ -34,6 +34,7 @@ from tests.benchmarks import (
     peers,
     pipelined,
     presence,
+    private_topics,
     propagation,
     reading,
     scale,
@@ -52,6 +53,7 @@ from tests.benchmarks.kit import report
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY
 
+FEW_TOPICS = private_topics.Size(topics=4, most=8, rooms=(2,), rounds=2, look=0.02)
 TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "propagation": (
         partial(propagation.main, rounds=1, samples=3, resident=200),
@@ -64,6 +66,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "presence": (
         partial(presence.main, watches=3, metas=12),
         ["a restart with 3 watches", "all metas leave"],
+    ),
+    "private_topics": (
+        partial(private_topics.main, FEW_TOPICS, ("tracked",)),
+        ["a first join", "memory of a topic", "a restart with 2"],
     ),
     "memory": (
         partial(memory.main, entries=200, idle_seconds=0.1, settle=0.1),
@@ -242,6 +248,16 @@ def test_the_benchmark_of_a_mesh(capsys: pytest.CaptureFixture[str]) -> None:
     for figure in ("[timing] x 1", "all 4 agree", "descriptors", "0 in 3 watches", "3 removals"):
         assert figure in printed
     assert "MISSED" not in printed
+
+
+@pytest.mark.soak
+def test_the_benchmark_of_idle_topics(capsys: pytest.CaptureFixture[str]) -> None:
+    """The other cases of `private_topics`. They wait for each of many agents to catch up."""
+    private_topics.main(FEW_TOPICS, ("idle", "door", "rooms"))
+
+    printed = capsys.readouterr().out
+    for figure in ("a restart with 8", "after a message", "door: a restart", "a new socket"):
+        assert figure in printed
 
 
 @pytest.mark.doors
