@@ -146,9 +146,20 @@ class MultiplexedStream:
     def _send(
         self, call: Call[Any], put: Callable[[Any], None], wake: Callable[[], None] = lambda: None
     ) -> int:
-        number = self.connection.stream(call).number
+        """Send a request in the loop's next pass, so that a join's two need only one write."""
+        self.connection._connection.corked = True
+        try:
+            number = self.connection.stream(call).number
+        finally:
+            self.connection._connection.corked = False
         self.connection._streams[number] = _Callbacks(number, put, wake)
+        asyncio.get_running_loop().call_soon(self._flush)
         return number
+
+    def _flush(self) -> None:
+        if self.connection.lost is None and self.connection._connection.backlogged:
+            self.connection._connection._flush()
+            self.connection._write_when_possible()
 
     def _confirm(self, error: DiscoError | None) -> None:
         if not self._answer.done():
