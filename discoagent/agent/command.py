@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import errno
 import faulthandler
+import gc
 import logging
 import os
 import signal
@@ -211,6 +212,7 @@ def _exit(code: int) -> NoReturn:
     if is_any_worker_busy():
         logging.shutdown()
         os._exit(code)
+    gc.freeze()  # freeing each entry and topic would only delay a restart
     sys.exit(code)
 
 

@@ -73,7 +73,7 @@ class Incarnation:
             next_start=next_start,
         )
         self._operator = Operator(context, doctor, leave)
-        multiplexing = Multiplexing(context, watches=events.idle_watches, listeners=messaging)
+        self._multiplexing = Multiplexing(context, watches=events.idle_watches, listeners=messaging)
         self._reads = Reads(
             context,
             instances=registry.instances,
@@ -81,7 +81,7 @@ class Incarnation:
             monitors=self._operator.monitors,
             datacenters=datacenters,
             messaging=messaging,
-            multiplexing=multiplexing,
+            multiplexing=self._multiplexing,
         )
 
     def start(self, found: Collection[str] = ()) -> None:
@@ -156,5 +156,6 @@ class Incarnation:
         self._peers.close()
         self.registry.close()
         self._operator.monitors.close()
+        self._multiplexing.close()
         context.close()
         context.loop.set_exception_handler(None)

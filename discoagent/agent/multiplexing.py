@@ -46,6 +46,10 @@ class Multiplexing:
         for stream in self._streams.pop(name, {}).values():
             self._close(stream)
 
+    def close(self) -> None:
+        """Forget all streams. Removing each topic would only delay the end of the incarnation."""
+        self._streams.clear()
+
     def _open(self, caller: Caller, call: MultiplexCall) -> None:
         name, number, uid = caller.name, caller.number, caller.asker.uid
         if number in self._streams.get(name, ()):

@@ -45,7 +45,7 @@ class LogIndex:
 
     def of(self, scope: Scope, after: int, upto: int) -> Iterator[LoggedEvent]:
         """Yield the events of a scope's services and topics between two numbers, in order."""
-        groups = (self._by_group.get(group, []) for group in scope.groups())
+        groups = filter(None, map(self._by_group.get, scope.groups()))
         parts = [it[bisect_right(it, after) : bisect_right(it, upto)] for it in groups]
         return (self._events[number] for number in merge(*parts))
 
