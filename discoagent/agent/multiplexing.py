@@ -72,8 +72,9 @@ class Multiplexing:
 
     def _unsubscribe(self, caller: Caller, call: UnsubscribeCall) -> None:
         stream = self._find(caller, call.stream)
-        if call.topic in stream.topics:  # otherwise its `opened` may be on the way
-            stream.source.unsubscribe(stream, call.topic)
+        for topic in call.topics:
+            if topic in stream.topics:  # otherwise the `opened` of its watch may be on the way
+                stream.source.unsubscribe(stream, topic)
         self._replies.answer(caller, {})
 
     def _find(self, caller: Caller, number: int) -> Multiplexed[Any]:
@@ -83,7 +84,6 @@ class Multiplexing:
         return stream
 
     def _close(self, stream: Multiplexed[Any]) -> None:
-        stream.is_open = False
         self._quota.give_back(stream.uid)
         for topic in list(stream.topics):
             stream.source.unsubscribe(stream, topic)

@@ -111,12 +111,31 @@ def test_nothing_is_opened_after_unsubscribe_or_cancel(raw, disco, kind):
     one.subscribe("left")
     other.subscribe("left")
     for _ in range(2):  # the second one is no error
-        assert raw.ask("unsubscribe", stream=one.number, topic="left") == {}
+        assert raw.ask("unsubscribe", stream=one.number, topics=["left"]) == {}
     raw.ask("cancel", watch=other.number)
     assert raw.answer_to(other.number) == [other.number, 0, {}]
 
     disco.track("left", "bob").close()
     disco.broadcast("left", "mail")
+    assert_nothing_came(raw)
+
+
+@pytest.mark.parametrize("end", ["unsubscribe", "cancel"])
+def test_an_opened_listener_stays_in_its_stream_until_it_is_ended(raw, disco, end):
+    stream = Multiplexed(raw, "listen")
+    stream.subscribe("used")
+    disco.broadcast("used", "first")
+    raw.answer_to(number := stream.opened("used"))
+    assert "already subscribed" in stream.refusal("used").message
+
+    if end == "cancel":
+        raw.ask("cancel", watch=number)
+        raw.answer_to(number)
+    else:
+        raw.ask("unsubscribe", stream=stream.number, topics=["used"])
+    disco.broadcast("used", "second")
+
+    stream.subscribe("used")
     assert_nothing_came(raw)
 
 
@@ -132,7 +151,7 @@ def test_a_refused_request_names_its_cause_and_changes_nothing(raw, kind):
         stream.refusal(FULL[1], **wrong),
         stream.refusal(),
         raw.refusal("subscribe", stream=999, topics=["a"]),
-        raw.refusal("unsubscribe", stream=999, topic="a"),
+        raw.refusal("unsubscribe", stream=999, topics=["a"]),
         raw.refusal("multiplex", kind="monitor"),
     ]
 
@@ -227,7 +246,7 @@ def test_one_row_pauses_all_listeners_without_unread_messages():
                 disco.broadcast("unread", "mail")
             cluster["a"].stop()
 
-            assert stream.row() == ["paused", incarnation, [unread]]
+            assert stream.row() == ["paused", incarnation, ["unread"]]
             assert [it[0] for it in raw.answer_to(unread)[2]] == ["message", "paused"]
 
         with Raw(cluster.start("a").socket) as raw:

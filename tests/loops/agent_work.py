@@ -96,7 +96,7 @@ def streams(host):
         opened.append(stream := raw.send("multiplex", kind=kind))
         raw.answer_to(stream)
         raw.ask("subscribe", stream=stream, topics=["room", "idle"], **position)
-        raw.ask("unsubscribe", stream=stream, topic="idle")
+        raw.ask("unsubscribe", stream=stream, topics=["idle"])
     yield "presence"
     meta = Tracked.from_row(raw.ask("track", topic="room", key="alice")["row"])
     raw.ask("retrack", topic="room", id=meta.id, meta={"away": True})

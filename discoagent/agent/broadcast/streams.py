@@ -24,7 +24,6 @@ class _Stream:
     name: bytes
     number: int
     listener: Listener
-    parent: "Multiplexed[Listener] | None" = None  # if that has opened this stream
     credit: int = protocol.WATCH_CREDIT
     is_sending: bool = False
 
@@ -36,7 +35,7 @@ class ListenerStreams:
         self._exchange, self._socket, self._wall_ms = exchange, socket, wall_ms
         self._streams: dict[Listener, _Stream] = {}
         self._of: dict[bytes, dict[int, _Stream]] = {}
-        self._idle: dict[Listener, Multiplexed[Listener]] = {}  # those without a stream
+        self._parents: dict[Listener, Multiplexed[Listener]] = {}
 
     def open(self, caller: Caller, topics: frozenset[str], resume: int | None, now: float) -> None:
         """Add a listener, and confirm that with a batch. Raises InvalidRequest.
@@ -70,7 +69,7 @@ class ListenerStreams:
         listeners, missed = self._exchange.listen_to_each(parent.uid, topics, now), []
         for topic, listener in zip(topics, listeners, strict=True):
             parent.topics[topic] = listener
-            self._idle[listener] = parent
+            self._parents[listener] = parent
             if resume is not None and not self._exchange.resume(listener, resume):
                 missed.append(topic)
         answer(missed)
@@ -78,10 +77,11 @@ class ListenerStreams:
             self.wake(listener)
 
     def unsubscribe(self, parent: "Multiplexed[Listener]", topic: str) -> None:
-        """Remove the listener of an idle topic."""
-        listener = parent.topics.pop(topic)
-        del self._idle[listener]
-        self._exchange.unlisten(listener)
+        """Remove the listener of a topic, with its stream if it has one."""
+        listener = parent.topics[topic]
+        if (stream := self._streams.get(listener)) is not None:
+            self._of.get(stream.name, {}).pop(stream.number, None)
+        self._close(listener)
 
     def pause(self, incarnation: int) -> None:
         """Send the listeners their remaining rows, whatever their credit, and then `paused`."""
@@ -100,20 +100,16 @@ class ListenerStreams:
 
         One row stands for all of a stream's, and comes first. So it fits into the socket's buffer.
         """
-        for listener in [it for it in self._idle if it.has_rows]:
+        unread: dict[Multiplexed[Listener], list[str]] = {
+            it: [] for it in {*self._parents.values()}
+        }
+        for listener in [it for it in self._parents if it.has_rows]:
             self.wake(listener)
-        unread: dict[Multiplexed[Listener], list[int]] = {it: [] for it in {*self._idle.values()}}
-        others = []
-        for listener, stream in self._streams.items():
-            if stream.parent is not None and stream.parent.is_open:
-                numbers = unread.setdefault(stream.parent, [])
-                if not listener.has_rows:
-                    continue
-                numbers.append(stream.number)
-            others.append(listener)
-        for parent, numbers in unread.items():
-            parent.send_row("paused", incarnation, numbers)
-        return others
+            if listener in self._parents:  # sending may close a connection
+                unread[self._parents[listener]] += listener.feed.topics
+        for parent, topics in unread.items():
+            parent.send_row("paused", incarnation, topics)
+        return [it for it in self._streams if it.has_rows or it not in self._parents]
 
     def more(self, name: bytes, number: int, batches: int) -> None:
         """Add credit for more batches, if there is such a listener."""
@@ -124,20 +120,20 @@ class ListenerStreams:
     def cancel(self, name: bytes, number: int) -> None:
         """End a listener and send its last answer, if there is such a listener."""
         if (stream := self._of.get(name, {}).pop(number, None)) is not None:
-            self._close(stream)
+            self._close(stream.listener)
             self._socket.send(name, protocol.done(number, {}))
 
     def drop(self, name: bytes) -> None:
         """Remove all listeners of a closed connection."""
         for stream in self._of.pop(name, {}).values():
-            self._close(stream)
+            self._close(stream.listener)
 
     def wake(self, listener: Listener) -> None:
         """Send a listener's rows in its connection's next turn."""
         if not listener.has_rows:
             return
-        if (parent := self._idle.pop(listener, None)) is not None:
-            self._open_for(parent, listener)
+        if listener not in self._streams and listener in self._parents:
+            self._open_for(self._parents[listener], listener)
         stream = self._streams.get(listener)
         if stream is not None and stream.credit and not stream.is_sending:
             stream.is_sending = True
@@ -145,8 +141,7 @@ class ListenerStreams:
 
     def _open_for(self, parent: "Multiplexed[Listener]", listener: Listener) -> None:
         (topic,) = listener.feed.topics
-        del parent.topics[topic]
-        stream = self._add(_Stream(parent.name, parent.next_number(), listener, parent))
+        stream = self._add(_Stream(parent.name, parent.next_number(), listener))
         parent.announce(topic, stream.number)
 
     def _add(self, stream: _Stream) -> _Stream:
@@ -154,10 +149,13 @@ class ListenerStreams:
         self._of.setdefault(stream.name, {})[stream.number] = stream
         return stream
 
-    def _close(self, stream: _Stream) -> None:
-        stream.credit = 0
-        del self._streams[stream.listener]
-        self._exchange.unlisten(stream.listener)
+    def _close(self, listener: Listener) -> None:
+        if (stream := self._streams.pop(listener, None)) is not None:
+            stream.credit = 0
+        if (parent := self._parents.pop(listener, None)) is not None:
+            (topic,) = listener.feed.topics
+            del parent.topics[topic]
+        self._exchange.unlisten(listener)
 
     def _frames(self, stream: _Stream) -> protocol.Frames:
         """Read the rows only when the connection has room for them."""

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Multiplexed(Generic[T]):
-    """The request `multiplex`. `topics` has the idle topics, each with the state of its source."""
+    """The request `multiplex`. `topics` has each topic with the state of its source."""
 
     def __init__(
         self,
@@ -27,7 +27,6 @@ class Multiplexed(Generic[T]):
         self.caller, self.name, self.uid = caller, caller.name, caller.asker.uid
         self.source = source
         self.topics: dict[str, T] = {}
-        self.is_open = True
         self.next_number = next_number
         self._send = send
 

@@ -423,10 +423,10 @@ class SubscribeCall(NamedTuple):
 
 
 class UnsubscribeCall(NamedTuple):
-    """Remove a topic from a multiplexed stream."""
+    """Remove topics from a multiplexed stream."""
 
     stream: int
-    topic: str
+    topics: tuple[str, ...]
 
 
 def _stream_number(value: Any, field: str) -> int:
@@ -654,7 +654,9 @@ OPERATIONS: Mapping[str, Operation] = {
             "resume": rules.or_none(rules.number),
         },
     ),
-    "unsubscribe": Operation(UnsubscribeCall, {"stream": rules.number, "topic": rules.topic}),
+    "unsubscribe": Operation(
+        UnsubscribeCall, {"stream": rules.number, "topics": rules.some_topics}
+    ),
     "seen": Operation(SeenCall, {"nodes": rules.or_none(_nodes), **_WAIT}),
     "converged": Operation(ConvergedCall, _WAIT),
     "cancel": Operation(CancelCall, {"watch": _stream_number}),

@@ -229,7 +229,7 @@ class AsyncConnection:
             raise self.lost
         self._send(self._connection.session.notify(call))
 
-    def cancel(self, stream: Receiver) -> None:
+    def cancel(self, stream: Stream) -> None:
         """End a stream."""
         if self._streams.pop(stream.number, None) is not None and self.lost is None:
             if self._loop.is_closed():

@@ -86,7 +86,7 @@ class MultiplexedStream:
     """The request `multiplex` on one connection, and the topics that the agent has accepted.
 
     `token` is the position of all its idle watches. `paused_by` is the incarnation that has paused
-    its listeners, except the opened ones whose numbers are in `unpaused`.
+    its listeners, except those of the topics in `unpaused`.
     """
 
     def __init__(self, connection: AsyncConnection, kind: str) -> None:
@@ -95,7 +95,8 @@ class MultiplexedStream:
         self.subscriptions: dict[str, Subscription] = {}
         self.token: str | None = None
         self.paused_by: int | None = None
-        self.unpaused: Collection[int] = ()
+        self.unpaused: Collection[str] = ()
+        self._leaving: list[str] = []
         self._answer: asyncio.Future[DiscoError | None] = asyncio.Future()
         self._call: Call[None] = Call("multiplex", {"kind": kind}, lambda *_: None)
         self._number = self._send(self._call, self._take_rows, self._take_loss)
@@ -118,6 +119,7 @@ class MultiplexedStream:
                 then(answer)
             self._confirm(error)
 
+        self._send_leaves()  # a topic may have left and returned
         arguments = {"stream": self._number, "topics": topics}
         if position is not None:
             arguments.update([position])
@@ -125,14 +127,21 @@ class MultiplexedStream:
         self._answer = asyncio.Future()
 
     def unsubscribe(self, topic: str) -> None:
-        """Remove a topic in the agent."""
-        self.notify(Call("unsubscribe", {"stream": self._number, "topic": topic}, self._call.read))
+        """Remove a topic in the agent, together with all others that leave in this pass."""
+        if not self._leaving:
+            self.connection.call_soon(self._send_leaves)
+        self._leaving.append(topic)
 
     def receive(self, receiver: "Receiver") -> None:
         """Pass the batches of an opened stream to a receiver."""
         request = _OpenRequest(self._call, stream=True, bodies=[])
         self.connection._connection.session._open[receiver.number] = request
         self.connection._streams[receiver.number] = receiver
+
+    def ignore(self, receiver: "Receiver") -> None:
+        """Undo `receive`."""
+        self.connection._connection.session.forget(receiver.number)
+        del self.connection._streams[receiver.number]
 
     def notify(self, call: Call[None]) -> None:
         """Send a request whose answer does not matter, unless the connection has ended."""
@@ -141,7 +150,14 @@ class MultiplexedStream:
 
     def close(self) -> None:
         """Cancel the request. Rows are read until its end, because an `opened` needs a `cancel`."""
+        self._leaving.clear()
         self.notify(calls.cancel(self._number))
+
+    def _send_leaves(self) -> None:
+        topics, self._leaving = self._leaving, []
+        for start in range(0, len(topics), NAMES_MAX):
+            arguments = {"stream": self._number, "topics": topics[start : start + NAMES_MAX]}
+            self.notify(Call("unsubscribe", arguments, self._call.read))
 
     def _send(
         self, call: Call[Any], put: Callable[[Any], None], wake: Callable[[], None] = lambda: None
@@ -219,12 +235,12 @@ class Multiplexer:
         if self._task is None:
             self._task = asyncio.create_task(self._run())
 
-    def remove(self, subscription: Subscription, *, is_opened: bool = False) -> None:
-        """End a subscription, if it has not ended. `is_opened`: the agent needs no request."""
+    def remove(self, subscription: Subscription, *, in_agent: bool = True) -> None:
+        """End a subscription, if it has not ended; by default also in the agent."""
         if (stream := subscription.stream) is not None:
             subscription.stream = None
             del stream.subscriptions[subscription.topic]
-            if not is_opened:
+            if in_agent:
                 stream.unsubscribe(subscription.topic)
         else:
             self._stop_waiting(subscription)

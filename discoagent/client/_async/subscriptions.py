@@ -67,7 +67,7 @@ class WatchSubscription(Subscription):
 
     def on_opened(self, stream: MultiplexedStream, number: int) -> None:
         """Continue with the watch that the agent has opened."""
-        self.multiplexer.remove(self, is_opened=True)
+        self.multiplexer.remove(self, in_agent=False)
         self.position = "token", stream.token
         self._opened = Stream(stream.connection, number)
         stream.receive(self._opened)
@@ -108,8 +108,8 @@ class ListenSubscription(Subscription):
     def close(self) -> None:
         """End the subscription. The reader closes the listener that it has made."""
         if self.stream is not None and self.number:
-            self.stream.connection.cancel(self)
-        self.multiplexer.remove(self, is_opened=bool(self.number))
+            self.stream.ignore(self)
+        super().close()
         self._lost = self._unread = None
 
     def on_subscribed(self, *, missed: bool) -> None:
@@ -160,7 +160,7 @@ class ListenSubscription(Subscription):
             self._resume(lost)
 
     def _resume(self, lost: MultiplexedStream) -> None:
-        paused_by = None if self.number in lost.unpaused else lost.paused_by
+        paused_by = None if self.topic in lost.unpaused else lost.paused_by
         if (progress := self._progress) is not None:
             paused_by = paused_by or progress._paused_by
             progress._paused_by, progress._consumed = None, 0
