@@ -98,7 +98,7 @@ CASES: list[Case] = [
     ("get", {"id": ""}, "id", "SERVICE/INSTANCE@NODE"),
     ("watch", {"services": "web"}, "services", "a list"),
     ("more", {"watch": 1, "batches": -1}, "batches", "1 to 1024"),
-    ("cancel", {"watch": "1"}, "watch", "0 to"),
+    ("cancel", {"watch": "1"}, "watch", "an integer"),
     ("join", {"addresses": ["no-port"]}, "addresses", "HOST:PORT"),
     ("join", {"addresses": ["h:99999"]}, "addresses", "1 to 65534"),
     ("join", {"addresses": "h:1"}, "addresses", "a list"),
