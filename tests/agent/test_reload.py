@@ -68,9 +68,10 @@ def test_many_signals_are_few_reloads(cluster: Cluster) -> None:
         agent.process.send_signal(signal.SIGHUP)
         while _is_pending(agent.pid):
             pass  # a pause would let the agent finish a reload
+    agent.line("configuration reloaded")  # a reload reads in a thread, so `mark` may overtake it
     mark(cluster, "b", "end")
 
-    assert 0 < sum("configuration reloaded" in line for line in agent.lines) < SIGNALS / 2
+    assert sum("configuration reloaded" in line for line in agent.lines) < SIGNALS / 2
 
 
 def _is_pending(pid: int) -> bool:
