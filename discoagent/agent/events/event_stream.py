@@ -127,5 +127,4 @@ class EventStream:
         """Write and send everything that is left."""
         self.history.close()
         self._log_store.close()
-        self.idle_watches.close()
         self.watches.close()

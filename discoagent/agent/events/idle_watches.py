@@ -5,8 +5,7 @@ needs no token for it: the token of the stream's latest `subscribe` is valid for
 because each `opened` row precedes that answer.
 """
 
-import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from discoagent.agent.context import Context
@@ -20,7 +19,6 @@ from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.replies import Caller
 from discoagent.api import protocol
 from discoagent.api.rules import WAIT_MS_MAX
-from discoagent.api.token import Token
 from discoagent.core.effects import EntryEvent
 from discoagent.core.entry import Kind
 from discoagent.errors import DiscoError, InvalidRequest
@@ -37,6 +35,8 @@ class _Request:
     number: int
     is_answered: bool = False
     declined: dict[str, str] = field(default_factory=dict)
+    missed: Iterable[bytes] = ()  # the events since its token
+    resume: Callable[[], None] | None = None  # continues its answer once they are known
 
 
 Stream = Multiplexed[_Request]
@@ -48,12 +48,12 @@ class IdleWatches:
     def __init__(
         self, context: Context, watches: Watches, event_log: EventLog, resumer: Resumer
     ) -> None:
-        self._loop, self._socket, self._replies = context.loop, context.socket, context.server
+        self._socket, self._replies = context.socket, context.server
+        self._spawn = context.lifecycle.spawn
         self._replica = context.driver.replica
         self._watches, self._event_log, self._resumer = watches, event_log, resumer
         self._by_topic: dict[str, list[Stream]] = {}
         self._quota = Quota[int](IDLE_WATCHES_MAX, IDLE_WATCHES_PER_USER_MAX)
-        self._tasks: set[asyncio.Task[Iterator[bytes]]] = set()
 
     def __len__(self) -> int:
         return self._quota.taken
@@ -97,11 +97,6 @@ class IdleWatches:
             else:
                 self._decline(stream, request, entry.name)
 
-    def close(self) -> None:
-        """Cancel pending reads of missed events."""
-        for task in self._tasks:
-            task.cancel()
-
     def _open_watch(self, stream: Stream, topic: str) -> None:
         self.unsubscribe(stream, topic)
         number, scope = stream.next_number(), Scope(None, frozenset([topic]))
@@ -127,39 +122,27 @@ class IdleWatches:
         if call.token is None or not topics:
             self._socket.send(stream.name, self._answer(request))
             return
-
-        def resume() -> None:
-            if resume_frames is not None:
-                resume_frames()
-
-        frames = self._check_missed(stream, request, call.token, topics, resume)
-        resume_frames = self._socket.stream(stream.name, frames)
+        since = ResumeRequest(call.token, Scope(None, topics), steps=True)
+        frames = self._check_missed(stream, request, since)
+        request.resume = self._socket.stream(stream.name, frames)
 
     def _check_missed(
-        self,
-        stream: Stream,
-        request: _Request,
-        token: Token,
-        topics: frozenset[str],
-        resume: Callable[[], None],
+        self, stream: Stream, request: _Request, since: ResumeRequest
     ) -> protocol.Frames:
         """Decline each topic for which an ordinary watch from this token would get an event."""
-        task = self._loop.create_task(self._missed(token, topics))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: resume())
+        self._spawn(self._look_up(request, since))
         yield None
-        if task.cancelled():  # the agent stops
-            return []
-        for event in task.result():
+        for event in request.missed:
             if (topic := event_rows.name_in(event)) is not None:
                 self._decline(stream, request, topic)
             yield b""
         return [self._answer(request)]
 
-    async def _missed(self, token: Token, topics: frozenset[str]) -> Iterator[bytes]:
-        await self._resumer.prepare(token)
-        return await self._resumer.missed(ResumeRequest(token, Scope(None, topics), steps=True))
+    async def _look_up(self, request: _Request, since: ResumeRequest) -> None:
+        await self._resumer.prepare(since.token)
+        request.missed = await self._resumer.missed(since)
+        assert request.resume is not None  # the frames of a closed connection never start
+        request.resume()
 
     def _answer(self, request: _Request) -> bytes:
         request.is_answered = True

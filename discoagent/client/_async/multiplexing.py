@@ -98,7 +98,7 @@ class MultiplexedStream:
         self.unpaused: Collection[str] = ()
         self._leaving: list[str] = []
         self._answer: asyncio.Future[DiscoError | None] = asyncio.Future()
-        self._call: Call[None] = Call("multiplex", {"kind": kind}, lambda *_: None)
+        self._call: Call[None] = Call("multiplex", {"kind": kind}, calls._nothing)
         self._number = self._send(self._call, self._take_rows, self._take_loss)
 
     async def confirmed(self) -> None:
@@ -157,7 +157,7 @@ class MultiplexedStream:
         topics, self._leaving = self._leaving, []
         for start in range(0, len(topics), NAMES_MAX):
             arguments = {"stream": self._number, "topics": topics[start : start + NAMES_MAX]}
-            self.notify(Call("unsubscribe", arguments, self._call.read))
+            self.notify(Call("unsubscribe", arguments, calls._nothing))
 
     def _send(
         self, call: Call[Any], put: Callable[[Any], None], wake: Callable[[], None] = lambda: None

@@ -147,7 +147,9 @@ class ListenSubscription(Subscription):
         """Do nothing: `on_lost` reports the end of the connection."""
 
     def _messages(self, unread: Stream) -> Iterator[Message]:
-        progress = self._progress = self._progress or self._new_progress()
+        if self._progress is None:
+            self._progress = ListenProgress(calls.listen([self.topic]), None)
+        progress = self._progress
         while (reply := unread.take()) is not None:
             progress.receive(reply, time.monotonic())
             while progress.ready:
@@ -168,9 +170,6 @@ class ListenSubscription(Subscription):
         self._reader.take_link(up=False)
         self.multiplexer.add(self, ("resume", paused_by))
 
-    def _new_progress(self) -> ListenProgress:
-        return ListenProgress(calls.listen([self.topic]), None)
-
     def _make_listener(self) -> AsyncListener:
         listener = self.multiplexer.disco.listen(self.topic, on_link=self._reader.take_link)
         if self.position is not None:
@@ -190,4 +189,4 @@ def _continue(watch: AsyncWatchBase[Any], stream: Stream | None) -> None:
 
 
 def _batch(rows: list[Any]) -> Reply:
-    return Reply(0, Call("listen", {}, lambda *_: None), Status.MORE, [rows], None)
+    return Reply(0, Call("listen", {}, calls._nothing), Status.MORE, [rows], None)
