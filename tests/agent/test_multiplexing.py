@@ -237,6 +237,7 @@ def test_one_row_pauses_all_listeners_without_unread_messages():
             incarnation = raw.ask("hello")["incarnation"]
             stream = Multiplexed(raw, "listen")
             stream.subscribe(*topics)
+            raw.answer_to(raw.send("listen", topics=["ordinary"]))
             disco.broadcast("read", "mail")
             stream.opened("read")
             disco.broadcast("unread", "mail")
@@ -253,5 +254,6 @@ def test_one_row_pauses_all_listeners_without_unread_messages():
             raw.ask("broadcast", topic="idle", event="meanwhile")
             stream = Multiplexed(raw, "listen")
 
-            assert stream.subscribe(*topics, "new", resume=incarnation)["missed"] == ["new"]
+            answer = stream.subscribe(*topics, "ordinary", "new", resume=incarnation)
+            assert answer["missed"] == ["new"]
             assert raw.answer_to(stream.opened("idle"))[2][0][-1][0] == "meanwhile"
