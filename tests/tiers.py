@@ -154,6 +154,7 @@ DEAR = {
     "client/test_interrupts.py": (),
     "client/test_last_answers.py": (),
     "client/test_late_answers.py": (),
+    "client/test_lost_answers.py": (),
     "client/test_mass_leave.py": (),
     "client/test_presence.py": ("test_many_metas_from_several_nodes_and_processes",),
     "client/test_replaced.py": ("test_its_calls_raise",),

@@ -10,13 +10,13 @@ from dataclasses import replace
 from time import time
 
 from discoagent.api import check_rules, extras, rules
+from discoagent.client.meta_ids import new_meta_id
 from discoagent.client.registrations import HeldRegistration
 from discoagent.client.session import Call
 from discoagent.client.specs import LifetimeSpec, MetaSpec, Spec
-from discoagent.core.limits import NUMBER_MAX
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Body, Lifetime, Owner, pack_owner
-from discoagent.model.presence import MetaBody, meta_id
+from discoagent.model.presence import MetaBody
 from discoagent.model.rows import ID, PRESENCE, Row
 
 NO_REF = (0, 0)
@@ -77,9 +77,7 @@ def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
     now = int(time() * 1000)
     if isinstance(spec, MetaSpec):
         topic, key = rules.topic(spec.topic, "topic"), rules.topic(spec.key, "key")
-        # With an id of its own, a `track` that got no answer can be repeated without a second meta.
-        # No agent has the incarnation 0.
-        name = spec.id or meta_id((0, int.from_bytes(os.urandom(8)) % NUMBER_MAX + 1))
+        name = spec.id or new_meta_id()
         spec = replace(spec, meta=deepcopy(said["meta"]), id=name)
         packed = MetaBody(key, spec.meta, lifetime, now, now, NO_REF).pack()
         return spec, (topic, name, "", "", owner, packed, PRESENCE)

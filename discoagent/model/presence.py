@@ -33,7 +33,7 @@ _CLOCK_DIGITS = 12
 
 
 def meta_id(ref: tuple[int, int]) -> str:
-    """Return the id of a meta on its node: its first ref, which is the same for all versions."""
+    """Return the id of a meta on its node: its first ref, unless its client has chosen one."""
     return f"{ref[0]}.{ref[1]:0{_CLOCK_DIGITS}d}"
 
 

@@ -97,8 +97,6 @@ class Hub:
     ) -> None:
         """`faults`: for a server that has several hubs, at once or in turn."""
         self.disco = disco
-        # With `require=False`, the client returns a handle before the agent has the meta.
-        self.has_drafts = not disco._pool.require  # noqa: SLF001 - not for the users of the library
         self.faults = faults or Faults()
         self.calls = asyncio.Semaphore(CALLS_AT_ONCE)
         self.turns = Turns()

@@ -1,17 +1,16 @@
 """The metas that one channel tracks."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, NamedTuple, Self
 
 from discoagent.aio import AsyncTrack
 from discoagent.api import rules
+from discoagent.client._async.batches import is_draft, track_or_draft
 from discoagent.errors import AgentUnavailable, NoInstance
 from discoagent.phoenix.hub import Hub
 from discoagent.phoenix.shared import RETRY_SECONDS
-
-T = TypeVar("T")
 
 
 class Presence(NamedTuple):
@@ -50,12 +49,12 @@ class Metas:
         former_key, former = self._tracks.get(name, (None, None))
         if former is not None and former_key == key:
             with suppress(NoInstance):  # another process has removed it
-                await self._call(lambda: former.update(meta))
+                await self._update(former, meta)
                 return
-        track = await self._call(lambda: self._hub.disco.track(self._topic, key, meta))
+        async with self._hub.calls:
+            track = await track_or_draft(self._hub.disco, self._topic, key, meta)
         try:
-            if self._hub.has_drafts:  # a handle keeps what `ref` has unpacked
-                await _confirmed(track)
+            await _confirmed(track)
         except BaseException:
             self._untrack([track])
             raise
@@ -75,18 +74,18 @@ class Metas:
     def _untrack(self, tracks: list[AsyncTrack]) -> asyncio.Future[None] | None:
         return self._hub.removals.add(self._topic, tracks)
 
-    async def _call(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _update(self, track: AsyncTrack, meta: Mapping[str, Any]) -> None:
         while True:
             with suppress(AgentUnavailable):
                 async with self._hub.calls:
-                    return await call()
+                    await track.update(meta)
+                    return
             await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _confirmed(track: AsyncTrack) -> str:
-    """Wait until the agent has the meta, and return its ref."""
-    while track.lost is None:
-        with suppress(AgentUnavailable):
-            return track.ref
+async def _confirmed(track: AsyncTrack) -> None:
+    """Wait until the agent has the meta. Raises its refusal."""
+    while is_draft(track):
+        if track.lost is not None:
+            raise track.lost
         await asyncio.sleep(RETRY_SECONDS)
-    raise track.lost

@@ -12,10 +12,11 @@ from discoagent.adapters.phoenix import PresenceApp, auth_token
 from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from discoagent.errors import InvalidRequest
-from discoagent.phoenix import frames, hub, outbox, session, turns
+from discoagent.phoenix import frames, hub, metas, outbox, session, turns
 from tests.adapters.presence_app import SECRET, agent, app, authorize, disco  # noqa: F401
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.test_lost_messages import FAST
+from tests.client.lost_answer import LostAnswer
 from tests.loop_time import skip
 from tests.phoenix.sockets import OK, ClosedError, connected, error
 from tests.waiting import DEADLINE, until
@@ -25,7 +26,7 @@ from tests.waiting import DEADLINE, until
 
 async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco):
     bob = disco.track("order", "bob", {"phx_ref": "forged", "n": 1})
-    metas = {"bob": {"metas": [{"n": 1, "phx_ref": bob.ref}]}}
+    listed = {"bob": {"metas": [{"n": 1, "phx_ref": bob.ref}]}}
     async with connected(app) as client:
         await client.join("order")
         bob.close()
@@ -34,8 +35,8 @@ async def test_a_join_gets_its_reply_then_the_state_then_diffs(app, disco):
 
     assert client.frames == [
         ["1", "1", "order", "phx_reply", OK],
-        ["1", None, "order", "presence_state", metas],
-        ["1", None, "order", "presence_diff", {"joins": {}, "leaves": metas}],
+        ["1", None, "order", "presence_state", listed],
+        ["1", None, "order", "presence_diff", {"joins": {}, "leaves": listed}],
         [None, "2", "phoenix", "phx_reply", OK],
     ]
 
@@ -367,6 +368,31 @@ async def test_a_restart_of_the_agent_causes_no_diff_and_a_join_waits(ending, re
     ]
 
 
+@pytest.mark.parametrize("require", [True, False])
+async def test_a_join_whose_answer_a_crash_has_lost_has_one_meta(monkeypatch, require):
+    with Cluster("a") as cluster:
+        async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE, require=require) as disco:
+            app = PresenceApp(authorize, disco=disco)
+            async with connected(app) as watcher, connected(app) as client:
+                await watcher.join("room")
+                lost = LostAnswer(monkeypatch)
+                ref = await client.send("room", "phx_join", {"key": "a"})
+                await watcher.sees("room", {"a": [{}]})
+                await asyncio.to_thread(lost.kill, cluster["a"])
+                await asyncio.to_thread(cluster.start, "a")
+                assert await client.reply(ref) == OK
+                assert len((await disco.presence("room"))["a"]) == 1
+
+                assert await client.ask("room", "phx_leave") == OK
+                await watcher.sees("room", {})
+                assert await disco.presence("room") == {}
+
+    assert [(list(it["joins"]), list(it["leaves"])) for it in watcher.diffs()] == [
+        (["a"], []),
+        ([], ["a"]),
+    ]
+
+
 async def test_a_join_that_waits_too_long_leaves_no_meta(app, agent, disco, monkeypatch):
     async with connected(app) as watcher, connected(app) as client:
         await watcher.join("stalled")
@@ -378,6 +404,22 @@ async def test_a_join_that_waits_too_long_leaves_no_meta(app, agent, disco, monk
             agent.process.send_signal(signal.SIGCONT)
         await watcher.read()  # the agent makes it after all
         await watcher.sees("stalled", {})
+
+
+async def test_a_join_that_outlasts_the_client_leaves_no_meta(app, agent, disco, monkeypatch):
+    with disco.watch_presence("outlasted", timeout=DEADLINE) as events:
+        assert next(events).kind == "synced"
+        try:
+            async with connected(app) as client:
+                await client.join("outlasted")
+                monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", 0.2)
+                monkeypatch.setattr(hub, "CLIENT_CLOSE_SECONDS", 0.01)
+                agent.process.send_signal(signal.SIGSTOP)
+                assert await client.ask("outlasted", "update", {"key": "a"}) == error("unavailable")
+        finally:
+            agent.process.send_signal(signal.SIGCONT)
+
+        assert [next(events).kind for _ in range(2)] == ["added", "removed"]
 
 
 async def test_a_channel_whose_watch_has_ended_is_told(agent):
@@ -462,8 +504,8 @@ def requests(monkeypatch):
             topics.append(topic) or method(disco, topic, *args, **options)
         )
 
-    for name in ("watch_presence", "track"):
-        monkeypatch.setattr(AsyncDisco, name, recording(getattr(AsyncDisco, name)))
+    for owner, name in ((AsyncDisco, "watch_presence"), (metas, "track_or_draft")):
+        monkeypatch.setattr(owner, name, recording(getattr(owner, name)))
     return topics
 
 

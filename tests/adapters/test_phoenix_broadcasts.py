@@ -14,7 +14,7 @@ from discoagent.client import calls
 from discoagent.client._async.multiplexing import Multiplexer
 from discoagent.client.session import Reply
 from discoagent.errors import AgentUnavailable, InvalidRequest, Refused
-from discoagent.phoenix import frames, hub, outbox, relays
+from discoagent.phoenix import frames, hub, metas, outbox, relays
 from tests.adapters.presence_app import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
@@ -85,14 +85,14 @@ async def test_a_join_waits_for_its_listener(app, disco, monkeypatch):
 
 
 async def test_a_join_that_waits_for_its_meta_gets_no_message_yet(app, disco, monkeypatch):
-    asked, may_track, track = asyncio.Event(), asyncio.Event(), AsyncDisco.track
+    asked, may_track, track = asyncio.Event(), asyncio.Event(), metas.track_or_draft
 
     async def later(*arguments):
         asked.set()
         await may_track.wait()
         return await track(*arguments)
 
-    monkeypatch.setattr(AsyncDisco, "track", later)
+    monkeypatch.setattr(metas, "track_or_draft", later)
     async with connected(app) as early, connected(app) as client:
         await early.join("waits")
         await client.send("waits", "phx_join", {"key": "a"})

@@ -1,9 +1,8 @@
 """The presence metas of this node: tracking, changing and removing them.
 
 Each change is a step of this node's chain. Each `track` adds a new meta. The key of its entry is
-the topic and the first ref of the meta, which is unique on this node; the presence key is in the
-body. So a presence key can have many metas, and a meta has the same id after a restart of the
-agent.
+the topic and the id of the meta, which is unique on this node; the presence key is in the body. So
+a presence key can have many metas, and a meta has the same id after a restart of the agent.
 """
 
 import msgpack
@@ -48,7 +47,7 @@ class TrackedMetas:
         )
 
     def _named(self, call: TrackCall) -> tuple[int, int]:
-        """Return the first ref of the meta: the given one, or a new one."""
+        """Return the id of the meta: the given one, or its first ref."""
         latest = self._entries.next_ref
         if call.id is None:
             return latest

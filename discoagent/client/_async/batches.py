@@ -1,4 +1,4 @@
-"""Batch operations for presence servers, which run only on asyncio. Not part of the public API.
+"""Operations for presence servers, which run only on asyncio. Not part of the public API.
 
 These are functions, not methods, because a running program may import this module after an
 upgrade, while its client classes are still those of the previous release.
@@ -6,7 +6,7 @@ upgrade, while its client classes are still those of the previous release.
 
 # ruff: noqa: SLF001
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
@@ -14,6 +14,7 @@ from discoagent.client._async.handles import AsyncTrack
 from discoagent.client._async.registering import AsyncRegistrationMethods
 from discoagent.client._async.watch import AsyncWatchBase
 from discoagent.client.registrations import ENDS
+from discoagent.client.specs import MetaSpec
 from discoagent.errors import DiscoError, NoInstance
 
 
@@ -21,6 +22,22 @@ def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
     """Return whether a watch has unread events or replies. An empty `poll(0)` costs a timer."""
     stream = watch._stream
     return bool(watch._progress.ready or (stream is not None and stream._replies))
+
+
+async def track_or_draft(
+    disco: AsyncRegistrationMethods, topic: str, key: str, meta: Mapping[str, Any]
+) -> AsyncTrack:
+    """Track as a client with `require=False` does: it retries with the same id, so at most once."""
+    requests, specs = disco._requests, [MetaSpec(topic, key, meta)]
+    (made,) = await requests.keeper.finish(lambda: requests._register_or_draft(specs, hold=True))
+    if isinstance(made, DiscoError):
+        raise made
+    return AsyncTrack(requests, made)
+
+
+def is_draft(track: AsyncTrack) -> bool:
+    """Return whether a meta waits for the agent. Reading `ref` would unpack and keep its row."""
+    return not track._held.made
 
 
 async def close_tracks(

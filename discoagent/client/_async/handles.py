@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any
@@ -11,6 +12,7 @@ from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPoo
 from discoagent.client._async.keeper import AsyncKeeper, uncancelled
 from discoagent.client.calls import CheckReport
 from discoagent.client.drafts import amend, draft_or_error
+from discoagent.client.meta_ids import with_meta_id
 from discoagent.client.registrations import (
     ENDS,
     HeldRegistration,
@@ -21,7 +23,7 @@ from discoagent.client.registrations import (
     supersede,
 )
 from discoagent.client.session import Call, CallOutcome
-from discoagent.client.specs import LifetimeSpec, call_or_error
+from discoagent.client.specs import LifetimeSpec, MetaSpec, call_or_error
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 from discoagent.model.instance import Instance, Json
 from discoagent.model.presence import Tracked
@@ -53,7 +55,9 @@ class AsyncRegistrationRequests:
         with standing_by() if hold or not self._pool.require else nullcontext():
             if not self._pool.require:
                 return await self._register_or_draft(specs, hold=hold)
-            results, broken = await self._register(specs, hold=hold)
+            if hold:  # others are addressed by their ref, which is slower if it is not their id
+                specs = [with_meta_id(it) for it in specs]
+            results, broken = await self._register(specs, hold=hold, drafted=False)
         if broken is not None and results and results[0] is broken:
             raise broken
         return results
@@ -70,7 +74,8 @@ class AsyncRegistrationRequests:
             if isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key)
         }
         with suppress(AgentUnavailable, TimeoutExpired):
-            made, broken = await self._register([it.spec for it in direct.values()], hold=hold)
+            asked = [it.spec for it in direct.values()]
+            made, broken = await self._register(asked, hold=hold, drafted=True)
             for (index, draft), result in zip(direct.items(), made, strict=True):
                 draft.sent = True
                 if not (result is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
@@ -80,16 +85,21 @@ class AsyncRegistrationRequests:
         return results
 
     async def _register(
-        self, specs: Sequence[LifetimeSpec], *, hold: bool
+        self, specs: Sequence[LifetimeSpec], *, hold: bool, drafted: bool
     ) -> tuple[list[HeldRegistration | DiscoError], DiscoError | None]:
-        """Return each registration or its error, and the error of those without an answer."""
+        """Return each registration or its error, and the error of those without an answer.
+
+        `drafted`: the caller leaves those without an answer to the keeper, as drafts.
+        """
         timeout = self._pool.timeout
         with ENDS.observe() as ends:
             async with self._pool.connection() as connection:
                 asked = monotonic()
                 incarnation = (await connection.greeting(timeout)).incarnation
                 read = partial(answered, specs, incarnation, asked, hold=hold)
-                end_late = partial(self._end_late, connection.real_path, read)
+                end_late = partial(
+                    self._end_late, connection.real_path, specs, read, drafted=drafted
+                )
                 late = end_late if self._pool.require else None  # else it is left as a draft
                 outcomes, broken = await connection.exchange(
                     map(call_or_error, specs), timeout, late
@@ -114,13 +124,32 @@ class AsyncRegistrationRequests:
     def _end_late(
         self,
         path: str,
+        specs: Sequence[LifetimeSpec],
         read: Callable[[int, CallOutcome], HeldRegistration],
         place: int,
         outcome: CallOutcome,
+        *,
+        drafted: bool,
     ) -> None:
-        """End what the agent has registered after the timeout, because it has no handle."""
-        if outcome.error is None and claim_late(path, held := read(place, outcome), monotonic()):
-            self.keeper.end_late(held)
+        """End what the agent has registered without an answer in time: it has no handle."""
+        if drafted and not self._pool.closed:  # a call that `close` interrupts leaves no draft
+            return
+        if outcome.error is None:
+            if claim_late(path, held := read(place, outcome), monotonic()):
+                self.keeper.end_late(held)
+        elif isinstance(outcome.error, AgentUnavailable):
+            self._end_unanswered(specs[place])
+
+    def _end_unanswered(self, spec: LifetimeSpec) -> None:
+        """Remove a meta that a crashed agent may have stored, and the next one would restore.
+
+        An instance stays: only the answer tells whether it was there before.
+        """
+        if isinstance(spec, MetaSpec) and spec.id is not None and self._pool.ours:
+            held = draft_or_error(replace(spec, meta={}), hold=True)
+            if isinstance(held, HeldRegistration):
+                held.made, held.renewed = True, monotonic()  # its id suffices to end it
+                self.keeper.end_late(held)
 
     async def _repeat(self, made: Sequence[HeldRegistration]) -> dict[object, DiscoError]:
         """Register again what a late deregistration may have removed; return the failures."""

@@ -43,7 +43,10 @@ from discoagent.portability import IS_LINUX, after_fork_in_child, require_linux
 
 T = TypeVar("T")
 Late = Callable[[int, CallOutcome], None]
-"""Gets the place of a call in its pipeline, and the outcome that came after its timeout."""
+"""Gets the place of a call in its pipeline, and the outcome that came after its timeout.
+
+That is AgentUnavailable if the connection has ended without an answer.
+"""
 
 WINDOW = 512  # requests under way in a pipeline: enough to hide the round trip
 IDLE_MAX = 4
@@ -305,7 +308,7 @@ class Connection:
             self.broken = self.broken or error
             for number, place in places.items():
                 outcomes[place] = CallOutcome(error=self.broken)
-                if late is not None and isinstance(error, TimeoutExpired):
+                if late is not None:
                     self.overdue[number] = partial(late, place)
             places.clear()
 
@@ -329,7 +332,7 @@ class Connection:
         Raises NoThreadError, and stays open then.
         """
         if not self.overdue or self._ended:
-            self.close()
+            self._close_unanswered()
             return None
         return start_thread("discoagent-late", self._read_overdue)
 
@@ -341,7 +344,13 @@ class Connection:
                     if (late := self.overdue.pop(reply.number, None)) is not None:
                         late(reply.outcome())
         finally:
-            self.close()
+            self._close_unanswered()
+
+    def _close_unanswered(self) -> None:
+        """Close the connection, and report that the `overdue` answers will not come."""
+        self.close()
+        while self.overdue:
+            self.overdue.popitem()[1](CallOutcome(error=self.gone()))
 
     def close(self) -> None:
         """Close the connection. The agent still processes the requests that were sent."""

@@ -1,0 +1,32 @@
+"""An agent that has stored a `track`, and is killed before its answer reaches the client."""
+
+import threading
+
+from discoagent.client.session import Reply, Session
+from tests.waiting import DEADLINE
+
+
+class LostAnswer:
+    """Drops the next answer to a `track` of this process."""
+
+    def __init__(self, monkeypatch):
+        self._dropped = threading.Event()
+        receive = Session.receive
+
+        def drop_once(session, frame):
+            reply = receive(session, frame)
+            is_track = isinstance(reply, Reply) and reply.call.operation == "track"
+            if is_track and not self._dropped.is_set():
+                self._dropped.set()
+                return None
+            return reply
+
+        monkeypatch.setattr(Session, "receive", drop_once)
+
+    def kill(self, agent):
+        """Wait until the answer is dropped and the meta is stored, then kill the agent."""
+        assert self._dropped.wait(DEADLINE)
+        with agent.raw() as raw:  # this answer waits for the disk, and so for earlier changes
+            raw.ask("register", service="stored", lifetime=["static"])
+            assert raw.ask("topics")["topics"]
+        agent.kill()
