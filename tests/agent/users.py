@@ -37,6 +37,7 @@ def load_all_modules() -> None:
         if not module.name.endswith(("__main__", "grpc_call")):  # the latter needs an extra
             import_module(module.name)
     "localhost".encode("idna")  # as a request over HTTP does
+    import_module("encodings.ascii")  # `open` needs it, although `encode` does not
 
 
 def as_user(uid: int, work: Callable[[], T]) -> T:
