@@ -23,13 +23,13 @@ def restart_and_see_the_removal(cluster):
         wait_until(lambda: other.presence("room") == {})
 
 
-@pytest.mark.parametrize("closes", [False, True])
-def test_a_track_that_has_raised_leaves_no_meta(cluster, connect, monkeypatch, closes):
+@pytest.mark.parametrize(("closes", "hold"), [(False, True), (True, True), (True, False)])
+def test_a_track_that_has_raised_leaves_no_meta(cluster, connect, monkeypatch, closes, hold):
     lost = LostAnswer(monkeypatch)
     with connect(cluster["a"].socket, timeout=DEADLINE) as disco, ThreadPoolExecutor() as pool:
         killed = pool.submit(lost.kill, cluster["a"])
         with pytest.raises(AgentUnavailable):
-            disco.track("room", "alice")
+            disco.track("room", "alice", hold=hold, static=not hold)
         killed.result()
         if closes:
             disco.close()
@@ -65,10 +65,10 @@ async def test_a_cancelled_track_leaves_no_meta(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize("require", [True, False])
-def test_a_watch_begins_with_the_metas_in_the_order_of_tracking(agent, connect, require):
-    topic, keys = f"order:{require}", [str(number) for number in range(20, 0, -1)]
-    with connect(agent.socket, timeout=DEADLINE, require=require) as disco:
-        for key in keys:
-            disco.track(topic, key)
-        with disco.watch_presence(topic) as watch:
+def test_a_watch_begins_with_the_metas_in_the_order_of_tracking(cluster, connect, require):
+    keys = [str(number) for number in range(20, 0, -1)]
+    with connect(cluster["a"].socket, timeout=DEADLINE, require=require) as disco:
+        for number, key in enumerate(keys):
+            disco.track("room", key, hold=number % 2 == 0)
+        with disco.watch_presence("room") as watch:
             assert [watch.poll(DEADLINE).key for _ in keys] == keys

@@ -55,8 +55,7 @@ class AsyncRegistrationRequests:
         with standing_by() if hold or not self._pool.require else nullcontext():
             if not self._pool.require:
                 return await self._register_or_draft(specs, hold=hold)
-            if hold:  # others are addressed by their ref, which is slower if it is not their id
-                specs = [with_meta_id(it) for it in specs]
+            specs = [with_meta_id(it) for it in specs]
             results, broken = await self._register(specs, hold=hold, drafted=False)
         if broken is not None and results and results[0] is broken:
             raise broken
@@ -145,7 +144,7 @@ class AsyncRegistrationRequests:
 
         An instance stays: only the answer tells whether it was there before.
         """
-        if isinstance(spec, MetaSpec) and spec.id is not None and self._pool.ours:
+        if isinstance(spec, MetaSpec) and self._pool.ours:
             held = draft_or_error(replace(spec, meta={}), hold=True)
             if isinstance(held, HeldRegistration):
                 held.made, held.renewed = True, monotonic()  # its id suffices to end it
