@@ -393,6 +393,23 @@ async def test_a_join_whose_answer_a_crash_has_lost_has_one_meta(monkeypatch, re
     ]
 
 
+async def test_a_join_that_gives_up_after_a_crash_leaves_no_meta(monkeypatch):
+    with Cluster("a") as cluster:
+        monkeypatch.setenv("DISCO_SOCKET", cluster["a"].socket)
+        app = PresenceApp(authorize)
+        async with connected(app) as watcher, connected(app) as client:
+            await watcher.join("room")
+            lost = LostAnswer(monkeypatch)
+            ref = await client.send("room", "phx_join", {"key": "a"})
+            await watcher.sees("room", {"a": [{}]})
+            await asyncio.to_thread(lost.kill, cluster["a"])
+            await skip(hub.AGENT_WAIT_SECONDS)
+            assert await client.reply(ref) == error("unavailable")
+            await asyncio.to_thread(cluster.start, "a")
+
+            await watcher.sees("room", {})
+
+
 async def test_a_join_that_waits_too_long_leaves_no_meta(app, agent, disco, monkeypatch):
     async with connected(app) as watcher, connected(app) as client:
         await watcher.join("stalled")

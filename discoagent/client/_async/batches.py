@@ -10,12 +10,14 @@ from collections.abc import Collection, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
-from discoagent.client._async.handles import AsyncTrack
+from discoagent.client._async.handles import AsyncRegistrationRequests, AsyncTrack
 from discoagent.client._async.registering import AsyncRegistrationMethods
 from discoagent.client._async.watch import AsyncWatchBase
-from discoagent.client.registrations import ENDS
+from discoagent.client.drafts import draft_or_error
+from discoagent.client.meta_ids import new_meta_id
+from discoagent.client.registrations import ENDS, HeldRegistration
 from discoagent.client.specs import MetaSpec
-from discoagent.errors import DiscoError, NoInstance
+from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 
 
 def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
@@ -27,12 +29,29 @@ def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
 async def track_or_draft(
     disco: AsyncRegistrationMethods, topic: str, key: str, meta: Mapping[str, Any]
 ) -> AsyncTrack:
-    """Track as a client with `require=False` does: it retries with the same id, so at most once."""
-    requests, specs = disco._requests, [MetaSpec(topic, key, meta)]
-    (made,) = await requests.keeper.finish(lambda: requests._register_or_draft(specs, hold=True))
+    """Track a meta. If the agent does not answer, the keeper retries with the same id."""
+    requests, spec = disco._requests, MetaSpec(topic, key, meta, id=new_meta_id())
+    (made,) = await requests.keeper.finish(lambda: _track(requests, spec))
     if isinstance(made, DiscoError):
         raise made
     return AsyncTrack(requests, made)
+
+
+async def _track(
+    requests: AsyncRegistrationRequests, spec: MetaSpec
+) -> list[HeldRegistration | DiscoError]:
+    """Do as `_register_or_draft`, but make the draft last: it costs a tenth of a join."""
+    sent = False
+    with suppress(AgentUnavailable, TimeoutExpired):
+        results, broken = await requests._register([spec], hold=True)
+        if not (results[0] is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
+            return results
+        sent = True
+    draft = draft_or_error(spec, hold=True)
+    if isinstance(draft, HeldRegistration):
+        draft.sent = sent
+        requests.keeper.hold([draft])
+    return [draft]
 
 
 def is_draft(track: AsyncTrack) -> bool:

@@ -55,8 +55,7 @@ class AsyncRegistrationRequests:
         with standing_by() if hold or not self._pool.require else nullcontext():
             if not self._pool.require:
                 return await self._register_or_draft(specs, hold=hold)
-            specs = [with_meta_id(it) for it in specs]
-            results, broken = await self._register(specs, hold=hold, drafted=False)
+            results, broken = await self._register(specs, hold=hold)
         if broken is not None and results and results[0] is broken:
             raise broken
         return results
@@ -73,8 +72,7 @@ class AsyncRegistrationRequests:
             if isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key)
         }
         with suppress(AgentUnavailable, TimeoutExpired):
-            asked = [it.spec for it in direct.values()]
-            made, broken = await self._register(asked, hold=hold, drafted=True)
+            made, broken = await self._register([it.spec for it in direct.values()], hold=hold)
             for (index, draft), result in zip(direct.items(), made, strict=True):
                 draft.sent = True
                 if not (result is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
@@ -84,12 +82,14 @@ class AsyncRegistrationRequests:
         return results
 
     async def _register(
-        self, specs: Sequence[LifetimeSpec], *, hold: bool, drafted: bool
+        self, specs: Sequence[LifetimeSpec], *, hold: bool
     ) -> tuple[list[HeldRegistration | DiscoError], DiscoError | None]:
         """Return each registration or its error, and the error of those without an answer.
 
-        `drafted`: the caller leaves those without an answer to the keeper, as drafts.
+        A caller that gives the id of a meta must leave it as a draft if it gets no answer.
         """
+        drafted = any(isinstance(it, MetaSpec) and it.id is not None for it in specs)
+        specs = [with_meta_id(it) for it in specs]
         timeout = self._pool.timeout
         with ENDS.observe() as ends:
             async with self._pool.connection() as connection:
