@@ -35,6 +35,5 @@ def test_they_survive_a_rollback(code_of, release):
         with Raw(host.socket) as raw:
             refused = raw.refusal("register", service="web", port=5, ref=ref(web))
             assert "was replaced" in refused.message
-            name = meta.ref.removeprefix("a.")
-            refused = raw.refusal("track", topic=TOPIC, key="bob", id=name, ref=ref(meta))
+            refused = raw.refusal("track", topic=TOPIC, key="bob", id=meta.id, ref=ref(meta))
             assert "was untracked" in refused.message
