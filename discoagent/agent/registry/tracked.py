@@ -5,12 +5,11 @@ the topic and the id of the meta, which is unique on this node; the presence key
 a presence key can have many metas, and a meta has the same id after a restart of the agent.
 """
 
-import msgpack
-
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
+from discoagent.agent.registry.meta_refs import MetaRefs, ref_of
 from discoagent.agent.stored.tombstones import untracked
 from discoagent.api.rules import MetaName
 from discoagent.core.entry import CauseWord, Entry, Key, Kind
@@ -25,6 +24,7 @@ class TrackedMetas:
 
     def __init__(self, entries: Entries) -> None:
         self._entries = entries
+        self._refs = MetaRefs(entries)
 
     def track(self, call: TrackCall, asker: ClientCredentials) -> tuple[Row, bool]:
         """Add a meta, or repeat its registration; return its row, and whether it existed before."""
@@ -64,6 +64,7 @@ class TrackedMetas:
                 f"ref: the meta of {shorten(call.key)} in {shorten(call.topic)} was untracked",
                 field="ref",
             )
+        self._refs.add(call.topic, stamp.ref, key[2])
         return self._entries.add(key, _pack(call, ownership, stamp), ownership, at_ms), stamp.again
 
     def _change(self, call: TrackCall, before: Entry, ownership: Ownership) -> Row:
@@ -84,6 +85,7 @@ class TrackedMetas:
         at_ms = self._entries.wall_ms()
         changed = Stamp(self._entries.next_ref, held.tracked_ms, max(at_ms, held.updated_ms))
         body = _pack(call, ownership, changed)
+        self._refs.add(call.topic, changed.ref, before.id)
         return self._entries.overwrite(before, body, ownership, CauseWord.UPDATED, at_ms)
 
     def retrack(self, call: RetrackCall, asker: ClientCredentials) -> Row:
@@ -101,6 +103,7 @@ class TrackedMetas:
         changed = held._replace(
             meta=call.meta, ref=self._entries.next_ref, updated_ms=max(at_ms, held.updated_ms)
         )
+        self._refs.add(call.topic, changed.ref, entry.id)
         return self._entries.change(entry, changed.pack(), asker, at_ms)
 
     def untrack(self, call: UntrackCall, asker: ClientCredentials) -> Row:
@@ -122,22 +125,12 @@ class TrackedMetas:
                 field="id",
             )
         entry = self._entries.get((Kind.PRESENCE, topic, meta_id(named.ref)))
-        if named.node is not None and (entry is None or _ref(entry) != named.ref):
-            entry = self._with_ref(topic, named.ref)
+        if named.node is not None and (entry is None or ref_of(entry) != named.ref):
+            entry = self._refs.find(topic, named.ref)
         if entry is None:
             raise NoInstance(f"{shorten(topic)}: there is no meta {named.said} here", field="id")
         self._entries.check_may_change(asker, entry, f"the meta {named.said}")
         return entry
-
-    def _with_ref(self, topic: str, ref: tuple[int, int]) -> Entry | None:
-        """Find a meta by a later ref than its first, unpacking as few as possible."""
-        packed = msgpack.packb(ref)
-        metas = self._entries.group((Kind.PRESENCE, topic))
-        return next((it for it in metas if packed in body_of(it) and _ref(it) == ref), None)
-
-
-def _ref(entry: Entry) -> tuple[int, int]:
-    return MetaBody.unpack(body_of(entry)).ref
 
 
 def _pack(call: TrackCall, ownership: Ownership, stamp: Stamp) -> bytes:

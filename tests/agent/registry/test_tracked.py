@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from discoagent.agent.registry import quotas
+from discoagent.agent.registry import meta_refs, quotas
+from discoagent.agent.registry.entries import Entries
 from discoagent.api import rules
 from discoagent.core.entry import Entry
 from discoagent.errors import Conflict, InvalidRequest, NoInstance, Refused
@@ -340,5 +341,31 @@ def test_the_largest_meta_fits_into_an_entry() -> None:
         (entry,) = [it for it in world.replica.own if it.shown]
         assert isinstance(entry.body, bytes)
         rules.entry_size(entry.name, entry.id, entry.body)
+
+    in_world(story)
+
+
+def test_a_large_topic_is_seldom_scanned_for_a_ref(monkeypatch):
+    scans, group = [], Entries.group
+    monkeypatch.setattr(Entries, "group", lambda *it: scans.append(it) or group(*it))
+    size = meta_refs.SCANNED_METAS_MAX + 1
+
+    async def story(world):
+        def track(number):
+            return world.ask("track", topic="room", key=str(number), id=f"1.{number + 1}")
+
+        held = [track(it) for it in range(size)]
+        for number in range(size, 4 * size):
+            oldest = held.pop(0)
+            changed = world.ask("retrack", topic="room", id=oldest.ref, meta={"n": number})
+            assert world.ask("untrack", topic="room", id=changed.ref).id == oldest.id
+            held.append(track(number))
+
+        assert len(scans) < 10
+        assert len(world.tracked._refs._ids) <= 2 * size
+        changed = world.ask("retrack", topic="room", id=held[0].ref, meta={"n": 0})
+        for outdated in (held[0].ref, oldest.ref):
+            assert isinstance(refusal(world, "untrack", topic="room", id=outdated), NoInstance)
+        assert metas(world)[changed.key] == [changed.shown]
 
     in_world(story)
