@@ -368,17 +368,23 @@ async def test_a_restart_of_the_agent_causes_no_diff_and_a_join_waits(ending, re
     ]
 
 
+async def join_and_crash(agent, watcher, client, monkeypatch):
+    """Kill the agent between storing a join's meta and its answer; return the join's ref."""
+    await watcher.join("room")
+    lost = LostAnswer(monkeypatch)
+    ref = await client.send("room", "phx_join", {"key": "a"})
+    await watcher.sees("room", {"a": [{}]})
+    await asyncio.to_thread(lost.kill, agent)
+    return ref
+
+
 @pytest.mark.parametrize("require", [True, False])
 async def test_a_join_whose_answer_a_crash_has_lost_has_one_meta(monkeypatch, require):
     with Cluster("a") as cluster:
         async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE, require=require) as disco:
             app = PresenceApp(authorize, disco=disco)
             async with connected(app) as watcher, connected(app) as client:
-                await watcher.join("room")
-                lost = LostAnswer(monkeypatch)
-                ref = await client.send("room", "phx_join", {"key": "a"})
-                await watcher.sees("room", {"a": [{}]})
-                await asyncio.to_thread(lost.kill, cluster["a"])
+                ref = await join_and_crash(cluster["a"], watcher, client, monkeypatch)
                 await asyncio.to_thread(cluster.start, "a")
                 assert await client.reply(ref) == OK
                 assert len((await disco.presence("room"))["a"]) == 1
@@ -398,11 +404,7 @@ async def test_a_join_that_gives_up_after_a_crash_leaves_no_meta(monkeypatch):
         monkeypatch.setenv("DISCO_SOCKET", cluster["a"].socket)
         app = PresenceApp(authorize)
         async with connected(app) as watcher, connected(app) as client:
-            await watcher.join("room")
-            lost = LostAnswer(monkeypatch)
-            ref = await client.send("room", "phx_join", {"key": "a"})
-            await watcher.sees("room", {"a": [{}]})
-            await asyncio.to_thread(lost.kill, cluster["a"])
+            ref = await join_and_crash(cluster["a"], watcher, client, monkeypatch)
             await skip(hub.AGENT_WAIT_SECONDS)
             assert await client.reply(ref) == error("unavailable")
             await asyncio.to_thread(cluster.start, "a")
