@@ -1,4 +1,4 @@
-"""An agent that has stored a `track`, and is killed before its answer reaches the client."""
+"""An agent that has stored a change, and is killed before its answer reaches the client."""
 
 import threading
 
@@ -7,16 +7,17 @@ from tests.waiting import DEADLINE
 
 
 class LostAnswer:
-    """Drops the next answer to a `track` of this process."""
+    """Drops the next answer to this operation of this process."""
 
-    def __init__(self, monkeypatch):
+    def __init__(self, monkeypatch, operation="track"):
+        self._listing = "topics" if operation == "track" else "services"
         self._dropped = threading.Event()
         receive = Session.receive
 
         def drop_once(session, frame):
             reply = receive(session, frame)
-            is_track = isinstance(reply, Reply) and reply.call.operation == "track"
-            if is_track and not self._dropped.is_set():
+            fits = isinstance(reply, Reply) and reply.call.operation == operation
+            if fits and not self._dropped.is_set():
                 self._dropped.set()
                 return None
             return reply
@@ -24,9 +25,10 @@ class LostAnswer:
         monkeypatch.setattr(Session, "receive", drop_once)
 
     def kill(self, agent):
-        """Wait until the answer is dropped and the meta is stored, then kill the agent."""
+        """Wait until the answer is dropped and the change is stored, then kill the agent."""
         assert self._dropped.wait(DEADLINE)
-        with agent.raw() as raw:  # this answer waits for the disk, and so for earlier changes
+        with agent.raw() as raw:
+            assert raw.ask(self._listing)[self._listing]
+            # This answer waits for the disk, and so for earlier changes.
             raw.ask("register", service="stored", lifetime=["static"])
-            assert raw.ask("topics")["topics"]
         agent.kill()

@@ -1,4 +1,4 @@
-"""Metas that an agent has stored without an answer: the next agent restores them."""
+"""Registrations that an agent has stored without an answer: the next agent restores them."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -52,6 +52,19 @@ def test_a_track_that_has_timed_out_leaves_no_meta(cluster, connect, monkeypatch
         lost.kill(cluster["a"])
 
         restart_and_see_the_removal(cluster)
+
+
+def test_a_register_that_has_raised_leaves_its_instance(cluster, connect, monkeypatch):
+    lost = LostAnswer(monkeypatch, "register")
+    with connect(cluster["a"].socket, timeout=DEADLINE) as disco, ThreadPoolExecutor() as pool:
+        killed = pool.submit(lost.kill, cluster["a"])
+        with pytest.raises(AgentUnavailable):
+            disco.register("web", port=80)
+        killed.result()
+        cluster.start("a")
+
+    with Disco(cluster["a"].socket, timeout=DEADLINE) as other:
+        assert [it.port for it in other.list("web")] == [80]
 
 
 async def test_a_cancelled_track_leaves_no_meta(cluster, monkeypatch):
