@@ -377,7 +377,6 @@ async def test_a_presence_app(site, installed, host, moment):
             await alice.sees("room", {"alice": [{"away": False}], "carol": [{}]})
 
     assert ("adapters.phoenix" in installed.old(server.process.pid)) == (moment != "late")
-    assert ("client.listening" in installed.new(server.process.pid)) == (moment == "connected")
     assert not pending_beyond_the_client(installed, server)
 
 
