@@ -236,6 +236,7 @@ class Spec(LifetimeSpec):
             self,
             id=row[ID],
             port=body.port,
+            address=self.address and body.address,  # without one, it follows the node's address
             tags=body.tags,
             meta=body.meta,
             weights=body.extras.get("weights"),

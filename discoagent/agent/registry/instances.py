@@ -362,6 +362,9 @@ class Instances:
         held = Body.unpack(body_of(before))
         body = self._requested_body(call, ownership, held)
         missed_change = call.ref == held.ref and 0 < (call.updated_ms or 0) < held.updated_ms
+        keeps_address = missed_change or (_is_restated(call, held) and not call.address)
+        if keeps_address:  # an `update` may have set it
+            body = body._replace(address=held.address)
         if missed_change:
             body = held._replace(lifetime=ownership.lifetime)
         private = private_of(call.checks)
@@ -374,7 +377,7 @@ class Instances:
             row = self._entries.hold(before, ownership)
         else:
             row = self._overwrite(body, private, before, ownership, CauseWord.UPDATED)
-        if not missed_change:
+        if not keeps_address:
             self._entries.given.note(before.key, call.address)
         return row
 
