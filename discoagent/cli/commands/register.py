@@ -483,6 +483,7 @@ def _print(printer: Printer, found: list[Instance], id: str | None) -> None:  # 
 # -- run -------------------------------------------------------------------------------------------
 
 UNDER_WAY_SECONDS = 0.25  # for a registration that is under way at SIGTERM
+DRAIN_RETRY_SECONDS = 0.1
 
 
 @subcommand(
@@ -561,19 +562,33 @@ class Draining:
             return 0.0
         drain = partial(self._drain, *self._instance)
         try:  # in a thread, so that an agent that hangs does not delay signals
-            Thread(target=drain, daemon=True).start()
+            Thread(target=drain, args=(self._seconds,), daemon=True).start()
         except RuntimeError:  # CMD may have used up the limit of tasks
-            drain()
+            drain(0.0)
         return self._seconds
 
-    def _drain(self, name: str, drain: "Drain") -> None:
-        try:
-            drain()
-        except NoInstance:
-            pass  # it has ended or was replaced, so CMD gets no clients from us either
-        except DiscoError as error:
-            text = f"{name} was not drained, and may get clients until it ends: {error.message}"
-            output.info(text, quiet=self._quiet)
+    def _drain(self, name: str, drain: "Drain", retry_seconds: float) -> None:
+        deadline = time.monotonic() + retry_seconds
+        is_retry = False
+        while not is_retry or time.monotonic() < deadline:
+            try:
+                drain()
+            except NoInstance:
+                # It has ended or was replaced, unless a restarted agent does not have it yet.
+                if not is_retry:
+                    return
+            except DiscoError as error:
+                retries = retry_seconds > 0 and isinstance(error, AgentUnavailable | TimeoutExpired)
+                if not is_retry:
+                    until = "the agent is back" if retries else "it ends"
+                    text = f"{name} was not drained, and may get clients until {until}"
+                    output.info(f"{text}: {error.message}", quiet=self._quiet)
+                if not retries:
+                    return
+            else:
+                return
+            is_retry = True
+            time.sleep(DRAIN_RETRY_SECONDS)
 
 
 def _may_start(disco: "Disco", spec: "Spec", *, require: bool) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,10 +16,11 @@ import pytest
 from discoagent.client import Disco, Watch
 from discoagent.errors import Conflict, NoInstance, Refused
 from discoagent.model.instance import Event
-from tests.agent.harness import Raw, scratch_directory
+from tests.agent.harness import Cluster, Raw, scratch_directory
 from tests.cli.agents import Agent, clear
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, ended, line, remark, started
 from tests.client.stub import GREETING, Reply, Stub, friendly, silent
+from tests.waiting import wait_until
 
 SLEEPER = (sys.executable, "-c", "import signal\nwhile True: signal.pause()")
 REFUSES = r"""
@@ -299,6 +301,26 @@ def test_a_drain_that_is_refused(stub_socket: str) -> None:
         stub.wait_for("hello", 2)  # the second is of the keeper, which follows the registration
         wrapper.send_signal(signal.SIGTERM)
         assert remark(wrapper).endswith("not drained, and may get clients until it ends: not now")
+
+
+@pytest.mark.parametrize("returns", ["with its state", "without its state", "never"])
+def test_a_drain_while_the_agent_is_away(returns: str) -> None:
+    with Cluster("a") as cluster, Disco(cluster["a"].socket, timeout=ANSWER_SECONDS) as disco:
+        flags = "--socket", cluster["a"].socket, "--drain", "1s" if returns == "never" else "10m"
+        with started("run", "web", *flags, "--", *SLEEPER) as wrapper:
+            wait_until(lambda: disco.list("web"))
+            cluster["a"].stop()
+            wrapper.send_signal(signal.SIGTERM)
+            assert "not drained" in remark(wrapper)
+            if returns == "without its state":
+                shutil.rmtree(cluster["a"].state)
+            if returns != "never":
+                cluster.start("a")
+                wait_until(lambda: [it.state for it in disco.list(all=True)] == ["draining"])
+                wrapper.send_signal(signal.SIGTERM)
+
+            _, err = wrapper.communicate(timeout=ANSWER_SECONDS)
+            assert (wrapper.returncode, err) == (128 + signal.SIGTERM, "")
 
 
 def test_a_required_agent(no_agent: str, ask: Ask, tmp_path: Path) -> None:
