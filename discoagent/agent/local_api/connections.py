@@ -282,12 +282,25 @@ class LocalSocket:
             self._stop_reading(connection)
         began = self._now()
         if connection.due or began < self._at_once_after:
+            self._detect_close(connection)
             self._await_turn(connection)
             return
         connection.due = True
         self._take_turn(connection)
         ended = self._now()
         self._at_once_after = ended + (ended - began)  # half of the time is for those that wait
+
+    def _detect_close(self, connection: LocalConnection) -> None:
+        """Mark a closed connection, so that `_must_wait` puts its queued requests first.
+
+        The end of its data proves nothing: the client may have shut down only its writing side.
+        """
+        try:
+            connection.socket.send(b"")
+        except ConnectionError:
+            self._deafen(connection)
+        except OSError:
+            pass  # the next real write handles it
 
     def _next_request(self, connection: LocalConnection) -> bytes | None:
         """Return the next request, or None. Close a connection that breaks the protocol."""

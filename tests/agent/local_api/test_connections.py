@@ -388,6 +388,26 @@ def test_a_closed_connection_comes_before_later_requests_of_its_process() -> Non
     at_a_door(story)
 
 
+@pytest.mark.parametrize("how", [socket.SHUT_RDWR, socket.SHUT_WR], ids=["closed", "half-closed"])
+def test_a_close_is_noticed_when_a_request_is_queued(how) -> None:
+    """A client that has only finished writing still gets its answer."""
+
+    async def story(door: Door) -> None:
+        accepted = []
+        with plain(door.socket.path) as client:
+            client.sendall(zmtp.CLIENT_OPENING + zmtp.framed(b"first"))
+            await door.until_asked(1)
+            door.answer = lambda name, _: accepted.append(door.socket.send(name, b"done"))
+            door.socket._at_once_after = float("inf")  # as on a busy agent
+            client.sendall(zmtp.framed(b"queued"))
+            client.shutdown(how)
+            await door.until(lambda: door.gone)
+
+            assert accepted == [client.recv(LARGE).endswith(b"done")] == [how == socket.SHUT_WR]
+
+    at_a_door(story)
+
+
 def test_a_connection_over_quota_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """A user has half of all connections at most; once one ends, there is room again."""
     monkeypatch.setattr(protocol, "CONNECTIONS_MAX", 8)
