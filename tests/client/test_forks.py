@@ -179,7 +179,7 @@ with socket.socket(socket.AF_UNIX) as silent:
     silent.bind(sys.argv[1] + "-silent"), silent.listen()
     pool = connection.ConnectionPool(silent.getsockname(), 30)
     with pool.connection() as late:
-        late.exchange([connection.calls.ping()], 0, print)
+        late.exchange([connection.calls.ping()], 0, lambda *_: None)
     then_fork("timeout")
     os.unlink(silent.getsockname())
 """
