@@ -339,6 +339,8 @@ class HeldRegistrations:
                 held.sent = held.sent or former.sent
             self._drafts[held.key] = held
             return
+        if held.successor is not None:  # another thread has overtaken this one
+            return
         self._held[held.key] = held
         if held.incarnation != self._incarnation:
             self._unconfirmed.append(held)
@@ -370,6 +372,8 @@ class HeldRegistrations:
         held.orphaned = True
         if not (held.repeats or (not held.made and held.key in self._held)):
             self.close(held)
+            if held.successor is not None:  # what it repeated is no longer wanted
+                held.successor.repeats = False
 
     def close_all(self) -> None:
         """Close the registrations that end with their client, and stop holding all."""

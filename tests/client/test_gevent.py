@@ -1,5 +1,6 @@
 """The blocking client in a process whose standard library gevent has patched."""
 
+import signal
 import subprocess
 import sys
 
@@ -35,3 +36,32 @@ def test_the_first_change_after_a_restart_of_the_agent(start):
 
             program.line("^after$")
             assert program.code() == 0
+
+
+KILLS = """
+import gevent
+with Disco(sys.argv[1], timeout=30) as disco, disco.watch_presence("room", timeout=30) as watch:
+    disco.register("connected")
+    next(watch)
+    print("connected", flush=True)
+    sys.stdin.readline()
+    greenlet = gevent.spawn(disco.track, "room", "alice")
+    gevent.idle()
+    greenlet.kill()
+    print("killed", flush=True)
+    print(next(watch).kind, next(watch).kind, flush=True)
+"""
+
+
+def test_a_killed_greenlet_leaves_no_meta(agent):
+    pytest.importorskip("gevent")
+    argv = [sys.executable, "-c", f"{PATCH}\n{IMPORT}\n{KILLS}", agent.socket]
+    with Running(argv, stdin=subprocess.PIPE) as program:
+        program.line("^connected$")
+        agent.signal(signal.SIGSTOP)
+        program.process.stdin.close()
+        program.line("^killed$")
+        agent.signal(signal.SIGCONT)
+
+        program.line("^added removed$")
+        assert program.code() == 0

@@ -407,6 +407,40 @@ def test_an_application(site, installed, host, flavour, early):
     assert installed.pending(program.process.pid) <= {"syscalls"}  # only doors use `agent_uid`
 
 
+INTERRUPTED_TRACK = """
+import sys
+from discoagent.client import Spec
+input("started\\n")
+from discoagent import Disco
+from discoagent.client._sync.connection import Connection
+
+def interrupt(*_, wait=Connection.wait, **__):
+    Connection.wait = wait
+    raise KeyboardInterrupt
+
+with Disco(sys.argv[1], timeout=30) as disco:
+    disco.register("connected", hold=False)
+    Connection.wait = interrupt
+    try:
+        disco.track("room", "alice", hold=False)
+    except KeyboardInterrupt:
+        print("then", disco.register("api").instance.service)
+"""
+
+
+def test_an_interrupt_in_a_program_that_had_imported_only_spec(site, installed, host):
+    program = start(site, installed.code, [sys.executable, "-c", INTERRUPTED_TRACK, host.socket])
+    program.line("^started$")
+    installed.upgrade()
+
+    print(file=program.process.stdin, flush=True)
+
+    assert program.code() == 0
+    assert program.line("^then api$")
+    assert "client.session" in installed.old(program.process.pid)
+    assert "client._sync.connection" in installed.new(program.process.pid)
+
+
 def test_discoctl_run_registers_again_and_drains(site, installed, host):
     words = ["run", "api", "--port=80", "--drain=10m", "--", "cat"]
     run = discoctl(site, installed.code, host, *words)

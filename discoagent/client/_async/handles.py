@@ -178,8 +178,8 @@ class AsyncRegistrationRequests:
     @uncancelled
     async def _change(self, held: HeldRegistration, call: Call[Row]) -> None:
         async with self.keeper.calling_for(held):
+            held.check()  # it may have been closed or refused while this call waited
             if not held.made:
-                held.check()  # it may have been refused meanwhile
                 amend(held, call)
                 return
             try:
@@ -231,12 +231,16 @@ class AsyncRegistrationRequests:
         try:
             async with self.keeper.calling_for(held):
                 if held.begin_end():
-                    await self._ask_as_owner(held.end_call(cause))
-        except NoInstance:
-            pass
+                    with suppress(NoInstance):
+                        await self._ask_as_owner(held.end_call(cause))
+                held.closing = True  # before a waiting change gets its turn
         except (AgentUnavailable, TimeoutExpired):
             if later := self.keeper.end_later(held):
                 return
+            raise
+        except BaseException as error:
+            if not isinstance(error, DiscoError):  # an interrupt counts as a timeout
+                later = self.keeper.end_later(held)
             raise
         finally:
             if not later:
@@ -420,8 +424,11 @@ class AsyncRegistration(AsyncClosing):
         """Deregister the instance.
 
         This has no effect if it has ended, or if a later registration owns it. If the agent is
-        away, the client deregisters the instance when the agent is back. A `shared` instance stays:
-        this process only stops renewing and restoring it.
+        away, the client deregisters a held instance when the agent is back. A `shared` instance
+        stays: this process only stops renewing and restoring it.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: only with `hold=False`; the client does not retry.
 
         Example:
             web = await disco.register("web", port=8080)
@@ -518,8 +525,11 @@ class AsyncTrack(AsyncClosing):
     async def close(self) -> None:
         """Remove the meta.
 
-        This has no effect if it has ended. If the agent is away, the client removes the meta when
-        the agent is back.
+        This has no effect if it has ended. If the agent is away, the client removes a held meta
+        when the agent is back.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: only with `hold=False`; the client does not retry.
 
         Example:
             alice = await disco.track("room:1", "alice")

@@ -311,6 +311,22 @@ class Connection:
                 if late is not None:
                     self.overdue[number] = partial(late, place)
             places.clear()
+        except BaseException:  # from a signal handler, or a killed greenlet
+            if late is not None:
+                self._pass_to_late(places, outcomes, late)
+            raise
+
+    def _pass_to_late(
+        self, places: dict[int, int], outcomes: list[CallOutcome], late: Late
+    ) -> None:
+        """Give `late` all outcomes of an interrupted pipeline, because its caller gets none."""
+        for number, place in places.items():
+            # Later changes wait for overdue answers, so skip one that has already been read.
+            if number in self.session._open:  # noqa: SLF001 - `Session` may be that of 0.12.0
+                self.overdue[number] = partial(late, place)
+        for place, outcome in enumerate(outcomes):
+            if outcome is not PENDING and outcome.error is None:
+                late(place, outcome)
 
     def greeting(self, timeout: float) -> Greeting:
         """Return the agent's identity. One request is enough: the peer is one incarnation."""

@@ -175,8 +175,8 @@ class RegistrationRequests:
 
     def _change(self, held: HeldRegistration, call: Call[Row]) -> None:
         with self.keeper.calling_for(held):
+            held.check()  # it may have been closed or refused while this call waited
             if not held.made:
-                held.check()  # it may have been refused meanwhile
                 amend(held, call)
                 return
             try:
@@ -227,12 +227,16 @@ class RegistrationRequests:
         try:
             with self.keeper.calling_for(held):
                 if held.begin_end():
-                    self._ask_as_owner(held.end_call(cause))
-        except NoInstance:
-            pass
+                    with suppress(NoInstance):
+                        self._ask_as_owner(held.end_call(cause))
+                held.closing = True  # before a waiting change gets its turn
         except (AgentUnavailable, TimeoutExpired):
             if later := self.keeper.end_later(held):
                 return
+            raise
+        except BaseException as error:
+            if not isinstance(error, DiscoError):  # an interrupt counts as a timeout
+                later = self.keeper.end_later(held)
             raise
         finally:
             if not later:
@@ -414,8 +418,11 @@ class Registration(Closing):
         """Deregister the instance.
 
         This has no effect if it has ended, or if a later registration owns it. If the agent is
-        away, the client deregisters the instance when the agent is back. A `shared` instance stays:
-        this process only stops renewing and restoring it.
+        away, the client deregisters a held instance when the agent is back. A `shared` instance
+        stays: this process only stops renewing and restoring it.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: only with `hold=False`; the client does not retry.
 
         Example:
             web = disco.register("web", port=8080)
@@ -512,8 +519,11 @@ class Track(Closing):
     def close(self) -> None:
         """Remove the meta.
 
-        This has no effect if it has ended. If the agent is away, the client removes the meta when
-        the agent is back.
+        This has no effect if it has ended. If the agent is away, the client removes a held meta
+        when the agent is back.
+
+        Raises:
+            AgentUnavailable, TimeoutExpired: only with `hold=False`; the client does not retry.
 
         Example:
             alice = disco.track("room:1", "alice")
