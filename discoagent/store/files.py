@@ -39,6 +39,7 @@ from discoagent.store import ledger
 from discoagent.store.database import Database, check_header
 from discoagent.store.rows import BOUNDS, Batch, Bounds, BrokenStoreError, Identity, Read
 from discoagent.store.versions import LATER_FORMAT, refuse_later_format
+from discoagent.store.wal_sync import WalSync
 from discoagent.system import safe_paths
 from discoagent.system.safe_paths import ExposedError
 from discoagent.system.troubles import Troubles
@@ -259,6 +260,7 @@ class Files:
         self._opened: tuple[int, int] | None = None  # device and inode of the open file
         self.path = directory / FILE_NAME
         self._wal = directory / f"{FILE_NAME}-wal"
+        self.wal_sync = WalSync(self._wal)
         self._ledger = directory / LEDGER_NAME
         self._node_key = directory / NODE_KEY
         self._mark = directory / f"{FILE_NAME}.behind"

@@ -8,6 +8,9 @@ The ledger is a file of two halves. Each is overwritten from its beginning once 
 everything in it, so its size is limited. Each record has the number of the change before it and a
 checksum. Reading ends at a record that is incomplete, or that does not continue the previous one
 because it belongs to an earlier incarnation.
+
+The ledger protects against a kill, not against a power loss. It is never synced, because its
+records count only after the commits before them.
 """
 
 import contextlib

@@ -335,6 +335,7 @@ class Batch:
         "identity",
         "life",
         "live",
+        "needs_fsync",
         "noted",
         "number",
         "peers",
@@ -348,6 +349,7 @@ class Batch:
         self.identity: Identity | None = None
         self.versions = b""  # as in `Read`; written only while the file is opened
         self.whole = False
+        self.needs_fsync = False  # after its commit; that covers all earlier batches too
         self.entries: PackedRows = {}
         self.live = 0
         self.events: list[LoggedEvent] = []
@@ -370,6 +372,7 @@ class Batch:
         assert later.life is None, "a new incarnation begins in its own batch"
         self.number = later.number
         self.identity = later.identity or self.identity
+        self.needs_fsync |= later.needs_fsync
         if later.whole:
             self.whole = True
             self.entries.clear()

@@ -4,6 +4,7 @@
             `write_ahead`, after each turn: changed entries are in the ledger, and survive a kill
             `hand_over`, now and then: pass the batch to the writer
     writer  writes one or more batches in a transaction, then calls `on_written(number)`
+    fsync   syncs SQLite's log after a batch that needs it, which then survives a power loss
 
 If the ledger has no room, the batch is passed on immediately, and answers that depend on it wait.
 
@@ -17,8 +18,9 @@ The store is also away while there may be a state that it has not read (`recall.
 
 Only the files of a later release keep the agent from starting (`versions.py`).
 
-Nothing waits for fsync: SQLite syncs when it merges its log, and at a clean stop. A power loss may
-undo the changes that the kernel has not written yet; the state is then an earlier one.
+A batch is synced after `request_fsync`, or if it has all entries; nothing waits for that
+(`wal_sync.py`). SQLite itself syncs when it merges its log, and at a clean stop. A power loss may
+undo the changes since the last sync; the state is then an earlier one.
 """
 
 import contextlib
@@ -220,8 +222,13 @@ class Store(Reading):
         self._batch.whole = True
         self._batch.entries = {pack_key(row.key): pack_row(row) for row in rows}
         self._batch.live = len(self._batch.entries)
-        self._empty = False
+        self.request_fsync()  # a kill or a fault may have prevented that of an earlier change
         self._insecure = self._last_change = self._next_number()
+
+    def request_fsync(self) -> None:
+        """Make all changes so far survive a power loss, soon after the next `hand_over`."""
+        self._batch.needs_fsync = True
+        self._empty = False
 
     def know_peers(self, peers: Iterable[KnownPeer], gone: Iterable[str] = ()) -> None:
         """Store the endpoints of peers, and remove those at which no peer is expected any more."""
@@ -337,6 +344,7 @@ class Store(Reading):
         self._unreadable.clear()
         if self._files is not None:
             self._files.losses.clear()
+            self._files.wal_sync.close()
         for ledger in filter(None, (self._ledger, self._next_ledger)):
             ledger.close()
         self._ledger = self._next_ledger = None
@@ -394,6 +402,8 @@ class Store(Reading):
         for batch in batches:  # each is freed after its turn: one may be large
             with self._waiting_for_disk():
                 self._write(batch)
+            if batch.needs_fsync and self._files is not None and not self.away:
+                self._files.wal_sync.request()
             awaited = self._written < self._insecure
             with self._changed:
                 self._written = batch.number

@@ -5,5 +5,6 @@ tombstones   one of them: entries that have ended, which their clients must not 
 node_health  another one: the maintenance and the checks of the node
 rows         an entry as a stored row and back; the mark; the forms for earlier releases
 persistence  when to write, and the answers that wait for it
+fsync_rules  the changes that must also survive a power loss
 interim      the requests that an agent gets while it cannot read its stored state
 """

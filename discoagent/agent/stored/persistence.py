@@ -2,6 +2,9 @@
 
 The store's ledger or its file has each change before an answer or a push mentions it. So after any
 restart, an ended registration does not return, and an acknowledged one is not lost.
+
+The changes of `fsync_rules.py` are also synced soon afterwards, so that they survive a power loss.
+No answer waits for that.
 """
 
 import asyncio
@@ -10,6 +13,7 @@ from collections.abc import Callable, Iterable
 from math import inf
 
 from discoagent.agent.host.lifetimes import Lifetimes
+from discoagent.agent.stored.fsync_rules import needs_fsync, node_settings, outlasts_boot
 from discoagent.agent.stored.local_state import LocalState
 from discoagent.agent.stored.node_health import NODE_KEY
 from discoagent.agent.stored.rows import (
@@ -78,6 +82,9 @@ class Persistence:
         self._impatience: asyncio.TimerHandle | None = None
         self._writing: asyncio.TimerHandle | None = None
         self._pace = CommitPace()
+        self._fsync_timer: asyncio.TimerHandle | None = None
+        self._fsync_pace = CommitPace()  # separate, because a busy cluster uses up the other one
+        self._node_settings: object = None  # as last passed to the store
         self._over = False
         self._marked = 0  # the clock that the stored entries belong to
         self._incomplete_until = 0
@@ -86,6 +93,7 @@ class Persistence:
     def begin(self, incomplete_until: int) -> StoredEntry:
         """Return the first mark of this incarnation; see `mark` for the argument."""
         self._incomplete_until = incomplete_until
+        self._node_settings = node_settings(self._local_state.node)
         return self._mark()
 
     def await_clients(self, incomplete_until: int) -> None:
@@ -111,6 +119,8 @@ class Persistence:
             self._changed[event.entry.key] = event.entry
         elif event.before is not None:
             self._changed[event.before.key] = None
+        if self._fsync_timer is None and needs_fsync(event):
+            self._schedule_fsync()
 
     def when_durable(self, work: Callable[[], None]) -> None:
         """Call `work` once all recorded changes survive a kill of the agent: usually at once."""
@@ -142,6 +152,8 @@ class Persistence:
     def close(self) -> None:
         """Release everything, at the end of the incarnation."""
         self.release()
+        if self._fsync_timer is not None:  # the next incarnation may have to wait for the network
+            self._fsync()
         self._slow.clear()
 
     def rows(self, entries: Iterable[Entry]) -> list[StoredEntry]:
@@ -171,10 +183,10 @@ class Persistence:
         """
         changed, lifetimes, local_state = self._changed, self._lifetimes, self._local_state
         private, given = local_state.private, local_state.given
-        for without_event in (lifetimes.leases.renewed, private.changed, given.changed):
-            while without_event and not self._over:
-                key = without_event.pop()
-                changed.setdefault(key, self._find(key))
+        if lifetimes.leases.renewed or private.changed or given.changed:
+            self._note_without_event(lifetimes.leases.renewed, may_fsync=False)
+            self._note_without_event(private.changed, may_fsync=True)
+            self._note_without_event(given.changed, may_fsync=True)
         node = local_state.node
         if changed or ((node.changed or local_state.tombstones.changed) and not self._over):
             rows, self._changed = changed, {}
@@ -184,6 +196,7 @@ class Persistence:
                     rows[key] = self._writer.row(entry)
             if node.changed:
                 rows[NODE_KEY], node.changed = node_row(node), False
+                self._note_node_settings()
             rows[MEMBER_KEY] = self._mark()
             self._keep(rows)
         number = self._store.write_ahead()
@@ -212,6 +225,35 @@ class Persistence:
             self._writing = None
         self._pace.committed(self._loop.time())
         self._store.hand_over()
+
+    def _note_without_event(self, keys: set[Key], *, may_fsync: bool) -> None:
+        """Record that the rows of these entries have changed, and empty the set."""
+        while keys and not self._over:
+            key = keys.pop()
+            entry = self._find(key)
+            self._changed.setdefault(key, entry)
+            if may_fsync and outlasts_boot(entry):
+                self._schedule_fsync()
+
+    def _note_node_settings(self) -> None:
+        before, self._node_settings = self._node_settings, node_settings(self._local_state.node)
+        if self._node_settings != before:
+            self._schedule_fsync()
+
+    def _schedule_fsync(self) -> None:
+        if self._fsync_timer is None and not self._over:
+            delay = self._fsync_pace.delay(self._loop.time())
+            self._fsync_timer = self._loop.call_later(delay, self._fsync)
+
+    def _fsync(self) -> None:
+        """Commit all changes so far, and let the store sync them."""
+        assert self._fsync_timer is not None
+        self.write_ahead()  # first, or its changes would start another timer
+        self._fsync_timer.cancel()
+        self._fsync_timer = None
+        self._fsync_pace.committed(self._loop.time())
+        self._store.request_fsync()
+        self._hand_over()
 
     def _give_up(self) -> None:
         self._impatience = None

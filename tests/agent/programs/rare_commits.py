@@ -19,6 +19,7 @@ EVENTS_KEPT = 10
 
 def delay_commits():
     persistence.COMMIT_BURST, persistence.COMMIT_INTERVAL = 1, LONG
+    persistence.Persistence._schedule_fsync = lambda _: None  # it would commit too
     log_store.CHECKPOINT_AFTER = 0.0  # or its commit would come in the middle of a test
     # A loaded machine must not count as a slow disk.
     persistence.PATIENCE = event_stream.STORE_SECONDS = ledger.SLOW_SECONDS = LONG

@@ -1,0 +1,166 @@
+"""What causes no fsync, and that nothing waits for one. `test_power_cuts.py` has its effect."""
+
+import secrets
+import sqlite3
+import time
+from contextlib import closing
+
+import pytest
+
+from discoagent import Check, Disco
+from discoagent.store.database import STALL_SECONDS
+from tests.agent.busy import ask, is_committed, sync, visit
+from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.programs.prompt_commits import EVENTS_KEPT
+from tests.agent.restarting import told
+from tests.agent.stored.fsyncs import WAL, Fsyncs, needs_gcc
+from tests.shortages import NO_THREAD
+from tests.waiting import DEADLINE, wait_until
+
+pytestmark = needs_gcc
+STATIC = ["static"]
+WARNING = "cannot be synced"
+
+
+@pytest.fixture
+def fsyncs():
+    with scratch_directory() as directory:
+        yield Fsyncs(directory)
+
+
+@pytest.fixture
+def agent(fsyncs):
+    with fsyncs.agent() as running:
+        settle(running, fsyncs)
+        yield running
+
+
+@pytest.fixture
+def peer(agent, fsyncs):
+    with start_agent(fsyncs.directory, "peer", join=[agent.bind]) as running:
+        yield running
+
+
+def register(agent, name):
+    ask(agent, "register", service="web", id=name, lifetime=STATIC)
+
+
+def commit(agent):
+    key = secrets.token_hex(8)
+    ask(agent, "track", topic="marks", key=key)
+    wait_until(lambda: is_committed(agent, "events", key))
+
+
+def settle(agent, fsyncs):
+    """Wait for the fsyncs of all changes so far. Their timers expire before a second commit."""
+    for _ in range(2):
+        commit(agent)
+        wait_until(lambda: fsyncs.count("began") == fsyncs.count() + fsyncs.count("failed"))
+
+
+def test_frequent_changes_cause_no_fsync(fsyncs, agent, peer):
+    check = Check.ttl("1h", id="own").packed()
+    with agent.raw() as raw:
+        lease = {"lifetime": ["lease", 3_600_000], "checks": [check], "address": "127.0.0.9"}
+        raw.register("web", id="lease", **lease)
+        raw.ask("add-node-check", check=check)
+        settle(agent, fsyncs)
+        before = fsyncs.count("began")
+
+        visit(agent)
+        raw.ask("track", topic="room", key="bot", lifetime=STATIC)
+        raw.ask("track", topic="room", key="guest", lifetime=lease["lifetime"])
+        raw.register("web", id="process", address="127.0.0.9")
+        raw.ask("update", id="process", port=2)
+        raw.ask("drain", id="process")
+        raw.ask("maint", id="process", on=True)
+        raw.ask("deregister", id="process")
+        raw.ask("renew", id="lease")
+        raw.register("web", id="lease", **lease)
+        for word in ("pass", "fail"):
+            raw.ask("ttl", id="lease", word=word, note=word)
+            raw.ask("node-ttl", word=word, note=word)
+        register(peer, "remote")
+        ask(peer, "maint", on=True)
+        sync(peer)
+        settle(agent, fsyncs)
+
+    assert fsyncs.count("began") == before
+
+
+@pytest.mark.parametrize("fault", ["hang", "fail"])
+def test_nothing_depends_on_an_fsync(fsyncs, agent, peer, fault):
+    """With `synchronous = FULL`, the writer would hold the lock that readers of the log need."""
+    names = [f"web-{it}" for it in range(3 * EVENTS_KEPT)]
+    added = [("added", it, "registered") for it in names]
+    with agent.raw() as raw:
+        token = raw.watch().until(lambda it: it.kind == "synced").token
+    with fsyncs.fault(fault), agent.raw() as raw, Disco(agent.socket, timeout=DEADLINE) as disco:
+        register(agent, names[0])
+        time.sleep(STALL_SECONDS + 1 if fault == "hang" else 0)
+        for name in names[1:]:
+            register(agent, name)
+
+        assert told(raw.watch(token=token).present()) == added
+        assert told(disco.history()) == added
+        raw.ask("history", id=names[1], last=True)  # as `why` does; refused for an unknown id
+        commit(agent)
+        assert agent.status()["state_error"] is None
+        with peer.raw() as remote:
+            wait_until(lambda: len(remote.list()) == len(names))
+        assert agent.stop() == 0
+
+
+def test_the_database_stays_locked(fsyncs, agent):
+    """Closing any descriptor of a file releases the locks that the process has on it."""
+    register(agent, "first")
+    settle(agent, fsyncs)
+
+    with (
+        closing(sqlite3.connect(agent.state / "agent.db", timeout=0)) as db,
+        pytest.raises(sqlite3.OperationalError, match="locked"),
+    ):
+        db.execute("SELECT * FROM meta")
+
+
+def test_changes_during_a_slow_fsync_share_the_next_one(fsyncs, agent):
+    before = fsyncs.count()
+    with fsyncs.fault("hang"):
+        with fsyncs.awaited("began"):
+            register(agent, "first")
+        for name in ("second", "third"):
+            register(agent, name)
+            commit(agent)
+        commit(agent)
+
+    fsyncs.wait_beyond(before + 1)
+    settle(agent, fsyncs)
+    assert fsyncs.count() == before + 2
+
+
+def test_failing_fsyncs_log_one_warning(fsyncs, agent):
+    with fsyncs.fault("fail"):
+        for name in ("first", "second", "third"):
+            with fsyncs.awaited("failed"):
+                register(agent, name)
+    assert WARNING in str(agent.findings())
+
+    register(agent, "fourth")
+    agent.logged("can be synced again")
+    (line,) = [it for it in agent.lines if WARNING in it]
+    assert f"{WAL} {WARNING} (Input/output error)" in line
+    assert WARNING not in str(agent.findings())
+
+
+def test_without_a_thread_the_agent_serves_and_tries_again(fsyncs):
+    (fsyncs.directory / "no-thread").touch()
+    with fsyncs.agent() as agent:
+        register(agent, "first")
+        settle(agent, fsyncs)
+        assert agent.status()["state_error"] is None
+
+        (fsyncs.directory / "no-thread").unlink()
+        with fsyncs.awaited():
+            register(agent, "second")
+        agent.logged("can be synced again")
+        assert sum(f"{WARNING} ({NO_THREAD})" in it for it in agent.lines) == 1
