@@ -34,6 +34,7 @@ from typing import NamedTuple
 
 from discoagent import durable
 from discoagent.core.chain import MEMBER_KEY
+from discoagent.core.entry import Kind
 from discoagent.errors import Conflict, Refused
 from discoagent.store import ledger
 from discoagent.store.database import Database, check_header
@@ -51,6 +52,7 @@ LISTENERS_NAME = "listeners"
 BROKEN_KEPT = 3
 READ_BYTES = 1024 * 1024
 OTHERS_KEPT = 8  # other node names whose state is preserved
+ENDED_NAMED = 5  # instances in the warning about a merge
 
 _log = logging.getLogger("discoagent")
 
@@ -331,6 +333,8 @@ class Files:
                 batch.identity, batch.versions = self._identity, merged.versions
                 batch.peers = {it.endpoint: it for it in former.peers} if former else {}
                 db.write(batch)
+                if former is not None and own.incarnations:  # else this name has never run
+                    _warn_of_merge(self._identity.node, former, merged)
 
     def in_place(self) -> bool:
         """Return whether the open file is still the one at its path."""
@@ -506,6 +510,23 @@ class Files:
             if str(getattr(error, "filename", "")) == str(self._wal):
                 failed = self._wal
             return read, f"{failed} cannot be read ({getattr(error, 'strerror', None) or error})"
+
+
+def _warn_of_merge(node: str, former: Read, merged: Read) -> None:
+    """A merge cannot tell a repeated request from an outdated copy, so it may undo the request."""
+    assert former.identity is not None
+    gone = former.entries.keys() - merged.entries.keys()
+    ended = sorted(f"{service}/{name}" for kind, service, name in gone if kind == Kind.SERVICE)
+    names = ", ".join(ended[:ENDED_NAMED])
+    if len(ended) > ENDED_NAMED:
+        names += f" and {len(ended) - ENDED_NAMED} more"
+    _log.warning(
+        "the state of node %s is merged into that of node %s, which %smay undo changes made under "
+        "the former name; set `node` if this host boots under a provisional name",
+        former.identity.node,
+        node,
+        f"ends {names}, and " if ended else "",
+    )
 
 
 def _touch(path: Path) -> None:

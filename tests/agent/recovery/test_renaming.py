@@ -151,8 +151,32 @@ def test_only_the_latest_ends_are_remembered(host, monkeypatch):
     assert list(last_found(host, Start("ubuntu", 2), Start("h2", 2))) == ["a"]
 
 
+def advice(lines):
+    return [it for it in lines if "set `node`" in it]
+
+
+@pytest.mark.parametrize("fault", [None, *range(4)])
+def test_a_first_rename_gives_no_advice_even_if_it_is_repeated(host, caplog, fault):
+    last_found(host, Start("ubuntu", 1, (A,)), Start("h2", 1, fault=fault), Start("ubuntu", 2))
+
+    assert advice(caplog.messages) == []
+
+
+@pytest.mark.parametrize(
+    ("ids", "text"),
+    [("", "which may undo"), ("abcdefg", "ends web/a, web/b, web/c, web/d, web/e and 2 more, and")],
+)
+def test_a_merge_warns_once_and_names_the_first_instances_that_it_ends(host, caplog, ids, text):
+    host.play(Start("ubuntu", 1, tuple(("register", it) for it in (*ids, "kept"))))
+    host.play(Start("h2", 1, tuple(("deregister", it) for it in ids)))
+
+    assert list(last_found(host, Start("ubuntu", 2), Start("h2", 2), Start("h2", 2))) == ["kept"]
+    (line,) = advice(caplog.messages)
+    assert text in line
+
+
 @contextlib.contextmanager
-def running(directory, name, boot):
+def running(directory, name, boot, log=None):
     (directory / "boot").write_text(boot)
     options = {"program": "tests.agent.programs.other_host"}
     state = ["--state-dir", str(directory / "state")]
@@ -160,6 +184,8 @@ def running(directory, name, boot):
         with Disco(agent.socket, timeout=DEADLINE) as disco:
             yield disco
         assert agent.stop() == 0
+    if log is not None:
+        log += agent.lines
 
 
 def listed(disco):
@@ -213,3 +239,39 @@ def test_real_agents_merge_the_maintenance_and_the_checks_of_the_node():
             disco.maint(on=False, node_only=True)
         with running(directory, "ubuntu", "second") as disco:
             assert (checks(disco), listed(disco)) == (["disk"], {"new": (1, "passing")})
+
+
+@pytest.mark.parametrize("at_boot", ["ubuntu", "h2"], ids=["provisional name", "fixed name"])
+def test_real_agents_keep_a_registration_at_boot_or_warn_of_its_end(at_boot):
+    log = []
+    with scratch_directory() as directory:
+        for boot in ("first", "second"):
+            assert advice(log) == []
+            with running(directory, at_boot, boot, log) as disco:
+                disco.register("web", id="web", port=80, static=True)
+            with running(directory, "h2", boot, log) as disco:
+                if found := listed(disco):
+                    disco.deregister("web")
+
+    if at_boot == "h2":
+        assert (found, advice(log)) == ({"web": (80, "passing")}, [])
+    else:
+        (line,) = advice(log)
+        assert "node ubuntu is merged into that of node h2, which ends web/web, and" in line
+        assert found == {}
+
+
+def test_real_agents_keep_a_tag_and_a_drain_against_outdated_copies():
+    with scratch_directory() as directory:
+        with running(directory, "ubuntu", "first") as disco:
+            for name in ("tagged", "drained"):
+                disco.register(name, id=name, port=1, static=True)
+        with running(directory, "h2", "first") as disco:
+            disco.update("tagged", tag=["new"])
+            disco.drain("drained")
+        with running(directory, "ubuntu", "second"):
+            pass
+        with running(directory, "h2", "second") as disco:
+            found = {it.id: (list(it.tags), it.state) for it in disco.list(all=True)}
+
+    assert found == {"tagged": (["new"], "passing"), "drained": ([], "draining")}
