@@ -562,12 +562,12 @@ class Draining:
             return 0.0
         drain = partial(self._drain, *self._instance)
         try:  # in a thread, so that an agent that hangs does not delay signals
-            Thread(target=drain, args=(self._seconds,), daemon=True).start()
+            Thread(target=partial(drain, retry_seconds=self._seconds), daemon=True).start()
         except RuntimeError:  # CMD may have used up the limit of tasks
-            drain(0.0)
+            drain(retry_seconds=0.0)
         return self._seconds
 
-    def _drain(self, name: str, drain: "Drain", retry_seconds: float) -> None:
+    def _drain(self, name: str, drain: "Drain", *, retry_seconds: float) -> None:
         deadline = time.monotonic() + retry_seconds
         is_retry = False
         while not is_retry or time.monotonic() < deadline:
@@ -580,8 +580,9 @@ class Draining:
             except DiscoError as error:
                 retries = retry_seconds > 0 and isinstance(error, AgentUnavailable | TimeoutExpired)
                 if not is_retry:
-                    until = "the agent is back" if retries else "it ends"
-                    text = f"{name} was not drained, and may get clients until {until}"
+                    text = f"{name} was not drained, and may get clients until it ends"
+                    if retries:
+                        text = f"{name} is not drained yet, retrying until the agent answers"
                     output.info(f"{text}: {error.message}", quiet=self._quiet)
                 if not retries:
                     return
