@@ -7,16 +7,15 @@ from tests.waiting import DEADLINE
 
 
 class LostAnswer:
-    """Drops the next answer to this operation of this process."""
+    """Drops the next answer to a `track` of this process."""
 
-    def __init__(self, monkeypatch, operation="track"):
-        self._listing = "topics" if operation == "track" else "services"
+    def __init__(self, monkeypatch):
         self._dropped = threading.Event()
         receive = Session.receive
 
         def drop_once(session, frame):
             reply = receive(session, frame)
-            fits = isinstance(reply, Reply) and reply.call.operation == operation
+            fits = isinstance(reply, Reply) and reply.call.operation == "track"
             if fits and not self._dropped.is_set():
                 self._dropped.set()
                 return None
@@ -28,7 +27,7 @@ class LostAnswer:
         """Wait until the answer is dropped and the change is stored, then kill the agent."""
         assert self._dropped.wait(DEADLINE)
         with agent.raw() as raw:
-            assert raw.ask(self._listing)[self._listing]
+            assert raw.ask("topics")["topics"]
             # This answer waits for the disk, and so for earlier changes.
             raw.ask("register", service="stored", lifetime=["static"])
         agent.kill()

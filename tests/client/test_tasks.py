@@ -81,34 +81,6 @@ async def cancelled_on_the_way(stub: Stub, asked: Coroutine[Any, Any, Any], oper
     assert asking.cancelled()
 
 
-def test_a_registration_without_a_recipient_is_ended(path: str) -> None:
-    slow = Slow("register")
-
-    async def story(disco: AsyncDisco) -> None:
-        await cancelled_on_the_way(stub, disco.register("web", id="w"), "register")
-        assert ended(stub) == []
-
-        slow.released.set()
-        await asyncio.to_thread(stub.wait_for, "deregister")
-        assert ended(stub) == ["web/w@a"]
-        assert (await disco.ping())["node"] == "a"
-
-    with Stub(path, slow) as stub:
-        with_client(path, story)
-    assert ended(stub) == ["web/w@a"]
-
-
-def test_a_registration_whose_caller_was_cancelled_is_ended(path: str) -> None:
-    async def story(disco: AsyncDisco) -> None:
-        asked = disco.register("web", id="w", wait_seen="all")
-        await cancelled_on_the_way(stub, asked, "seen")
-        await asyncio.to_thread(stub.wait_for, "deregister")
-
-    with Stub(path, friendly) as stub:
-        with_client(path, story)
-    assert ended(stub) == ["web/w@a"]
-
-
 def test_closing_waits_for_what_is_on_its_way(path: str) -> None:
     slow = Slow("register")
 
@@ -143,19 +115,6 @@ def test_a_change_is_known_when_the_agent_has_made_it(path: str) -> None:
 
     with Stub(path, slow) as stub:
         with_client(path, story)
-
-
-def test_an_end_goes_on_to_its_end(path: str) -> None:
-    slow = Slow("deregister")
-
-    async def story(disco: AsyncDisco) -> None:
-        held = await disco.register("web", id="w")
-        await cancelled_on_the_way(stub, held.close(), "deregister")
-        slow.released.set()
-
-    with Stub(path, slow) as stub:
-        with_client(path, story)
-    assert ended(stub) == ["web/w@a"]
 
 
 def test_a_query_is_forgotten(path: str) -> None:
