@@ -13,6 +13,7 @@ import os
 import socket
 import stat
 import struct
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -151,6 +152,26 @@ def connect(paths: list[str], timeout: float) -> tuple[str, socket.socket]:
     raise AgentUnavailable(f"no agent listens: tried {tried}; start discoagent or set DISCO_SOCKET")
 
 
+def _connect_within(end: socket.socket, path: str, timeout: float) -> int:
+    """Connect a socket; return 0, or the errno, which is EAGAIN after the timeout."""
+    # Not a timeout of Python: a non-blocking connect to a full backlog fails immediately.
+    end.settimeout(None)
+    timeval = "qq" if socket.SO_SNDTIMEO == _SO_SNDTIMEO_NEW else "ll"
+    deadline = time.monotonic() + timeout
+    while True:
+        limit = struct.pack(timeval, *divmod(max(int(timeout * 1e6), 1000), 1_000_000))
+        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
+        if fault := end.connect_ex(path):
+            return fault
+        try:
+            end.getpeername()
+        except OSError:  # after EINTR, Python reports success for a socket that is not connected
+            if (timeout := deadline - time.monotonic()) <= 0:
+                return errno.EAGAIN
+        else:
+            return 0
+
+
 def _connected(path: str, timeout: float) -> socket.socket | int:
     """Return a socket that is connected to `path`, or the errno of the attempt."""
     if len(os.fsencode(path)) > PATH_BYTES_MAX:
@@ -163,12 +184,7 @@ def _connected(path: str, timeout: float) -> socket.socket | int:
     except OSError as error:
         raise DiscoError(f"no connection to the agent on {path}: {error.strerror}") from error
     try:
-        # Not a timeout of Python: a non-blocking connect to a full backlog fails immediately.
-        end.settimeout(None)
-        timeval = "qq" if socket.SO_SNDTIMEO == _SO_SNDTIMEO_NEW else "ll"
-        limit = struct.pack(timeval, *divmod(max(int(timeout * 1e6), 1000), 1_000_000))
-        end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
-        fault = end.connect_ex(path)
+        fault = _connect_within(end, path, timeout)
     except BaseException:
         end.close()
         raise
