@@ -8,7 +8,8 @@ shared    a subscription or a stream of the agent that the channels of a topic s
 state     the metas of a topic as JSON
 diffs     the unsent changes of a topic, merged for each channel
 topics    one watch for each topic, shared by all sockets; decides when a diff is sent
-relays    one listener for each topic, whose messages go to all sockets in slices
+relays    one listener for each topic, whose messages go to all sockets
+pace      the slice of messages that all topics share in one pass of the event loop
 metas     tracks the metas of a channel
 removals  removes metas in batches
 turns     the order in which the requests of a crowd are worked on

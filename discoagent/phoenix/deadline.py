@@ -13,11 +13,12 @@ class Deadline:
         self._loop = asyncio.get_running_loop()
         self._until: float | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = 0.0  # uvloop's handle has no `when` if it was already due
 
     def start(self, seconds: float) -> None:
         """End the block after this time, unless `stop` or `start` is called before."""
         self._until = self._loop.time() + seconds
-        if self._timer is None or self._timer.when() > self._until:
+        if self._timer is None or self._timer_at > self._until:
             self._set_timer(self._until)
 
     def stop(self) -> None:
@@ -31,7 +32,7 @@ class Deadline:
 
     def _set_timer(self, when: float) -> None:
         self.close()
-        self._timer = self._loop.call_at(when, self._check, when)
+        self._timer, self._timer_at = self._loop.call_at(when, self._check, when), when
 
     def _check(self, when: float) -> None:
         self._timer = None

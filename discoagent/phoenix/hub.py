@@ -11,7 +11,8 @@ from discoagent.aio import AsyncDisco
 from discoagent.client._async.multiplexing import Multiplexer
 from discoagent.errors import AgentUnavailable
 from discoagent.phoenix.faults import Faults
-from discoagent.phoenix.relays import Pace, Relay
+from discoagent.phoenix.pace import Pace
+from discoagent.phoenix.relays import Relay
 from discoagent.phoenix.removals import Removals
 from discoagent.phoenix.shared import SharedStream, Source
 from discoagent.phoenix.topics import Topic
@@ -116,7 +117,8 @@ class Hub:
             topic.send_arrivals()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.create_task(work)
+        # Callers finish their setup afterwards, so bypass a task factory that starts eagerly.
+        task = asyncio.Task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task

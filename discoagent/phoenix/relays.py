@@ -8,19 +8,23 @@ needs a `Permission` of its own.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from itertools import chain
 from typing import Protocol
 
 from discoagent.aio import AsyncDisco, AsyncListener
+from discoagent.client._async.batches import ready_events
 from discoagent.client._async.multiplexing import Multiplexer
 from discoagent.client._async.subscriptions import ListenSubscription
 from discoagent.errors import AgentUnavailable, DiscoError, Refused
 from discoagent.model.message import Message
 from discoagent.phoenix import frames
-from discoagent.phoenix.outbox import MESSAGES_PER_PASS, Kind, Unsent
+from discoagent.phoenix.outbox import Kind, Unsent
+from discoagent.phoenix.pace import Delivery, Pace
 from discoagent.phoenix.shared import Failing, SharedStream, Source, opened
 
 MESSAGE_COST_BYTES = 1_024  # a larger message counts as several
+UNPACED_CHANNELS_MAX = 2  # of a topic whose `missed` is delivered at once
 PERMISSION_SECONDS = 1.0  # for which joins wait for a `Permission`
 
 
@@ -29,29 +33,6 @@ class Receiver(Failing, Protocol):
 
     def deliver(self, message: Unsent) -> None:
         """Send a message, or `missed`."""
-
-
-class Pace:
-    """Lets all relays of a server together deliver only a slice in each pass of the event loop.
-
-    The sockets send that slice in the next pass. So neither a crowd nor a flood stalls the loop,
-    and only a socket that does not read has many unsent messages.
-    """
-
-    def __init__(self) -> None:
-        self._spent = 0
-        self._queue = asyncio.Lock()  # first come, first served: a flood cannot starve other topics
-
-    def spend(self, cost: int) -> bool:
-        """Count some work; return whether the caller must `pause` before it goes on."""
-        self._spent += cost
-        return self._spent >= MESSAGES_PER_PASS // 2  # sockets must be able to catch up
-
-    async def pause(self) -> None:
-        """Wait for the next slice."""
-        async with self._queue:
-            await asyncio.sleep(0)
-            self._spent = 0
 
 
 class Permission:
@@ -127,12 +108,7 @@ class Relay(SharedStream[Receiver, AsyncListener]):
 
     def read(self, messages: Iterator[Message]) -> None:
         """Deliver the unread messages of the subscription."""
-
-        async def deliver() -> None:
-            for message in messages:
-                await self._deliver(self._encoded(message))
-
-        self._start(deliver)
+        self._start(lambda: self._deliver(messages))
 
     def _subscribe(self, multiplexer: Multiplexer) -> ListenSubscription:
         return ListenSubscription(multiplexer, self)
@@ -140,8 +116,8 @@ class Relay(SharedStream[Receiver, AsyncListener]):
     async def _follow(self, listener: AsyncListener) -> None:
         async with await opened(lambda: listener):
             self._set_current(is_current=not self._is_away)  # it may have begun without the agent
-            async for message in listener:
-                await self._deliver(self._encoded(message))
+            async for message in listener:  # with the rest of its batch, or each would need a turn
+                await self._deliver(chain([message], ready_events(listener)))
 
     def _encoded(self, message: Message) -> Unsent:
         if message.event is None:
@@ -149,16 +125,24 @@ class Relay(SharedStream[Receiver, AsyncListener]):
         frame = frames.push(None, self.name, message.event, frames.dump(message.payload))
         return Unsent(frame, Kind.MESSAGE)
 
-    async def _deliver(self, message: Unsent) -> None:
-        pace, cost = self._pace, 1 + frames.byte_length(message.frame) // MESSAGE_COST_BYTES
-        if pace.spend(cost):  # for reading and encoding it
-            await pace.pause()
-        self._before_message(self.name)
-        for receiver in list(self.subscribers):
-            if receiver in self.subscribers:  # it may have left during a pause
-                receiver.deliver(message)
-            if pace.spend(cost):
-                await pace.pause()
+    def _deliver(self, messages: Iterable[Message]) -> Awaitable[None]:
+        return self._pace.run(self._delivery(messages))
+
+    def _delivery(self, messages: Iterable[Message]) -> Delivery:
+        spend = self._pace.spend
+        for message in map(self._encoded, messages):
+            cost = 1 + frames.byte_length(message.frame) // MESSAGE_COST_BYTES
+            # A crash gives `missed` to all private topics, and each would wait with a task.
+            # It cannot fill an outbox, which holds only one for each channel.
+            is_paced = message.kind is Kind.MESSAGE or len(self.subscribers) > UNPACED_CHANNELS_MAX
+            if is_paced and spend(cost):  # for reading and encoding it
+                yield
+            self._before_message(self.name)
+            for receiver in list(self.subscribers):
+                if receiver in self.subscribers:  # it may have left during a pause
+                    receiver.deliver(message)
+                if is_paced and spend(cost):
+                    yield
 
 
 def missed(topic: str) -> Unsent:

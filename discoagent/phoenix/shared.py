@@ -106,7 +106,8 @@ class SharedStream(ABC, Generic[S, W]):
         except Exception as error:  # noqa: BLE001 - or its channels would silently get nothing
             self.error = DiscoError("internal error")
             faults.bug(self.noun, self.name, error)
-        self._task = None
+        if self._task is asyncio.current_task():  # a later batch may have started another
+            self._task = None
         if self.error is not None:
             self.close()
             self._set_current(is_current=True)

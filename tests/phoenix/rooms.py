@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from discoagent.model.presence import TopicEvent
 from discoagent.phoenix.topics import Topic
+from tests.loop_time import standard_loop
 
 SMALL, LARGE = 50, 51
 # "toggle": a meta leaves, or returns with its last ref. "edit": it changes and keeps its ref.
@@ -49,7 +50,7 @@ class Room:
         self.viewers = [Viewer(self.topic) for _ in range(size)]
         self.first = self.viewers[0]
         self.present, self._last = {}, {}
-        loop = asyncio.get_running_loop()
+        loop = standard_loop()
         self._now = loop.time()
         loop.time = lambda: self._now
 

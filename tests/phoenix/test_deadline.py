@@ -32,3 +32,12 @@ async def test_an_idle_socket_outlives_the_deadline_of_its_last_frame():
     await skip(0)  # a timeout takes a further pass of the loop
 
     assert not sending.done()
+
+
+async def test_a_deadline_that_is_already_due_can_be_extended():
+    async with deadline() as limit:
+        limit.start(0)
+        limit.start(100)
+        await asyncio.sleep(0.001)
+
+        assert not asyncio.current_task().cancelling()

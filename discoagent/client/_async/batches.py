@@ -6,7 +6,7 @@ upgrade, while its client classes are still those of the previous release.
 
 # ruff: noqa: SLF001
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
@@ -24,6 +24,13 @@ def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
     """Return whether a watch has unread events or replies. An empty `poll(0)` costs a timer."""
     stream = watch._stream
     return bool(watch._progress.ready or (stream is not None and stream._replies))
+
+
+def ready_events(watch: AsyncWatchBase[Any]) -> Iterator[Any]:
+    """Take the rest of the batch whose first event was just read."""
+    ready = watch._progress.ready
+    while ready:
+        yield ready.popleft()
 
 
 async def track_or_draft(

@@ -122,6 +122,7 @@ class AsyncConnection:
         self._greeting: Greeting | None = None
         self._hello: asyncio.Future[CallOutcome] | None = None
         self._writing = False
+        self._next_look: asyncio.Handle | None = None
         self._drained = asyncio.Event()  # no request waits for the agent to read
         self._loop.add_reader(self._connection.descriptor, self._look)
 
@@ -335,6 +336,9 @@ class AsyncConnection:
 
     def _look(self) -> None:
         """Process all replies that have arrived, and check whether the agent went away."""
+        if self._next_look is not None:  # the loop calls this too, so the calls would multiply
+            self._next_look.cancel()
+            self._next_look = None
         if self.lost is not None:
             return
         over = self._connection.lost  # read first, so that the last replies are still processed
@@ -345,7 +349,7 @@ class AsyncConnection:
                     break
                 self._take(reply)
             else:
-                self._loop.call_soon(self._look)
+                self._next_look = self._loop.call_soon(self._look)
                 return
         except DiscoError as error:  # a malformed frame
             self._lose(error)
@@ -384,6 +388,7 @@ class AsyncConnection:
                 future.set_result(CallOutcome(error=why))
         for stream in self._streams.values():
             stream.wake()
+        self._streams.clear()  # they refer back to this connection, and would keep their topics
         self._drained.set()
         self._on_lost()
 

@@ -68,7 +68,8 @@ class AsyncKeeper:
     def _start(self) -> None:
         """Wake the task, or start it."""
         if self._task is None:
-            self._task = asyncio.get_running_loop().create_task(self._run())
+            # Never eagerly: the caller may be a connection that is just ending.
+            self._task = asyncio.Task(self._run(), loop=asyncio.get_running_loop())
             self._task.add_done_callback(self._task_ended)
         self._wake.set()
 

@@ -233,7 +233,7 @@ class Multiplexer:
         subscription.position = position
         self._waiting.setdefault(position, {})[subscription] = None
         if self._task is None:
-            self._task = asyncio.create_task(self._run())
+            self._task = asyncio.Task(self._run())  # never eagerly: `_run` resets `_task`
 
     def remove(self, subscription: Subscription, *, in_agent: bool = True) -> None:
         """End a subscription, if it has not ended; by default also in the agent."""
