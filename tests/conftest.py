@@ -20,7 +20,14 @@ from tests.machines.probes import require_root, usable_cores
 from tests.ports import free_port
 from tests.waiting import run_bounded
 
-pytest_plugins = ["tests.collection", "tests.crashes", "tests.leaks", "tests.npm", "tests.tiers"]
+pytest_plugins = [
+    "tests.collection",
+    "tests.crashes",
+    "tests.event_loops",
+    "tests.leaks",
+    "tests.npm",
+    "tests.tiers",
+]
 # The assertions of these helpers show their values when they fail, as those of tests do.
 pytest.register_assert_rewrite(
     "tests.doors.browsing", "tests.doors.dns_zones", "tests.doors.event_streams"

@@ -50,7 +50,8 @@ async def test_one_watch_at_a_time_tries_to_reach_the_agent(cluster, monkeypatch
         await until(lambda: len(links) == len(watches) and len(attempts) > 3)
 
         assert len(attempts) <= 2 + (attempts[-1] - attempts[0]) / min(RETRY_SECONDS)
-        assert sum(not it.cancelled() for it in asyncio.get_running_loop()._scheduled) < 10
+        if isinstance(loop := asyncio.get_running_loop(), asyncio.BaseEventLoop):  # not uvloop
+            assert sum(not it.cancelled() for it in loop._scheduled) < 10
         with cluster.start("a").raw() as raw:
             raw.ask("track", topic="t", key="alice")
             assert {it.key for it in await asyncio.gather(*events)} == {"alice"}

@@ -63,22 +63,32 @@ def quick_restarts(monkeypatch):
     monkeypatch.setattr(preloaded, "in_use", True)  # also in the soak: nothing is measured
 
 
+@pytest.fixture
+def run_cases(pytestconfig):
+    def run(names):
+        if pytestconfig.getoption("--event-loop") == "uvloop":  # its clock cannot be advanced
+            names = [it for it in names if not re.search(" tasks .*timeout", it)]
+        return trials.run([CASES[it] for it in names])
+
+    return run
+
+
 @pytest.mark.parametrize(
     "names",
     batches(sample(), pytest.param, "sample")
     + batches(matching(f".*({os.environ.get('DISCO_TEST_CUTS', '')}).*"), in_soak, "all"),
 )
-def test_the_agent_lists_what_the_handles_say(names):
-    oracles = trials.run([CASES[it] for it in names])
+def test_the_agent_lists_what_the_handles_say(names, run_cases):
+    oracles = run_cases(names)
 
     faults = [f"{it.case}: {it.faults[0]}" for it in oracles if it.faults]
     assert not faults, "\n".join(faults)
 
 
-def test_each_exemption_is_needed():
+def test_each_exemption_is_needed(run_cases):
     needed = {name: it for it in EXEMPTIONS for name in matching(it.examples)}
 
-    for oracle in trials.run([CASES[it] for it in needed]):
+    for oracle in run_cases(needed):
         name = str(oracle.case)
         assert (oracle.faults, oracle.exemptions) == ([], {needed[name]}), name
 
