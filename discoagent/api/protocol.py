@@ -15,6 +15,7 @@ from discoagent.core.limits import NUMBER_MAX
 from discoagent.errors import DiscoError, InvalidRequest, shorten
 
 API_VERSION = 1
+EMPTY_VALUES: tuple[object, ...] = (None, [])  # how Go and PHP pack an empty list or map
 REQUEST_BYTES_MAX = 256 * 1024
 CONNECTIONS_MAX = 4_096
 KEPT_BYTES_MAX = 128 * 1024 * 1024  # of unread answers and incomplete requests
@@ -92,9 +93,9 @@ def read_request(frame: bytes | memoryview) -> Request:
         )
     if type(operation) is not str:
         raise Malformed(f"operation: must be a word, not {shorten(operation)}", "operation", number)
-    if type(arguments) is not dict:
+    if type(arguments) is not dict and arguments not in EMPTY_VALUES:
         raise Malformed(f"arguments: must be a map, not {shorten(arguments)}", "arguments", number)
-    return Request(number, operation, arguments)
+    return Request(number, operation, arguments or {})
 
 
 # One packer for all answers: creating one for each would cost more than the packing.

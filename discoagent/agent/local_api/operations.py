@@ -9,7 +9,12 @@ from typing import Any, NamedTuple
 
 from discoagent import __version__
 from discoagent.api import check_rules, extras, rules
-from discoagent.api.protocol import DOOR_TROUBLE_BYTES_MAX, DOOR_TROUBLES_MAX, WATCH_CREDIT_MAX
+from discoagent.api.protocol import (
+    DOOR_TROUBLE_BYTES_MAX,
+    DOOR_TROUBLES_MAX,
+    EMPTY_VALUES,
+    WATCH_CREDIT_MAX,
+)
 from discoagent.api.rules import LifetimeRequest, MetaName, Target
 from discoagent.api.token import Token, read
 from discoagent.config.settings import DOORS
@@ -466,13 +471,15 @@ def _troubles(value: Any, field: str) -> tuple[tuple[str, str], ...]:
 class Operation:
     """The value class of an operation, and the validation of each argument."""
 
-    __slots__ = ("arguments", "call", "required")
+    __slots__ = ("arguments", "call", "empty_by_default", "required")
 
     def __init__(self, call: Callable[..., Any], arguments: Mapping[str, rules.Check]) -> None:
         self.call = call
         self.arguments = arguments
         fields = getattr(call, "_fields", ("ms",))  # `at` uses a function
-        self.required = frozenset(fields) - getattr(call, "_field_defaults", {}).keys()
+        defaults = getattr(call, "_field_defaults", {})
+        self.required = frozenset(fields) - defaults.keys()
+        self.empty_by_default = {name for name, it in defaults.items() if it in ((), {})}
 
 
 _WAIT: Mapping[str, rules.Check] = {"wait_ms": rules.wait_ms}
@@ -693,7 +700,11 @@ def parse_call(operation: str, arguments: Mapping[Any, Any]) -> Any:
         check = known.arguments.get(name)
         if check is None:
             raise _unknown_argument(operation, known, name)
-        values[name] = check(value, name)
+        try:
+            values[name] = check(value, name)
+        except InvalidRequest:  # only now, because nil has its own meaning for some arguments
+            if not (name in known.empty_by_default and value in EMPTY_VALUES):
+                raise
     if not values.keys() >= known.required:
         first = min(known.required - values.keys())
         raise InvalidRequest(f"{first}: is required by {operation}", field=first)

@@ -26,8 +26,8 @@ MALFORMED: list[tuple[Any, str, int | None]] = [
     (msgpack.packb([2, 7, "ping", {}]), "version", 7),
     (msgpack.packb([True, 7, "ping", {}]), "version", 7),
     (msgpack.packb([1, 7, 8, {}]), "operation", 7),
-    (msgpack.packb([1, 7, "ping", []]), "arguments", 7),
-    (msgpack.packb([1, 7, "ping", None]), "arguments", 7),
+    (msgpack.packb([1, 7, "ping", [1]]), "arguments", 7),
+    (msgpack.packb([1, 7, "ping", ""]), "arguments", 7),
 ]
 
 REFUSED: list[tuple[str, dict[Any, Any], str, str]] = [
