@@ -69,10 +69,32 @@ complete -o nosort -F %(complete_func)s %(prog_name)s
         return f"{item.type},{value}"
 
 
+class WholeWords(ShellComplete):
+    """For shells that replace the whole word, whereas click returns only an option's value."""
+
+    def get_completions(self, args: list[str], incomplete: str) -> "list[CompletionItem[str]]":
+        """Return the completions, each with the `--option=` that was typed."""
+        option, equals, _ = incomplete.partition("=")
+        items = super().get_completions(args, incomplete)
+        if equals and option.startswith("-"):
+            for item in items:
+                if item.type == "plain":
+                    item.value = f"{option}={item.value}"
+        return items
+
+
+class Zsh(WholeWords, ZshComplete):
+    """Completion for zsh."""
+
+
+class Fish(WholeWords, FishComplete):
+    """Completion for fish."""
+
+
 SHELLS: Mapping[str, type[ShellComplete]] = {
     "bash": Bash,
-    "zsh": ZshComplete,
-    "fish": FishComplete,
+    "zsh": Zsh,
+    "fish": Fish,
 }
 
 

@@ -123,7 +123,9 @@ def test_words_and_names(shell: Shell) -> None:
     assert shell.completed("ser") == ["services"]
     assert shell.completed("list --lim") == ["list", "--limit"]
     assert shell.completed("completion ba") == ["completion", "bash"]
+    assert shell.completed("list --sort=po") == ["list", "--sort=port"]
     for typed, completed in (
+        ("list --node=", "--node=node-a"),
         ("list -o jsonl wo", "worker"),
         ("list --node n", "node-a"),
         ("broadcast lo", "lobby"),
