@@ -34,7 +34,6 @@ RESOLVE = ("host:port", "url", *INSTANCE)
 EVERY = RESOLVE
 POINTED_BEFORE, POINTED_CELLS = 40, 76  # the part of a long filter that is shown
 GAP = "  "  # between columns
-USUAL_CELLS = 10  # the least of a column while another one can be shortened
 
 
 def end_with_reader() -> None:
@@ -299,7 +298,7 @@ def fit(widths: Sequence[int], columns: Sequence[Column[Any]], cells: int) -> li
         found = fit([widths[at] for at in rest], [columns[at] for at in rest], cells)
         found.insert(spare, 0)
         return found
-    usual = [it.least or USUAL_CELLS for it in columns]
+    usual = [it.least or it.usual for it in columns]
     found = _shortened(found, list(map(min, usual, found)), room)
     whole = [before if before <= (it.least or 0) else 1 for it, before in pairs]
     found = _shortened(found, whole, room)

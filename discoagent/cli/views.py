@@ -26,6 +26,8 @@ from discoagent.system.escapes import printable
 
 plain = printable  # for untrusted text, as `plain_json` is for untrusted values
 
+ADDRESS_CELLS = len("255.255.255.255:65535")  # a shortened address is useless
+
 T_contra = TypeVar("T_contra", contravariant=True)
 DOT = "\N{BLACK CIRCLE}"
 COLOURS = {
@@ -105,6 +107,7 @@ class Column(NamedTuple, Generic[T_contra]):
     wide: bool = False
     least: int | None = None
     spare: bool = False
+    usual: int = 10  # the cells that it keeps while another column can be shortened
 
 
 class TableView(NamedTuple, Generic[T_contra]):
@@ -232,7 +235,7 @@ def _instance_columns(when: When) -> tuple[Column[Instance], ...]:
         Column("SERVICE", lambda it: it.service),
         Column("ID", lambda it: it.id),
         Column("NODE", lambda it: it.node),
-        Column("ADDRESS", lambda it: plain(endpoint(it.address, it.port))),
+        Column("ADDRESS", lambda it: plain(endpoint(it.address, it.port)), usual=ADDRESS_CELLS),
         Column("STATE", lambda it: it.state, least=10),
         Column(since, lambda it: when.age(it.registered_at), least=20),
         Column("TAGS", lambda it: words(it.tags), least=8, spare=True),
@@ -282,7 +285,7 @@ def _member_state(it: Member) -> str:
 _MEMBER_COLUMNS: tuple[Column[Member], ...] = (
     Column("NODE", lambda it: it.node),
     Column("STATE", _member_state),
-    Column("ADDRESS", lambda it: plain(it.address)),
+    Column("ADDRESS", lambda it: plain(it.address), usual=ADDRESS_CELLS),
     Column("INSTANCES", lambda it: str(it.instances)),
     Column("HEARD", lambda it: span(it.heard_ms)),
     Column("RTT", lambda it: round_trip(it.rtt_ms)),
@@ -319,7 +322,7 @@ DATACENTERS: TableView[Datacenter] = TableView(
 
 JOINS: TableView[JsonView] = TableView(
     (
-        Column("ADDRESS", lambda it: plain(it["address"])),
+        Column("ADDRESS", lambda it: plain(it["address"]), usual=ADDRESS_CELLS),
         Column("RESULT", lambda it: "ok" if it["ok"] else "failed"),
         Column("ERROR", lambda it: plain(it["error"] or "-")),
     ),

@@ -8,6 +8,7 @@ import os
 import re
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -134,6 +135,18 @@ def test_screens(columns: int, sizes: tuple[int, ...], utc_as_local: None) -> No
         golden = re.sub(rf"(?s)\$ discoctl list --all  # {size}\n.*?\n\n", "", golden, count=1)
 
     assert "\n".join(screens(columns, sizes)).splitlines() == golden.splitlines()
+
+
+def test_names_are_shortened_before_an_ipv4_address():
+    name, address = "payment-gateway-of-the-shop", "110.120.214.201"
+    instance = replace(
+        instances(1, well=True)[0], service=name, id=name, node=name, address=address, port=18443
+    )
+    out = io.StringIO()
+
+    Printer("table", cells=80, when=When(NOW), out=out).many([instance], INSTANCES)
+
+    assert f" {address}:18443 " in out.getvalue()
 
 
 if __name__ == "__main__":
