@@ -9,6 +9,8 @@ processes are at rest, and the first, the middle and the last topic have had a m
 with today's code alone. `tracked` has 5,000 with one meta each. `door` has 10,000 at the HTTP door.
 `rooms` has a change, a broadcast and a new socket without a meta, in rooms of 10 and 400 members.
 Its ratios vary by about 2 % even between two servers with the same code.
+`crash` kills a sending peer beside 30,000 idle topics. Its figures are those of the server alone,
+and its goals assume 0.12.0.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -22,7 +24,7 @@ from tests.benchmarks.kit.report import at_most, row, title
 from tests.benchmarks.kit.topic_host import Cost, TopicHost
 from tests.releases.running import TODAY, Code
 
-CASES = ("idle", "tracked", "door", "rooms")
+CASES = ("idle", "tracked", "door", "rooms", "crash")
 UNITS = {"s": 1, "ms": 1_000, "KiB": 1 / 1_024}
 JOIN_SLICE = 250  # joins of one commit before the other has its turn
 ROOM_FRAMES = 200  # of one commit before the other has its turn
@@ -57,6 +59,8 @@ def main(
         for members in size.rooms if "rooms" in cases else ():
             with _hosts(codes, size) as hosts:
                 _room(hosts, members, size.rounds)
+        if "crash" in cases:
+            _crash(codes, size)
 
 
 @contextmanager
@@ -91,6 +95,18 @@ def _idle(codes: Sequence[Code], size: Size) -> None:
             host.message_each()
         _row("memory of a topic after a message in each", _memory(hosts, empty), "KiB")
         _restarts("a restart after a message in each", [it.restart() for it in hosts])
+
+
+def _crash(codes: Sequence[Code], size: Size) -> None:
+    topics, growths, stalls = 3 * size.topics, [], []
+    with _hosts(codes, size) as hosts:
+        for host in hosts:
+            host.join(topics, burst=EACH)
+            growth, stall = host.crash_sender()
+            growths.append(Cost(growth.server / topics, 0))
+            stalls.append(Cost(stall, 0))
+    _row(f"a sender's crash beside {topics:,}: growth for each topic", growths, "KiB", 1 / 3)
+    _row("the longest pass of the event loop", stalls, "s", 0.5)
 
 
 def _without_goals(

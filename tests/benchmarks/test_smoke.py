@@ -253,10 +253,16 @@ def test_the_benchmark_of_a_mesh(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.soak
 def test_the_benchmark_of_idle_topics(capsys: pytest.CaptureFixture[str]) -> None:
     """The other cases of `private_topics`. They wait for each of many agents to catch up."""
-    private_topics.main(FEW_TOPICS, ("idle", "door", "rooms"))
+    private_topics.main(FEW_TOPICS, ("idle", "door", "rooms", "crash"))
 
     printed = capsys.readouterr().out
-    for figure in ("a restart with 8", "after a message", "door: a restart", "a new socket"):
+    for figure in (
+        "a restart with 8",
+        "after a message",
+        "door: a restart",
+        "a new socket",
+        "crash",
+    ):
         assert figure in printed
 
 

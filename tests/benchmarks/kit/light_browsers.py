@@ -11,6 +11,7 @@ import asyncio
 import json
 import math
 import sys
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -91,6 +92,16 @@ class Browsers:
             reader = self._readers.pop(send)
             await send("")
             await reader
+
+    async def time_passes(self, event: str, count: int) -> None:
+        """Until so many frames have come, measure the CPU time of the loop's longest pass."""
+        print("timing", flush=True)
+        longest = 0.0
+        while self.counts[event] < count:
+            began = time.thread_time()
+            await asyncio.sleep(0)
+            longest = max(longest, time.thread_time() - began)
+        print("longest", longest, flush=True)
 
     async def _until(self, event: str, count: int) -> None:
         if self.counts[event] < count:

@@ -2,10 +2,12 @@
 
 import json
 import resource
+import signal
 import subprocess
 import sys
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
@@ -114,6 +116,21 @@ class TopicHost(ExitStack):
             for number in range(self.topics):
                 disco.broadcast(f"user:{number}", "said", {})
         self._expect("said", expected)
+
+    def crash_sender(self) -> tuple[Cost, float]:
+        """Kill a peer that has sent a message; return the memory's growth and the longest stall."""
+        options = {"join": [self._agent.bind], "tree": self._code.root}
+        with start_agent(self._directory, "b", **options) as peer, Disco(peer.socket) as disco:
+            said = self.ask("look")["said"]
+            disco.broadcast("user:0", "said", {})
+            self._expect("said", said + 1)
+            before, missed = self.memory(), self.ask("look")["missed"]
+            with ThreadPoolExecutor() as threads:
+                timing = threads.submit(self.ask, "time_passes", "missed", missed + self.topics)
+                self._browsers.line("^timing$")
+                peer.stop(signal.SIGKILL)
+                timing.result()
+        return self.memory().since(before), float(self._browsers.line("^longest (.*)")[1])
 
     def _admits_a_join(self) -> bool:
         states = self.ask("look")["presence_state"]
