@@ -40,6 +40,7 @@ DEAR = {
     "adapters/test_phoenix_logouts.py": (
         "test_a_logout_closes_only_earlier_sockets_of_its_id_and_drops_requests",
     ),
+    "adapters/test_phoenix_many_topics.py": (),
     "adapters/test_phoenix_worlds.py": (),
     "adapters/test_shortages.py": (),
     "agent/broadcast/test_abuse.py": (),
@@ -133,6 +134,7 @@ DEAR = {
         "test_the_same_text_is_no_change",
     ),
     "cli/commands/test_render_alone.py": (),
+    "cli/commands/test_remarks.py": (),
     "cli/commands/test_run.py": (
         "test_the_instance_exists_as_long_as_the_command_runs",
         "test_kill_9_of_the_command",
@@ -155,6 +157,7 @@ DEAR = {
     "client/test_abandoned_queries.py": (),
     "client/test_drafts.py": (),
     "client/test_forks.py": ("test_each_process_has_its_own_registrations_and_connections",),
+    "client/test_interrupted_connects.py": (),
     "client/test_interrupts.py": (),
     "client/test_last_answers.py": (),
     "client/test_mass_leave.py": (),

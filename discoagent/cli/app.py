@@ -101,6 +101,7 @@ GROUPS: dict[str, dict[str, str]] = {
 COMMANDS = {name: home for commands in GROUPS.values() for name, home in commands.items()}
 MEANT = {
     "list": "instances instance ls ps all",
+    "list --all": "checks health",
     "services": "service catalog",
     "get": "show describe inspect instance-info",
     "resolve": "lookup find query address addresses dig",
@@ -120,7 +121,7 @@ MEANT = {
     "status": "info state self",
     "leave": "stop quit exit shutdown",
     "forget": "force-leave evict",
-    "doctor": "checks health diagnose verify validate",
+    "doctor": "diagnose verify validate",
     "bundle": "debug snapshot dump",
     "monitor": "log logs",
     "dashboard": "ui top web page",

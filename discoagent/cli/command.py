@@ -15,7 +15,7 @@ import click
 
 from discoagent.cli import output
 from discoagent.cli.output import Printer
-from discoagent.cli.views import When, span
+from discoagent.cli.views import When, plain, span
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model import duration
 from discoagent.portability import require_linux
@@ -432,6 +432,20 @@ def outdated(datacenter: str | None, seconds: float) -> str:
     else:
         reason = f"datacenter {datacenter} is silent"
     return f"{reason}: the answer may be {span(1000 * seconds)} old"
+
+
+def warn_of_filter(options: GlobalOptions, expression: str | None) -> None:
+    """Print the warning about a filter, in place of the library's log. Raises FilterError."""
+    if expression is None:
+        return
+    from discoagent.model import filters
+
+    if warning := filters.parse(expression).warning:
+        from discoagent.client.filter_warnings import log
+
+        output.info(plain(warning), quiet=options.quiet)
+        log.disabled = True
+        click.get_current_context().call_on_close(lambda: setattr(log, "disabled", False))
 
 
 def warn_if_alone(options: GlobalOptions, disco: "Disco") -> None:

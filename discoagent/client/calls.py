@@ -229,7 +229,12 @@ def checked_filter(expression: str) -> str:
 
     if not isinstance(expression, str):
         raise InvalidRequest(f"filter: must be a text, not {shorten(expression)}", field="filter")
-    return filters.parse(expression).expression
+    parsed = filters.parse(expression)
+    if parsed.warning is not None:
+        from discoagent.client.filter_warnings import warnings
+
+        warnings.report(expression, parsed.warning)
+    return parsed.expression
 
 
 def instances(

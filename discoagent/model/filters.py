@@ -7,10 +7,11 @@ import operator
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from types import SimpleNamespace
+from typing import Any, NamedTuple, cast
 
 from discoagent.errors import FilterError, InvalidRequest, shorten
-from discoagent.model.instance import Instance
+from discoagent.model.instance import USABLE_STATES, Instance
 
 LENGTH_MAX = 4_096  # characters
 DEPTH_MAX = 32  # nested parentheses and `not`s
@@ -70,6 +71,7 @@ _CHOICES: Mapping[str, tuple[str, tuple[str, ...]]] = {
     "lifetime.kind": ("kind of lifetime", ("process", "lease", "static")),
 }
 """The fields that have one of a few words: what that is, and the words."""
+_STATES = frozenset(_CHOICES["state"][1])
 
 _TOKEN = re.compile(
     r"""(?P<text>"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')
@@ -88,13 +90,15 @@ class Filter(NamedTuple):
 
     expression: str
     fits: Test
+    warning: str | None = None  # about the first comparison that has a constant result
+    asks_for_unusable: bool = False  # its conditions on `state` admit one that is not usable
 
 
 @lru_cache(maxsize=64)  # the same filter for the same expression: equal watches share their work
 def parse(expression: str) -> Filter:
     """Parse an expression. Raises FilterError with the column of the mistake."""
     check_length(expression)
-    return Filter(expression, _Parser(expression).whole())
+    return _Parser(expression).whole()
 
 
 def check_length(expression: str) -> None:
@@ -120,7 +124,8 @@ class Token(NamedTuple):
 class _Value(NamedTuple):
     """One side of a comparison: the function that reads it, its type, and its column.
 
-    `field` is the name of a field. `texts` are the texts of a literal or a list.
+    `field` is the name of a field. `texts` are the texts of a literal or a list. `source` is
+    the value as it was written.
     """
 
     read: Read
@@ -128,6 +133,14 @@ class _Value(NamedTuple):
     at: int
     field: str = ""
     texts: tuple[str, ...] = ()
+    source: str = ""
+
+
+class _Term(NamedTuple):
+    """A part of an expression."""
+
+    test: Test
+    states: frozenset[str] | None  # those that it asks for; None if it does not name `state`
 
 
 class _Parser:
@@ -138,13 +151,16 @@ class _Parser:
         self._tokens = self._cut()
         self._next = 0
         self._depth = 0
+        self._warning: str | None = None
 
-    def whole(self) -> Test:
-        """Return the test for the whole expression."""
-        test = self._either()
+    def whole(self) -> Filter:
+        """Return the filter for the whole expression."""
+        test, states = self._either()
         if self._token.kind != "end":
             raise self._error(f"expected `and`, `or` or the end, not {self._token}{self._meant()}")
-        return test
+        return Filter(
+            self._expression, test, self._warning, bool(states and states - USABLE_STATES)
+        )
 
     # -- words
 
@@ -191,6 +207,10 @@ class _Parser:
         if self._take(text) is None:
             raise self._error(f"expected {text} {why}, not {self._token}")
 
+    def _since(self, at: int) -> str:
+        """Return the part of the expression that was read from this index on."""
+        return self._expression[at : self._token.at].rstrip()
+
     def _meant(self) -> str:
         word = self._token.text.lower()
         return f"; did you mean {word}?" if word in _WORDS and word != self._token.text else ""
@@ -206,47 +226,57 @@ class _Parser:
 
     # -- expressions
 
-    def _either(self) -> Test:
-        tests = [self._both()]
+    def _either(self) -> _Term:
+        terms = [self._both()]
         while self._take("or"):
-            tests.append(self._both())
-        return tests[0] if len(tests) == 1 else _any(tuple(tests))
+            terms.append(self._both())
+        return _joined(terms, _any, frozenset.union)
 
-    def _both(self) -> Test:
-        tests = [self._one()]
+    def _both(self) -> _Term:
+        terms = [self._one()]
         while self._take("and"):
-            tests.append(self._one())
-        return tests[0] if len(tests) == 1 else _all(tuple(tests))
+            terms.append(self._one())
+        return _joined(terms, _all, frozenset.intersection)
 
-    def _one(self) -> Test:
+    def _one(self) -> _Term:
         at = self._token.at
         if self._take("not"):
             self._deeper()
-            test = _not(self._one())
+            test, states = self._one()
+            term = _Term(_not(test), None if states is None else _STATES - states)
         elif self._take("("):
             self._deeper()
-            test = self._either()
+            term = self._either()
             self._expect(")", f"for the one at column {at + 1}")
         else:
             return self._comparison()
         self._depth -= 1
-        return test
+        return term
 
-    def _comparison(self) -> Test:
-        left = self._value()
-        if mark := self._take("==", "!=", "<", "<=", ">", ">="):
+    def _comparison(self) -> _Term:
+        left, mark = self._value(), self._operator()
+        if mark.endswith("in"):
+            right = self._container()
+            if right.kind == LIST:
+                self._check_words(left, right)
+            within = _within(left.read, right.read)
+            test = within if mark == "in" else _not(within)
+        else:
             right = self._value()
             if mark in ("==", "!="):
                 self._check_words(left, right)
                 self._check_words(right, left)
-            return _compared(mark, left.read, right.read)
-        negated = bool(self._take("not"))
-        if self._take("in"):
-            container = self._container()
-            if container.kind == LIST:
-                self._check_words(left, container)
-            test = _within(left.read, container.read)
-            return _not(test) if negated else test
+            test = _compared(mark, left.read, right.read)
+        # No error: that would stop a running service at its upgrade.
+        if self._warning is None and (mismatch := _type_mismatch(left, mark, right)):
+            self._warning = f"filter: `{self._since(left.at)}` {mismatch}"
+        return _Term(test, _asked_states(test, left, right))
+
+    def _operator(self) -> str:
+        if mark := self._take("==", "!=", "<", "<=", ">", ">=", "in"):
+            return mark
+        if self._take("not") and self._take("in"):
+            return "not in"
         raise self._error(
             f"expected an operator (== != < <= > >= in, not in), not {self._token}{self._meant()}"
         )
@@ -280,7 +310,7 @@ class _Parser:
             value, kind = self._literal("a field, a text, a number, null or a list")
         values = value if isinstance(value, tuple) else (value,)
         texts = tuple(each for each in values if isinstance(each, str))
-        return _Value(lambda _: value, kind, token.at, texts=texts)
+        return _Value(lambda _: value, kind, token.at, texts=texts, source=self._since(token.at))
 
     def _literal(self, expected: str) -> tuple[object, str]:
         token = self._token
@@ -307,10 +337,12 @@ class _Parser:
     def _field(self, token: Token) -> _Value:
         if token.text in _FIELDS:
             kind, read = _FIELDS[token.text]
-            return _Value(read, kind, token.at, field=token.text)
+            return _Value(read, kind, token.at, field=token.text, source=token.text)
         key = token.text.removeprefix(META)
         if key and key != token.text:
-            return _Value(lambda it: it.meta.get(key), TEXT, token.at)
+            return _Value(
+                lambda it: it.meta.get(key), TEXT, token.at, token.text, source=token.text
+            )
         raise self._error(_no_field(token.text), token.at)
 
     def _unquoted(self, token: Token) -> str:
@@ -333,6 +365,43 @@ def _no_field(name: str) -> str:
     near = get_close_matches(name, _FIELDS, n=1)
     meant = near[0] if near else f"{META}{name}"
     return f'no such field: {name}; did you mean {meant}, or the text "{name}"?'
+
+
+def _joined(
+    terms: list[_Term],
+    join_tests: Callable[[tuple[Test, ...]], Test],
+    join_states: Callable[..., frozenset[str]],
+) -> _Term:
+    if len(terms) == 1:
+        return terms[0]
+    states = [it.states for it in terms if it.states is not None]
+    return _Term(
+        join_tests(tuple(it.test for it in terms)), join_states(*states) if states else None
+    )
+
+
+def _asked_states(test: Test, left: _Value, right: _Value) -> frozenset[str] | None:
+    if "state" not in (left.field, right.field):
+        return None
+    if left.field and right.field:
+        return _STATES
+    return frozenset(it for it in _STATES if test(cast("Instance", SimpleNamespace(state=it))))
+
+
+def _type_mismatch(left: _Value, mark: str, right: _Value) -> str | None:
+    """Return the result and a better form, if a list or a map makes a comparison constant."""
+    many, one = (left, right) if left.kind in (LIST, MAP) else (right, left)
+    is_single = one.kind in (TEXT, NUMBER)
+    if many.kind not in (LIST, MAP) or not (many is left if mark.endswith("in") else is_single):
+        return None
+    member, container = one.source, many.source
+    if not is_single:
+        member = next((f'"{it}"' for it in left.texts + right.texts), "")
+        container = left.field or right.field
+    if not (member and container) or container.endswith("checks"):  # a check is no text
+        member, container = '"v2"', "tags"
+    result, within = ("true", "not in") if mark in ("!=", "not in") else ("false", "in")
+    return f"is always {result}; search {many.kind} as in `{member} {within} {container}`"
 
 
 # -- tests

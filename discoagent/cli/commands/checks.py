@@ -4,7 +4,7 @@ import click
 
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, completes, subcommand, usage
-from discoagent.cli.commands.register import NOT_HERE, read_check
+from discoagent.cli.commands.register import NOT_HERE, print_change, read_check
 from discoagent.cli.views import NODE_CHECKS
 
 
@@ -57,5 +57,6 @@ def check(
             found = disco.add_check(None, added) if added else disco.remove_check(None, what)
             printer.many(found, NODE_CHECKS)
         else:
-            printer.changed([disco.add_check(id, added) if added else disco.remove_check(id, what)])
+            changed = disco.add_check(id, added) if added else disco.remove_check(id, what)
+            print_change(printer, changed)
         return 0

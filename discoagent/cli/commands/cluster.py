@@ -27,7 +27,9 @@ FOR_EVER = -1.0
 
 @subcommand(
     "members",
-    example="discoctl members\ndiscoctl members -o wide",
+    example="discoctl members\ndiscoctl members -o wide\n"
+    "discoctl members -o json |\n"
+    '  jq -r \'.[] | select(.state == "alive" and .labels.role == "app").node\'',
     exits=NOT_READY,
     formats=output.NAMED,
 )
@@ -42,6 +44,8 @@ def members(options: GlobalOptions) -> int:
     restarting  its agent stopped, its host did not; its instances stay usable
     down        host silent, or agent away for restart_grace; instances hidden
     left        it left the cluster
+
+    Every format includes nodes that are down or have left, also -o name.
     """
     printer = options.printer()
     with options.disco() as disco:

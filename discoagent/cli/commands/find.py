@@ -23,6 +23,7 @@ from discoagent.cli.command import (
     outdated,
     subcommand,
     usage,
+    warn_of_filter,
     whole_number,
 )
 from discoagent.cli.output import Printer
@@ -52,6 +53,7 @@ tag_option = click.option(
     "list",
     example="discoctl list web --tag v2\ndiscoctl list --all -o json\n"
     "discoctl list -f 'meta.zone != \"a\" and port > 8000'\n"
+    "discoctl list --all -f 'state != \"passing\"'\n"
     "discoctl list --sort -updated_at --limit 5\ndiscoctl list web --dc west",
     exits={
         1: "SERVICE, --tag, --node or -f is given, and no instance matches",
@@ -101,6 +103,7 @@ def list_command(
         usage(f"--sort: unknown key {by!r}; use one of {', '.join(SORTED_BY)}", "sort")
     if dc is not None and options.moment is not None:
         usage("--dc: the event log has only this datacenter; run `discoctl at` there", "dc")
+    warn_of_filter(options, filter)
     counts_hidden = printer.format in ("table", "wide") and not everything
     with catalog_client(options) as disco:
         moment = options.moment
@@ -125,7 +128,15 @@ def list_command(
         printer.many(found[:limit], INSTANCES._replace(none=none))
         if found and hidden and printer.out.isatty():
             printer.info(f"{hidden} more not usable; add --all to see why")
+        elif not (found or everything) and filter is not None and _asks_for_unusable(filter):
+            printer.info("only usable instances were searched; add --all for the other states")
         return finish(printer, disco, 1 if (services or filtered) and not found else 0)
+
+
+def _asks_for_unusable(expression: str) -> bool:
+    from discoagent.model import filters
+
+    return filters.parse(expression).asks_for_unusable
 
 
 def _empty_list(services: Sequence[str], hidden: int, remote: str | None, *, filtered: bool) -> str:

@@ -28,7 +28,8 @@ from discoagent.cli.command import (
 from discoagent.cli.output import Printer
 from discoagent.cli.views import DRAINS, INSTANCES, NODE_CHECKS
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired, shorten
-from discoagent.model.instance import Instance, JsonView, Weights
+from discoagent.model.instance import Instance, JsonView, Weights, is_of_a_file, row_of
+from discoagent.model.rows import OWNER
 
 if TYPE_CHECKING:
     from discoagent.cli.child import Drain
@@ -247,6 +248,16 @@ def _report_replication(
     return PARTIAL
 
 
+def print_change(printer: Printer, instance: Instance) -> None:
+    """Print an instance whose definition was changed, and warn if a service file will undo that."""
+    printer.changed([instance])
+    if is_of_a_file(row_of(instance)[OWNER]):
+        printer.info(
+            f"{instance.name} comes from a service file: the next reload or start undoes this "
+            "change, unless you change the file too"
+        )
+
+
 @subcommand(
     "update",
     example="discoctl update web --tag canary --untag v1\ndiscoctl update web --weight 5\n"
@@ -293,7 +304,7 @@ def update(
         )
     checks = check if check or no_check else None
     with options.disco() as disco:
-        printer.changed([disco.update(id, set=dict(set), check=checks, **changes)])
+        print_change(printer, disco.update(id, set=dict(set), check=checks, **changes))
         return 0
 
 
@@ -330,7 +341,7 @@ def deregister(options: GlobalOptions, id: str) -> int:  # noqa: A002
     """
     printer = options.printer()
     with options.disco() as disco:
-        printer.changed([disco.deregister(id)])
+        print_change(printer, disco.deregister(id))
         return 0
 
 
@@ -580,16 +591,20 @@ class Draining:
             except DiscoError as error:
                 retries = retry_seconds > 0 and isinstance(error, AgentUnavailable | TimeoutExpired)
                 if not is_retry:
-                    text = f"{name} was not drained, and may get clients until it ends"
-                    if retries:
-                        text = f"{name} is not drained yet, retrying until the agent answers"
-                    output.info(f"{text}: {error.message}", quiet=self._quiet)
+                    self._warn(name, error, retries=retries)
                 if not retries:
                     return
             else:
                 return
             is_retry = True
             time.sleep(DRAIN_RETRY_SECONDS)
+
+    def _warn(self, name: str, error: DiscoError, *, retries: bool) -> None:
+        if retries:
+            effect = "is not drained yet, retrying until the agent answers"
+        else:
+            effect = "was not drained, and may get clients until it ends"
+        output.info(f"{name} {effect}: {error.message}", quiet=self._quiet)
 
 
 def _may_start(disco: "Disco", spec: "Spec", *, require: bool) -> None:

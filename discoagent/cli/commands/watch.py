@@ -23,6 +23,7 @@ from discoagent.cli.command import (
     subcommand,
     usage,
     warn_if_alone,
+    warn_of_filter,
     whole_number,
 )
 from discoagent.cli.output import dump, info
@@ -132,6 +133,7 @@ def watch(
             if given:
                 field = "filter" if option == "-f" else "usable"
                 usage(f"{option}: matches instances only; add a SERVICE, or leave it out", field)
+    warn_of_filter(options, what["filter"])
     if usable:
         what["filter"] = _usable(what["filter"])
     saved = None if save_token is None else TokenFile(save_token)
