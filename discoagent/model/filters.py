@@ -389,18 +389,22 @@ def _asked_states(test: Test, left: _Value, right: _Value) -> frozenset[str] | N
 
 
 def _type_mismatch(left: _Value, mark: str, right: _Value) -> str | None:
-    """Return the result and a better form, if a list or a map makes a comparison constant."""
+    """Return the result and some advice, if the types make a comparison constant."""
+    result, within = ("true", "not in") if mark in ("!=", "not in") else ("false", "in")
     many, one = (left, right) if left.kind in (LIST, MAP) else (right, left)
     is_single = one.kind in (TEXT, NUMBER)
+    if is_single and many.field in ("checks", "node_checks"):
+        return f"is always {result}; a filter cannot look into checks, so use `state` or `reason`"
+    if {left.kind, right.kind} == {TEXT, NUMBER} and not all(
+        map(_is_number, left.texts + right.texts)
+    ):
+        return f"is always {result}, because that text is no number"
     if many.kind not in (LIST, MAP) or not (many is left if mark.endswith("in") else is_single):
         return None
     member, container = one.source, many.source
     if not is_single:
-        member = next((f'"{it}"' for it in left.texts + right.texts), "")
-        container = left.field or right.field
-    if not (member and container) or container.endswith("checks"):  # a check is no text
-        member, container = '"v2"', "tags"
-    result, within = ("true", "not in") if mark in ("!=", "not in") else ("false", "in")
+        member = next((f'"{it}"' for it in left.texts + right.texts), '"v2"')
+        container = left.field or right.field or "tags"
     return f"is always {result}; search {many.kind} as in `{member} {within} {container}`"
 
 

@@ -19,19 +19,30 @@ from discoagent.model.filters import parse
         ('service == ["web", "db"]', "false", 'service in ["web", "db"]'),
         ("port != [80]", "true", "port not in [80]"),
         ('meta == "zone"', "false", '"zone" in meta'),
-        ('checks == "http"', "false", '"v2" in tags'),
+        ('checks == "http"', "false", "`state` or `reason`"),
+        ('"critical" in checks', "false", "`state` or `reason`"),
+        ('port != "http"', "true", "no number"),
     ],
 )
 def test_a_comparison_that_cannot_depend_on_the_data(comparison, result, advice):
     warning = parse(f"port > 1 and ({comparison} or port < 1)").warning
 
     assert warning.startswith(f"filter: `{comparison}` is always {result}")
-    assert warning.endswith(f"`{advice}`")
+    assert advice in warning.partition(" is always ")[2]
 
 
 @pytest.mark.parametrize(
     "expression",
-    ['tags == ["v2"]', "tags != []", "tags == null", '"v2" in tags', "meta.n > 5", "id in meta"],
+    [
+        'tags == ["v2"]',
+        "tags != []",
+        "tags == null",
+        '"v2" in tags',
+        "meta.n > 5",
+        "id in meta",
+        'port == "80"',
+        "checks != []",
+    ],
 )
 def test_no_warning(expression):
     assert parse(expression).warning is None

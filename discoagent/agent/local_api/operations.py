@@ -703,7 +703,9 @@ def parse_call(operation: str, arguments: Mapping[Any, Any]) -> Any:
         try:
             values[name] = check(value, name)
         except InvalidRequest:  # only now, because nil has its own meaning for some arguments
-            if not (name in known.empty_by_default and value in EMPTY_VALUES):
+            if value == [] and name in ("meta", "tagged_addresses"):  # PHP has no other empty map
+                values[name] = check({}, name)
+            elif not (name in known.empty_by_default and value in EMPTY_VALUES):
                 raise
     if not values.keys() >= known.required:
         first = min(known.required - values.keys())

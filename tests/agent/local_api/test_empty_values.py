@@ -33,6 +33,20 @@ def test_other_values_are_still_refused(value):
         parse_call("register", {"service": "a", "meta": value})
 
 
+@pytest.mark.parametrize(
+    ("operation", "required", "name"),
+    [
+        ("update", {"id": "a"}, "meta"),
+        ("retrack", {"topic": "t", "id": "1.1"}, "meta"),
+        ("register", {"service": "a"}, "tagged_addresses"),
+    ],
+)
+def test_php_can_empty_a_map(operation, required, name):
+    assert parse_call(operation, required | {name: []}) == parse_call(
+        operation, required | {name: {}}
+    )
+
+
 def test_nil_still_means_that_a_watch_has_no_services():
     assert parse_call("watch", {"services": None}).services is None
 
