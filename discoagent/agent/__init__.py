@@ -29,7 +29,7 @@ driver          the replica with its clock: runs its effects, and ends each turn
 findings        what a subsystem reports to `doctor`
 local_api/      the local socket: requests are parsed, dispatched and answered
 health/         the health checks of this node's entries
-join/           `beacon` and `exec=COMMAND`, the sources of seeds; loaded if `join` has one
+join/           `beacon` and `exec=COMMAND`, the sources of seeds; built if `join` has one
 keys/           the cluster keys and the node's own key
 log/            the log of the replica's effects and of the peers' states
 stored/         what this node stores about its entries, and when it is written

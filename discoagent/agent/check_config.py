@@ -17,7 +17,6 @@ from discoagent.agent.driver import Clock, Driver
 from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.threads import Workers
 from discoagent.agent.host.user_names import UserNames
-from discoagent.agent.keys import files as key_files
 from discoagent.agent.local_api.queries import Queries
 from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.registry.service_files import ReloadOutcome
@@ -33,10 +32,7 @@ from discoagent.system.unit_files import AGENT, CONFIG_DIRECTORY, Unit
 from discoagent.system.verdicts import Verdict, run_check
 
 # What a start imports, and the checks on demand. The unit's user may be unable to read it later.
-_MODULES = (
-    *("discoagent.agent.supervisor", "discoagent.agent.registry.consul_files"),
-    *("difflib", "encodings.idna"),
-)
+_MODULES = ("discoagent.agent.supervisor", "difflib", "encodings.idna")
 
 
 def check_config(
@@ -118,7 +114,6 @@ def _trust_user_of_unit() -> None:
     """Let root accept the keys, service files and directories of the user who will run."""
     if os.geteuid() == 0 and (account := Unit(AGENT).account) is not None:
         safe_paths.unit_users.add(account.pw_uid)
-        key_files.unit_users.add(account.pw_uid)
 
 
 async def _register_services(loaded: Config) -> ReloadOutcome:

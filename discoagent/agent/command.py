@@ -249,6 +249,7 @@ def _tried(load: Callable[[], T], problems: list[str]) -> T | None:
 
 def run(loaded: Config, load: Callable[[], Config], doors: DoorStart) -> int:
     """Run an agent until it ends; return the exit code. `load` reads the configuration again."""
+    gc.set_threshold(50_000)  # loading modules makes many objects, and little garbage
     # Imported here, because `--help` does not need it. If the installation is broken, the error
     # gives Python's exit code 1, after which systemd does not try again.
     from discoagent.agent.supervisor import Supervisor

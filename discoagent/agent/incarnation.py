@@ -119,9 +119,8 @@ class Incarnation:
     def reconfigure(self, config: Config) -> None:
         """Apply changed labels, seeds, policy and settings of datacenters.
 
-        Only the first two steps can fail, so an error leaves the former settings in force.
+        Only the first step can fail, so an error leaves the former settings in force.
         """
-        self._peers.prepare_reload(config)
         self._datacenters.reconfigure(config)
         self.context.reconfigure(config)
         self._peers.use_join()

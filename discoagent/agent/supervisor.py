@@ -19,6 +19,7 @@ from dataclasses import replace
 from functools import partial
 
 from discoagent import endpoints
+from discoagent.agent import next_start
 from discoagent.agent.context import Context
 from discoagent.agent.driver import Clock
 from discoagent.agent.findings import Finding
@@ -32,6 +33,7 @@ from discoagent.agent.lifecycle import AddressChanged
 from discoagent.agent.peers.known_peers import last_present
 from discoagent.agent.peers.own_address import OwnAddress
 from discoagent.agent.recovery.renaming import continued
+from discoagent.agent.remote import wan
 from discoagent.agent.stored.interim import Interim
 from discoagent.agent.stored.rows import advertised_host
 from discoagent.config.config import LIVE, Config, ConfigError, differences, reloaded
@@ -40,7 +42,7 @@ from discoagent.core.effects import IncarnationTooLow
 from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
-from discoagent.errors import AgentUnavailable, Conflict, DiscoError
+from discoagent.errors import Conflict, DiscoError
 from discoagent.model.instance import Json
 from discoagent.store.files import Renaming, StateDirectory, check_release
 from discoagent.store.rows import Identity
@@ -376,8 +378,6 @@ class Supervisor:
     def _check_gateway(self, config: Config) -> dict[str, Keys]:
         """Return the WAN keys. Raises DiscoError if the gateway could not start or change."""
         if config.gateway is not None and self.config.gateway is None:
-            from discoagent.agent.remote import wan  # only a gateway needs its memory
-
             wan.check_listen(config.gateway)
         return read_wan_keys(config.gateway)
 
@@ -397,10 +397,6 @@ class Supervisor:
         return self.config, self._keyring.of_file, self._wan_keys, problems
 
     async def _judge_next_start(self) -> list[Finding]:
-        try:
-            from discoagent.agent import next_start  # only `doctor` needs its memory
-        except AgentUnavailable:  # the stalled disk has a finding of its own
-            return []
         return await next_start.examine(self._load, next_start.Running(self.config, self._keyring))
 
     async def _addresses(self, address: OwnAddress, peers: dict[str, str]) -> endpoints.Endpoint:
@@ -455,6 +451,5 @@ def _prepare_process() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     require_pidfds()
     require_sqlite()
-    gc.collect()
-    gc.freeze()
+    gc.freeze()  # without a collection, which would slow the start and find almost nothing
     gc.set_threshold(*COLLECT_AFTER)

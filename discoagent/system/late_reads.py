@@ -1,4 +1,4 @@
-"""Files that a program reads while it serves, above all the modules that it imports late.
+"""Files that a program reads while it serves, above all the libraries that it imports late.
 
 A start waits for its disk. Within `guarding`, a read that hangs fails instead, and with it only the
 request that needs it.

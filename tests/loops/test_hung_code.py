@@ -1,4 +1,4 @@
-"""While the disk of the installation hangs, only the requests that need further code fail."""
+"""While the disk of the installation hangs, only the requests that need a further library fail."""
 
 import sys
 from contextlib import closing, suppress
@@ -54,6 +54,11 @@ async def open_socket(door):
             await client.ask("hall", "track", {"id": "1", "key": "bob", "meta": {}})
 
 
+def accepts(raw, check):
+    with suppress(AgentUnavailable):
+        return raw.register("checked", checks=[check])
+
+
 def has_unusual_answer(door):
     answer = dns.query.udp(door_work.unusual_query(), "127.0.0.1", DEADLINE, door.port)
     return answer.rcode() != dns.rcode.FORMERR
@@ -72,36 +77,34 @@ def test_the_agent_goes_on(monkeypatch):
         monkeypatch.delenv("NOTIFY_SOCKET")
         host.flag.touch()
 
-        with pytest.raises(AgentUnavailable, match="cannot be read: its disk has given no answer"):
-            raw.ask("broadcast", topic="room", event="said")
+        raw.ask("broadcast", topic="room", event="said")
+        refusals = []
         checks = [it.packed() for it, _ in agent_work.checks_of(1, 1, 1, 1)]
         for operation, arguments in (
             *(("register", {"service": f"c{n}", "checks": [it]}) for n, it in enumerate(checks)),
             *agent_work.REQUESTS,
         ):
-            with suppress(AgentUnavailable):
+            try:
                 raw.ask(operation, **arguments)
+            except AgentUnavailable as error:
+                refusals.append((operation, error.message))
+        assert refusals
+        for operation, message in refusals:
+            assert operation == "register"
+            assert "grpclib cannot be read: its disk has given no answer" in message
         for operation, arguments in agent_work.MISTAKES:
             assert "internal" not in raw.refusal(operation, **arguments).message
         host.start_peer()
         wait_until(lambda: raw.states().get("b") == "alive")
 
-        before = dict(host.settings)
-        for change in ({"join": ["beacon"]}, {"join": ["exec=true"]}, {"gateway": gateway}):
-            host.settings = dict(before)
-            host.configure(**change, labels={"zone": "new"})
-            assert "cannot be read" in str(raw.ask("reload")["problems"])
-            assert not raw.ask("settings")["settings"]["labels"]
         for name, text in agent_work.SERVICE_FILES.items():
             (host.directory / "services.d" / name).write_text(text)
-        host.settings = before
-        host.configure()
-        assert "cannot be read" in str(raw.ask("reload")["problems"])
+        host.reload(join=["beacon", "exec=true"], gateway=gateway, labels={"zone": "new"})
+        assert raw.ask("settings")["settings"]["labels"]
+        assert len(raw.list("db", "mail", "cache")) == 3
 
         host.flag.unlink()
-        host.configure(join=["beacon"], gateway=gateway)
-        wait_until(lambda: not raw.ask("reload")["problems"])
-        assert len(raw.list("db", "mail", "cache")) == 3
+        wait_until(lambda: accepts(raw, checks[-1]))
         assert agent.stop() == 0  # although `systemctl` does not say whether the host stops
 
 

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from discoagent.agent.broadcast import pause_file
 from discoagent.agent.broadcast.streams import ListenerStreams
 from discoagent.agent.driver import Driver, PushPace
 from discoagent.agent.local_api.connections import LocalSocket
+from discoagent.agent.local_api.multiplexed import Multiplexed
 from discoagent.agent.local_api.operations import BroadcastCall
 from discoagent.agent.local_api.replies import Caller
 from discoagent.broadcast import codec
@@ -25,9 +25,6 @@ from discoagent.core.messages import PackedBatch, PackedFetch
 from discoagent.core.peer import PRESENT
 from discoagent.system.troubles import Troubles
 from discoagent.wire.fields import WireError
-
-if TYPE_CHECKING:  # a running agent of an earlier release may load this module
-    from discoagent.agent.local_api.multiplexed import Multiplexed
 
 TICK = 0.5
 SHARE, BURST = 0.25, 0.05  # of the time, at most; and the seconds of work that need not wait
@@ -147,7 +144,7 @@ class ExchangeDriver:
 
     def subscribe(
         self,
-        stream: "Multiplexed[Listener]",
+        stream: Multiplexed[Listener],
         topics: list[str],
         resume: int | None,
         answer: Callable[[list[str]], None],

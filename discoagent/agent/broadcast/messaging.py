@@ -1,23 +1,20 @@
 """The operations `broadcast` and `listen`, and the listeners of multiplexed streams.
 
-The rest of this package is loaded at the first permitted request, or if the previous incarnation
-had listeners.
+Their driver is built at the first permitted request, or if the previous incarnation had listeners.
 """
 
 import os
 from collections import Counter
-from typing import TYPE_CHECKING
 
+from discoagent.agent.broadcast import pause_file
+from discoagent.agent.broadcast.driver import ExchangeDriver
 from discoagent.agent.context import Context
 from discoagent.agent.local_api.multiplexed import Multiplexed
 from discoagent.agent.local_api.operations import BroadcastCall, ListenCall, SubscribeCall
 from discoagent.agent.local_api.replies import Caller, Handlers, Replies
+from discoagent.broadcast.listeners import Listener
 from discoagent.errors import AgentUnavailable, DiscoError, InvalidRequest
 from discoagent.store.files import LISTENERS_NAME
-
-if TYPE_CHECKING:
-    from discoagent.agent.broadcast.driver import ExchangeDriver
-    from discoagent.broadcast.listeners import Listener
 
 
 class Messaging:
@@ -40,20 +37,18 @@ class Messaging:
             try:
                 self._privileges.check_topics(caller.asker, "broadcast", (call.topic,), "topic")
                 self._driver.push_topic(call.topic)  # a user's join precedes their first message
-                self._loaded().post(caller.asker.uid, call, lambda: replies.answer(caller, {}))
+                self._exchange().post(caller.asker.uid, call, lambda: replies.answer(caller, {}))
             except DiscoError:
                 self.counters["refused"] += 1
                 raise
 
         def listen(caller: Caller, call: ListenCall) -> None:
             self._privileges.check_topics(caller.asker, "listen", call.topics, "topics")
-            self._loaded().listen(caller, frozenset(call.topics), call.resume)
+            self._exchange().listen(caller, frozenset(call.topics), call.resume)
 
         return {BroadcastCall: broadcast, ListenCall: listen}
 
-    def subscribe(
-        self, stream: "Multiplexed[Listener]", caller: Caller, call: SubscribeCall
-    ) -> None:
+    def subscribe(self, stream: Multiplexed[Listener], caller: Caller, call: SubscribeCall) -> None:
         """Add a listener for each topic that the policy permits, and answer."""
         if call.token is not None:
             raise InvalidRequest("token: is only for streams of the kind watch", field="token")
@@ -63,11 +58,11 @@ class Messaging:
             self._replies.answer(caller, {"declined": declined, "missed": missed})
 
         if permitted := [it for it in call.topics if it not in declined]:
-            self._loaded().subscribe(stream, permitted, call.resume, answer)
+            self._exchange().subscribe(stream, permitted, call.resume, answer)
         else:
             answer([])
 
-    def unsubscribe(self, stream: "Multiplexed[Listener]", topic: str) -> None:
+    def unsubscribe(self, stream: Multiplexed[Listener], topic: str) -> None:
         """Remove a topic that the stream has."""
         assert self.running is not None
         self.running.streams.unsubscribe(stream, topic)
@@ -75,11 +70,9 @@ class Messaging:
     def restore(self, predecessor: int) -> None:
         """Let the listeners of this incarnation resume, if it has paused any."""
         if self._file is not None and os.path.lexists(self._file):
-            from discoagent.agent.broadcast import pause_file
-
             pause = pause_file.take(self._file)
             if pause is not None and pause.incarnation == predecessor:
-                self._loaded().restore(pause)
+                self._exchange().restore(pause)
 
     def caught_up(self) -> None:
         """Process that the agent knows its cluster again."""
@@ -97,11 +90,9 @@ class Messaging:
                 self.running.pause(self._file)
         self._is_stopped = True
 
-    def _loaded(self) -> "ExchangeDriver":
+    def _exchange(self) -> ExchangeDriver:
         if self._is_stopped:
             raise AgentUnavailable("the agent is stopping: try again in a moment")
         if self.running is None:
-            from discoagent.agent.broadcast.driver import ExchangeDriver
-
             self.running = ExchangeDriver(self._driver, self._socket, self.counters)
         return self.running

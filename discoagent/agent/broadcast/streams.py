@@ -5,18 +5,15 @@ Each topic of a multiplexed stream has a listener too. It gets its stream with i
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from discoagent.agent.local_api.connections import LocalSocket
+from discoagent.agent.local_api.multiplexed import Multiplexed
 from discoagent.agent.local_api.replies import Caller
 from discoagent.api import protocol
 from discoagent.broadcast import codec
 from discoagent.broadcast.exchange import Exchange
 from discoagent.broadcast.listeners import Listener
 from discoagent.errors import InvalidRequest
-
-if TYPE_CHECKING:  # a running agent of an earlier release may load this module
-    from discoagent.agent.local_api.multiplexed import Multiplexed
 
 
 @dataclass(slots=True)
@@ -56,7 +53,7 @@ class ListenerStreams:
 
     def subscribe(
         self,
-        parent: "Multiplexed[Listener]",
+        parent: Multiplexed[Listener],
         topics: list[str],
         resume: int | None,
         now: float,
@@ -76,7 +73,7 @@ class ListenerStreams:
         for listener in listeners:
             self.wake(listener)
 
-    def unsubscribe(self, parent: "Multiplexed[Listener]", topic: str) -> None:
+    def unsubscribe(self, parent: Multiplexed[Listener], topic: str) -> None:
         """Remove the listener of a topic, with its stream if it has one."""
         listener = parent.topics[topic]
         if (stream := self._streams.get(listener)) is not None:
@@ -139,7 +136,7 @@ class ListenerStreams:
             stream.is_sending = True
             self._socket.stream(stream.name, self._frames(stream), light=True)
 
-    def _open_for(self, parent: "Multiplexed[Listener]", listener: Listener) -> None:
+    def _open_for(self, parent: Multiplexed[Listener], listener: Listener) -> None:
         (topic,) = listener.feed.topics
         stream = self._add(_Stream(parent.name, parent.next_number(), listener))
         parent.announce(topic, stream.number)

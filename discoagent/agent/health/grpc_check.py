@@ -5,10 +5,10 @@ grpcio cannot skip the verification of a certificate, connects by itself, and st
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from functools import partial
 
 from discoagent.agent.health.connector import Cancel, Connector
+from discoagent.agent.health.grpc_call import ask_health, load_channel_class
 from discoagent.agent.health.host_names import HostNames
 from discoagent.agent.health.state import CheckOutcome
 from discoagent.agent.health.targets import Barred
@@ -34,7 +34,7 @@ class GrpcChecks:
     ) -> CheckOutcome:
         connector = self._connector
         try:
-            call = await connector.load(_load)
+            await connector.load(_load)
         except ImportError as error:  # the check was stored, and the library is gone
             return CheckOutcome.failed(str(error))
         tls = await connector.tls(check, where[0], "h2") if check.tls else {}
@@ -48,12 +48,10 @@ class GrpcChecks:
             return found
         connect = partial(connector.connect, found, where[1], barred)
         async with asyncio.timeout_at(deadline):
-            return await call((host, where[1]), name, tls, connect)
+            return await ask_health((host, where[1]), name, tls, connect)
 
 
-def _load() -> Callable[..., Awaitable[CheckOutcome]]:
+def _load() -> None:
     if problem := missing("grpclib"):
         raise ImportError(problem)
-    from discoagent.agent.health.grpc_call import ask_health
-
-    return ask_health
+    load_channel_class()

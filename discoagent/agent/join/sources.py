@@ -1,9 +1,10 @@
 """The sources of seeds of one incarnation, started and stopped as `join` changes."""
 
 from collections.abc import Callable, Iterable, Sequence
-from importlib import import_module
 
 from discoagent.agent.findings import Finding
+from discoagent.agent.join.beacon import Beacon
+from discoagent.agent.join.listing import Listing
 from discoagent.agent.join.source import Source, Surroundings
 from discoagent.config.join import BeaconEntry, SourceEntry
 from discoagent.core.effects import Greeted
@@ -11,9 +12,7 @@ from discoagent.model.results import SeedSource
 
 
 def load(entries: Iterable[SourceEntry]) -> None:
-    """Import the kinds of these sources. Each kind is imported only if it is used."""
-    for entry in entries:
-        import_module(f"{__package__}.{'beacon' if isinstance(entry, BeaconEntry) else 'listing'}")
+    """Do nothing. A running agent of 0.12.0 calls this at a reload."""
 
 
 class Sources:
@@ -51,11 +50,7 @@ class Sources:
 
     def _start(self, entry: SourceEntry) -> Source:
         if isinstance(entry, BeaconEntry):
-            from discoagent.agent.join.beacon import Beacon
-
             return Beacon(entry, self._agent)
-        from discoagent.agent.join.listing import Listing
-
         return Listing(entry, self._agent, self._pass_on_seeds)
 
     def _pass_on_seeds(self) -> None:

@@ -11,16 +11,13 @@ from discoagent.config.config import Config
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.errors import Refused
 from discoagent.model.cluster_key import ClusterKey, parse_keys
-from discoagent.system import accounts, file_rights, mounts
+from discoagent.system import accounts, file_rights, mounts, safe_paths
 from discoagent.system.escapes import printable
 from discoagent.system.text_files import TextFileError, read_text
 from discoagent.system.toml_files import clipped
 from discoagent.system.unit_files import AGENT
 
 Keys = tuple[ClusterKey, ...]
-
-# Like `safe_paths.unit_users`, which a running agent of 0.8.0 lacks.
-unit_users: set[int] = set()
 
 
 def read_keys(path: str, field: str, tried: str | None = None, sharers: str = "") -> Keys:
@@ -96,7 +93,7 @@ def _check(field: str, path: str, found: os.stat_result) -> None:
     """Refuse a file whose secret other users may know, or may have planted."""
     if mounts.are_trusted():
         return
-    mode, trusted = stat.S_IMODE(found.st_mode), (0, os.geteuid(), *unit_users)
+    mode, trusted = stat.S_IMODE(found.st_mode), (0, os.geteuid(), *safe_paths.unit_users)
     if found.st_uid not in trusted:
         problem = f"belongs to uid {found.st_uid}, neither root nor this agent's user"
     elif mode & 0o007 or (mode & 0o040 and found.st_gid != os.getegid()):

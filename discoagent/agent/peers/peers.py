@@ -2,11 +2,12 @@
 
 import logging
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from discoagent.agent.broadcast.messaging import Messaging
 from discoagent.agent.context import Context
 from discoagent.agent.events.event_stream import EventStream
+from discoagent.agent.join.source import Surroundings
+from discoagent.agent.join.sources import Sources
 from discoagent.agent.keys.rotation import ClusterKeys
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller
@@ -23,7 +24,6 @@ from discoagent.agent.peers.stalls import Stalls
 from discoagent.agent.peers.transfers import Transfers
 from discoagent.agent.registry.local_registry import LocalRegistry
 from discoagent.agent.stored.rows import advertised_host
-from discoagent.config.config import Config
 from discoagent.core.effects import (
     Answer,
     Broadcast,
@@ -48,9 +48,6 @@ from discoagent.mesh.curve import KeyRefusal, Keys
 from discoagent.system.memory import return_free_memory
 from discoagent.wire.fields import WireError
 
-if TYPE_CHECKING:
-    from discoagent.agent.join.sources import Sources
-
 TICK_MIN = 0.01
 UNACCEPTED_MAX = 128  # waiting connections, beyond which a start lets them in first
 TRIM_CHUNKS = 8  # of syncs, after which much of the heap may be free
@@ -61,7 +58,7 @@ _log = logging.getLogger("discoagent")
 class Peers:
     """Finds the peers, passes their messages to the replica, and runs its network effects."""
 
-    sources: "Sources | None" = None  # until `join` has one
+    sources: Sources | None = None  # until `join` has one
     _chunks_at_trim = 0
 
     def __init__(
@@ -191,13 +188,6 @@ class Peers:
 
     # -- joining
 
-    def prepare_reload(self, config: Config) -> None:
-        """Import the sources that these settings need. That fails if their disk is stalled."""
-        if config.sources:
-            from discoagent.agent.join import sources
-
-            sources.load(config.sources)
-
     def use_join(self) -> None:
         """Contact the seeds in `join`, and run its sources."""
         entries = self._context.config.sources
@@ -207,10 +197,7 @@ class Peers:
         if self.sources is not None:
             self.sources.use(entries)
 
-    def _new_sources(self) -> "Sources":
-        from discoagent.agent.join.source import Surroundings  # few agents need its memory
-        from discoagent.agent.join.sources import Sources
-
+    def _new_sources(self) -> Sources:
         agent = Surroundings(
             loop=self._context.loop,
             driver=self._driver,

@@ -4,8 +4,8 @@ import msgpack
 
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Entries
+from discoagent.agent.stored.interim import ref_of
 from discoagent.core.entry import Entry, Kind
-from discoagent.model.presence import MetaBody
 
 Ref = tuple[int, int]
 
@@ -45,8 +45,3 @@ class MetaRefs:
             self._ids[topic, ref] = name
         else:
             self._ids.clear()
-
-
-def ref_of(entry: Entry) -> Ref:
-    """Return the current ref of a meta."""
-    return MetaBody.unpack(body_of(entry)).ref

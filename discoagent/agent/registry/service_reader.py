@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from discoagent.agent.local_api.operations import RegisterCall
+from discoagent.agent.registry.consul_files import ConsulFiles
 from discoagent.agent.registry.declarations import (
     FileCheck,
     Problem,
@@ -220,8 +221,6 @@ def read_all(
         problems += twice[:REPORTS_MAX]
     problems += _drop_repeated(checks)[:REPORTS_MAX]
     if of_consul := [it for it in paths if it.suffix != ".toml" and not os.path.isdir(it)]:
-        from discoagent.agent.registry.consul_files import ConsulFiles  # most agents have none
-
         consul = ConsulFiles(problems, warnings)
         for path in of_consul:
             _read_file(path, consul.read, problems)

@@ -9,7 +9,8 @@ from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api.operations import RetrackCall, TrackCall, UntrackCall
 from discoagent.agent.local_api.queries import body_of
 from discoagent.agent.registry.entries import Entries, Ownership, Stamp
-from discoagent.agent.registry.meta_refs import MetaRefs, ref_of
+from discoagent.agent.registry.meta_refs import MetaRefs
+from discoagent.agent.stored.interim import ref_of
 from discoagent.agent.stored.tombstones import untracked
 from discoagent.api.rules import MetaName
 from discoagent.core.entry import CauseWord, Entry, Key, Kind

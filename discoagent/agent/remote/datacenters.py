@@ -1,27 +1,25 @@
 """Passes the requests about other datacenters to the rest of this package.
 
-A gateway loads those modules at its start. Any other agent loads them when a request needs them.
+A gateway builds those parts at its start. Any other agent builds them when a request needs them.
 `discoagent/datacenters/README.md` follows a query step by step.
 """
 
 from collections import Counter
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from discoagent.agent.context import Context
 from discoagent.agent.events.watches import Watches
-from discoagent.agent.findings import Finding, State
+from discoagent.agent.findings import Finding
 from discoagent.agent.local_api.operations import ListCall, WatchCall
 from discoagent.agent.local_api.queries import Scope
 from discoagent.agent.local_api.replies import Caller, Later, Quality, Reading, Replies
+from discoagent.agent.remote.driver import FederationDriver
+from discoagent.agent.remote.requests import RemoteRequests
 from discoagent.config.config import Config
 from discoagent.core.entry import Kind
 from discoagent.errors import DatacenterUnreachable, InvalidRequest
 from discoagent.model.instance import DEFAULT_DATACENTER
-from discoagent.system.late_reads import StalledReadError
-
-if TYPE_CHECKING:
-    from discoagent.agent.remote.requests import RemoteRequests
 
 
 class Datacenters:
@@ -44,7 +42,7 @@ class Datacenters:
         if self._remote is not None:
             self._remote.driver.configure(config.remote, config.gateway)
         elif config.gateway is not None:
-            self._load(config)
+            self._build(config)
         self._config = config
 
     def close(self) -> None:
@@ -85,7 +83,7 @@ class Datacenters:
                 field="token",
             )
         if call.resumed or not self._readiness.ready:  # the gateways may be unknown so far
-            remote = self._remote or self._load(self._config)
+            remote = self._remote or self._build(self._config)
         else:
             remote = self._required(scope.datacenter)
         remote.watch(replies, caller, call, scope)
@@ -102,19 +100,15 @@ class Datacenters:
 
     async def examine(self) -> Collection[Finding]:
         """Return the doctor's findings about gateways; none in a mesh without one."""
-        try:
-            remote = self._if_needed()
-        except StalledReadError as error:
-            text = f"the gateways were not checked: {error.message}"
-            return [Finding("disk", State.WARNING, text, "repair the disk or the mount")]
+        remote = self._if_needed()
         return () if remote is None else await remote.examine()
 
-    def _if_needed(self) -> "RemoteRequests | None":
+    def _if_needed(self) -> RemoteRequests | None:
         if self._remote is None and self._driver.replica.gateways():
-            return self._load(self._config)
+            return self._build(self._config)
         return self._remote
 
-    def _required(self, dc: str) -> "RemoteRequests":
+    def _required(self, dc: str) -> RemoteRequests:
         if (remote := self._if_needed()) is not None:
             return remote
         if not self._readiness.ready:
@@ -126,10 +120,7 @@ class Datacenters:
             field="dc",
         )
 
-    def _load(self, config: Config) -> "RemoteRequests":
-        from discoagent.agent.remote.driver import FederationDriver
-        from discoagent.agent.remote.requests import RemoteRequests
-
+    def _build(self, config: Config) -> RemoteRequests:
         driver = FederationDriver(
             self._name.lower(),
             driver=self._driver,

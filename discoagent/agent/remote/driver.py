@@ -5,13 +5,14 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from discoagent.agent.driver import Driver, PushPace
 from discoagent.agent.events.watches import Watches
 from discoagent.agent.local_api.replies import Readiness
 from discoagent.agent.peers.payload_validation import check_cause, check_entries, check_host
 from discoagent.agent.remote.trouble_log import TroubleLog
+from discoagent.agent.remote.wan import Wan
 from discoagent.config.datacenters import GatewaySettings, RemoteSettings
 from discoagent.core.effects import Answer, EntryEvent, PollReceived, Send
 from discoagent.core.messages import PackedAsk, PackedTell
@@ -31,9 +32,6 @@ from discoagent.datacenters.importer import Changed
 from discoagent.datacenters.messages import Tell
 from discoagent.errors import InvalidRequest
 from discoagent.wire.fields import WireError
-
-if TYPE_CHECKING:
-    from discoagent.agent.remote.wan import Wan
 
 FLUSH_SHARE = 0.25  # of the time, at most: changes that come faster are sent together
 FLUSH_BURST = 0.05  # seconds of flushes that need not wait
@@ -173,12 +171,10 @@ class FederationDriver:
         self.federation.link_up(datacenter, address)
         self._flush_soon()
 
-    def _opened(self, settings: GatewaySettings) -> "Wan":
+    def _opened(self, settings: GatewaySettings) -> Wan:
         if self._wan is not None:
             self._wan.reconfigure(settings)
             return self._wan
-        from discoagent.agent.remote.wan import Wan
-
         self._wan = Wan(
             settings, on_ask=self._asked_on_wan, on_tell=self._told_on_wan, on_link=self._link_up
         )

@@ -41,12 +41,9 @@ class RemoteRequests:
         names: Collection[str],
         then: Reading,
         *,
-        wait_ms: int = 0,
+        wait_ms: int,
     ) -> None:
-        """Run a query for these names, or all. A view that is new is waited for.
-
-        A running agent of 0.9.0 that loads this module passes no `wait_ms`.
-        """
+        """Run a query for these names, or all. A view that is new is waited for."""
         views = self._views.pinned(sorted({ViewKey.of(dc, kind, it) for it in names or [""]}))
 
         def answer() -> None:

@@ -7,6 +7,7 @@ import pytest
 from discoagent import Disco, Refused
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.keyed import KeyedCluster
+from tests.agent.programs import tells_objects
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.soak import in_soak
 from tests.waiting import DEADLINE, wait_until
@@ -83,17 +84,16 @@ def test_nothing_of_a_message_reaches_the_disk_or_the_log():
     assert agent.logged("refused `broadcast` of 't'")
 
 
-def test_an_agent_on_which_nobody_sends_or_listens_loads_none_of_it():
+def test_an_agent_on_which_nobody_sends_or_listens_builds_none_of_it():
     with Cluster("a") as cluster, Disco(cluster["a"].socket) as a:
-        idle = cluster.start("idle", program="tests.agent.programs.tells_modules")
+        idle = cluster.start("idle", program=tells_objects.__name__)
         a.broadcast("t", "e")
         a.wait_seen(timeout=DEADLINE)
         idle.status()
-        idle.signal(signal.SIGUSR1)
-        modules = idle.logged("modules: ").split()
+        modules = tells_objects.built_modules(idle)
 
     assert "discoagent.agent.incarnation" in modules
-    entry = ["discoagent.agent.broadcast", "discoagent.agent.broadcast.messaging"]
+    entry = ["discoagent.agent.broadcast.messaging"]
     assert sorted(it for it in modules if "broadcast" in it) == entry
 
 

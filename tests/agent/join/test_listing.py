@@ -15,6 +15,7 @@ from discoagent.errors import shorten
 from tests.agent.busy import sync
 from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.agent.health.test_exec_check import processes_with
+from tests.agent.programs import tells_objects
 from tests.cli.ctl import ctl
 from tests.waiting import wait_until
 
@@ -273,14 +274,13 @@ def test_a_complaint_quotes_the_word_as_it_was_printed(word):
     assert "7800" not in complaint
 
 
-def test_an_agent_without_sources_loads_none_and_has_no_udp_socket(directory):
-    with start_agent(directory, program="tests.agent.programs.tells_modules") as agent:
+def test_an_agent_without_sources_builds_none_and_has_no_udp_socket(directory):
+    with start_agent(directory, program=tells_objects.__name__) as agent:
         assert (agent.status()["join"], agent.findings()) == ([], [])
-        agent.signal(signal.SIGUSR1)
-        modules = agent.logged("modules: ").split()
+        modules = tells_objects.built_modules(agent)
         sockets = {os.readlink(it) for it in Path(f"/proc/{agent.pid}/fd").iterdir() if it.exists()}
         tables = "".join(Path(f"/proc/net/{it}").read_text() for it in ("udp", "udp6"))
 
     assert "discoagent.agent.incarnation" in modules
-    assert [it for it in modules if it.startswith(("discoagent.agent.join", "hmac"))] == []
+    assert [it for it in modules if it.startswith("discoagent.agent.join")] == []
     assert not sockets & {f"socket:[{line.split()[9]}]" for line in tables.splitlines()}

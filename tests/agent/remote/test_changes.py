@@ -6,7 +6,8 @@ import pytest
 
 from discoagent import Disco
 from discoagent.errors import DatacenterUnreachable
-from tests.agent.harness import FRESH, scratch_directory, start_agent
+from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.programs import tells_objects
 from tests.agent.sites import Sites
 from tests.waiting import DEADLINE, wait_until
 
@@ -167,10 +168,12 @@ def test_a_view_that_does_not_fit_fails_alone():
         )
 
 
-def test_an_agent_without_the_settings_loads_none_of_it(monkeypatch):
+def test_an_agent_without_the_settings_builds_none_of_it():
     """Not even when it is asked: its mesh has no gateway."""
-    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
-    with scratch_directory() as directory, start_agent(directory, program=FRESH) as agent:
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, program=tells_objects.__name__) as agent,
+    ):
         with agent.raw() as asker:
             asker.register("web", **STATIC)
             assert [it["name"] for it in asker.ask("datacenters")["datacenters"]] == ["dc1"]
@@ -178,12 +181,11 @@ def test_an_agent_without_the_settings_loads_none_of_it(monkeypatch):
             assert "has no gateway" in asker.refusal("list", dc="west").message
             asker.ask("examine")
             asker.ask("reload")
-        agent.stop()
+        modules = tells_objects.built_modules(agent)
 
-    modules = [it.rpartition("|")[2].strip() for it in agent.lines if it.startswith("import time")]
     unwanted = ("discoagent.datacenters", "discoagent.agent.remote", "discoagent.mesh.wan")
     assert "discoagent.agent.incarnation" in modules
-    entry = ["discoagent.agent.remote", "discoagent.agent.remote.datacenters"]
+    entry = ["discoagent.agent.remote.datacenters"]
     assert sorted(it for it in modules if it.startswith(unwanted)) == entry
 
 
