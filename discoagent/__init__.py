@@ -5,8 +5,8 @@
     with Disco() as disco:
         web = disco.register("web", port=8080)
 
-The names below are imported at their first use, so that the protocol (`discoagent.core`) and
-`discoctl --help` load only what they need.
+The first use of a name below loads the whole blocking library. Importing only this package does
+not, so that the agent and quick commands load only what they need.
 """
 
 from typing import TYPE_CHECKING
@@ -78,4 +78,5 @@ if not TYPE_CHECKING:  # a type checker would accept every name of this module
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module
 
+        import_module("discoagent.client.library")
         return getattr(import_module(_HOMES.get(name, "discoagent.errors")), name)

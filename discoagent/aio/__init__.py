@@ -19,22 +19,19 @@ but no other thread. The child of a fork needs a new event loop.
 **Cancelling** is safe everywhere. A cancelled query is dropped. A cancelled change is completed in
 the background; what it registers is deregistered again, because its handle is lost. A watch
 loses no event.
-
-The names below are imported when they are first used (PEP 562).
 """
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from discoagent.client._async.client import AsyncDisco
-    from discoagent.client._async.handles import AsyncRegistration, AsyncTrack
-    from discoagent.client._async.watch import (
-        AsyncKeyWatch,
-        AsyncListener,
-        AsyncMixedWatch,
-        AsyncPresenceWatch,
-        AsyncWatch,
-    )
+from discoagent.client import library  # noqa: F401 - loaded now, so that no call reads our files
+from discoagent.client._async import polling, resolver  # noqa: F401
+from discoagent.client._async.client import AsyncDisco
+from discoagent.client._async.handles import AsyncRegistration, AsyncTrack
+from discoagent.client._async.watch import (
+    AsyncKeyWatch,
+    AsyncListener,
+    AsyncMixedWatch,
+    AsyncPresenceWatch,
+    AsyncWatch,
+)
 
 __all__ = [
     "AsyncDisco",
@@ -46,18 +43,3 @@ __all__ = [
     "AsyncTrack",
     "AsyncWatch",
 ]
-
-
-if not TYPE_CHECKING:  # a type checker would accept every name of this module
-
-    def __getattr__(name: str) -> object:
-        """Import a public name from its home at first use."""
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from importlib import import_module
-
-        # All at once: an import at the first registration or watch would hold up the event loop.
-        homes = [
-            import_module(f"discoagent.client._async.{it}") for it in ("client", "handles", "watch")
-        ]
-        return next(getattr(home, name) for home in homes if hasattr(home, name))

@@ -23,7 +23,7 @@ from typing import IO, Any, NamedTuple, Self
 
 from discoagent.cli.inheritance import environment_setter
 from discoagent.cli.output import info
-from discoagent.client import Disco
+from discoagent.client._sync.client import Disco
 from discoagent.client.specs import LifetimeSpec
 from discoagent.errors import (
     AgentUnavailable,

@@ -66,12 +66,14 @@ class GlobalOptions:
         `waits`: the command waits for something, so `--timeout` bounds the whole command. It can
         then only shorten the time that a single answer may take.
         """
-        from discoagent.client import Disco
+        from discoagent.client._sync.client import Disco  # the public name would load it all
 
         return self.client(Disco, waits=waits)
 
     def client(self, kind: "type[D]", *, waits: bool = False) -> "D":
         """Return a client of this class, as `disco` does."""
+        if waits:
+            load_library()
         usual = usual_timeout()
         seconds = usual if self.timeout is None else self.timeout
         return kind(self.socket, timeout=min(seconds, usual) if waits else seconds)
@@ -97,6 +99,11 @@ class GlobalOptions:
     def stream_printer(self) -> Printer:
         """Return the printer for events: lines on a terminal, `jsonl` otherwise."""
         return self.printer("table" if sys.stdout.isatty() else "jsonl")
+
+
+def load_library() -> None:
+    """Call this before a command waits: an upgrade may replace our files meanwhile."""
+    import discoagent.client.library  # noqa: F401
 
 
 def usual_timeout(default: float = TIMEOUT) -> float:

@@ -123,7 +123,7 @@ def names(
     kind: str, socket: str | None, incomplete: str, dc: str | None = None
 ) -> "list[CompletionItem[str]]":
     """Return the names of a datacenter that begin so; none if the agent does not answer quickly."""
-    from discoagent.client import Disco
+    from discoagent.client._sync.client import Disco
 
     try:
         with Disco(socket, timeout=ANSWER_SECONDS) as disco:

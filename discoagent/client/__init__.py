@@ -10,7 +10,7 @@ A method that asks the agent raises a `DiscoError` (see `errors.py`): AgentUnava
 agent listens, TimeoutExpired if one listens and does not answer. `discoagent.aio` has the same for
 asyncio. What both share is pure and stands here; `_async` and `_sync` add tasks and threads.
 
-The names below are imported from their modules when they are first used (PEP 562).
+The first use of a name below loads the whole blocking library (PEP 562).
 """
 
 from typing import TYPE_CHECKING
@@ -60,4 +60,5 @@ if not TYPE_CHECKING:  # a type checker would accept every name of this module
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module
 
+        import_module("discoagent.client.library")
         return getattr(import_module(_HOMES.get(name, "discoagent.client._sync.watch")), name)

@@ -7,14 +7,13 @@ else: no markup in the name of a service could run or load anything.
 import base64
 import hashlib
 import json
+import pkgutil
 import re
 from collections.abc import Mapping
 from functools import cache
-from pathlib import Path
 from typing import Any, NamedTuple
 
-from discoagent.system.late_reads import guarded
-
+_HTML = pkgutil.get_data("discoagent.doors", "page.html")  # it may be in a zip file
 _PLACE = "default-src 'none'"
 _DATA = '<script type="application/json" id="snapshot">'
 
@@ -44,7 +43,8 @@ def saved(data: Mapping[str, Any]) -> str:
 
 
 def _page(connect: str) -> HtmlPage:
-    text = guarded("the page", Path(__file__).with_name("page.html").read_bytes).decode()
+    assert _HTML is not None
+    text = _HTML.decode()
     (style,), (script,) = (
         re.findall(f"<{tag}>(.*?)</{tag}>", text, re.DOTALL) for tag in ("style", "script")
     )

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from discoagent.api.socket_path import CLIENT_VARIABLE, SOCKET_NAME
-from discoagent.client import Disco
+from discoagent.client._sync.client import Disco
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.portability import require_linux
 from discoagent.system.troubles import Troubles

@@ -88,17 +88,18 @@ def test_help_and_errors_name_the_class_of_the_user(of: type) -> None:
         of.register(None)  # type: ignore[attr-defined]
 
 
-def test_names_are_loaded_when_they_are_used() -> None:
+def test_the_first_name_loads_the_blocking_library_without_asyncio_and_zmq() -> None:
     program = """
 import sys
-import discoagent.aio
-print([name for name in ("asyncio", "zmq") if name in sys.modules])
+for line in ("import discoagent.client", "from discoagent import Check", "import discoagent.aio"):
+    exec(line)
+    print(*(name in sys.modules for name in ("discoagent.client.library", "asyncio", "zmq")))
 """
     ran = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
 
-    assert ran.stdout == "[]\n"
+    assert ran.stdout.splitlines() == ["False False False", "True False False", "True True False"]
 
 
 @pytest.mark.parametrize("module", [aio, client])

@@ -16,14 +16,9 @@ from discoagent.adapters.messaging.threads import LazyThread
 from discoagent.adapters.socketio.messages import Fields
 from discoagent.aio import AsyncDisco
 from discoagent.api.socket_path import SocketPath
-from discoagent.client import listening  # noqa: F401 - see below
-from discoagent.client._sync import watch  # noqa: F401 - see below
 from discoagent.client.reports import new_troubles
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.message import Message
-
-# `listen` imports `listening` and `watch` late. Without a free descriptor that raises OSError,
-# which would end the listener, so they are loaded above.
 
 Unpack = Callable[[bytes], Fields]
 

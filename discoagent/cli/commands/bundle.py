@@ -16,7 +16,8 @@ import click
 
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, subcommand
-from discoagent.client import Diagnosis, Disco
+from discoagent.client._sync.client import Disco
+from discoagent.client.calls import Diagnosis
 from discoagent.client.versions import versions
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Instance, Json, JsonView, Member

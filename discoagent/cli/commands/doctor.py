@@ -17,7 +17,8 @@ from discoagent.api.socket_path import (
 from discoagent.cli import output, programs
 from discoagent.cli.command import GlobalOptions, subcommand
 from discoagent.cli.views import Column, TableView, plain
-from discoagent.client import Diagnosis, Disco
+from discoagent.client._sync.client import Disco
+from discoagent.client.calls import Diagnosis
 from discoagent.errors import AgentUnavailable, DiscoError, Refused, TimeoutExpired
 from discoagent.system import accounts
 from discoagent.system.unit_files import AGENT, Unit

@@ -14,6 +14,7 @@ from discoagent.cli.command import (
     completes,
     dc_option,
     finish,
+    load_library,
     subcommand,
     usage,
     whole_number,
@@ -143,6 +144,7 @@ def _run(
     rules.topic(topic, "topic")
     rules.topic(key, "key")
     rules.json_meta(meta, "meta")
+    load_library()
     with Signals(PASSED_ON) as signals, options.client(WrapperDisco) as disco:
         if require:
             disco.ping()

@@ -20,6 +20,7 @@ from discoagent.cli.command import (
     GlobalOptions,
     ValueType,
     completes,
+    load_library,
     subcommand,
     usage,
     warn_if_alone,
@@ -213,6 +214,8 @@ def register(
 def _register_now_or_later(options: GlobalOptions, name: str, pid: int, **what: Any) -> None:
     """Register a process; without an agent, leave that to a process in the background."""
     from discoagent.cli import absent_agent
+
+    load_library()
 
     def attempt() -> None:
         with options.disco() as disco:
@@ -546,6 +549,7 @@ def run(
 
     checks = what.pop("check")
     spec = Spec(name=name, meta=dict(meta), checks=checks, **what)
+    load_library()
     with Signals(PASSED_ON) as signals, options.client(WrapperDisco) as disco:
         _may_start(disco, spec, require=require)
         draining = Draining(drain, quiet=options.quiet) if drain else None

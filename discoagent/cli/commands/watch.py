@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from discoagent.api import rules
 from discoagent.cli import output
+from discoagent.cli.child import Child, NotStartedError, Signals
 from discoagent.cli.command import (
     PARTIAL,
     GlobalOptions,
@@ -28,14 +30,21 @@ from discoagent.cli.command import (
 )
 from discoagent.cli.output import dump, info
 from discoagent.cli.views import INSTANCES, plain
+from discoagent.client import calls
+from discoagent.client._sync.client import Disco
+from discoagent.client._sync.polling import poll_until
+from discoagent.client.choice import WatchedInstances, enough
+from discoagent.client.session import Call
+from discoagent.client.wanted import wanted_text
 from discoagent.errors import AgentUnavailable, TimeoutExpired
+from discoagent.model import filters
 from discoagent.model.instance import Instance
+from discoagent.model.presence import AnyEvent
+from discoagent.syscalls import memory_file
 from discoagent.system.output_files import OutputFile
 
-if TYPE_CHECKING:
-    from discoagent.client import Disco, WatchBase
-    from discoagent.client.session import Call
-    from discoagent.model.presence import AnyEvent
+if TYPE_CHECKING:  # `--help` imports this module
+    from discoagent.client import WatchBase
 
 USABLE = 'port != null and state in ["passing", "warning"]'  # a watch has no overlays
 BATCH_SECONDS = 0.02  # events this close together go to one run of CMD
@@ -151,7 +160,7 @@ def watch(
     return PARTIAL if stale and count == 0 else 0
 
 
-def _report_stale(options: GlobalOptions, disco: "Disco", dc: str) -> bool:
+def _report_stale(options: GlobalOptions, disco: Disco, dc: str) -> bool:
     """Return whether a datacenter is stale, and say so: its events do not show that."""
     for it in disco.datacenters():
         if it.name == dc.lower() and it.state == "stale":
@@ -164,14 +173,12 @@ def _usable(expression: str | None) -> str:
     """Return a filter for the instances that match and that clients can connect to."""
     if expression is None:
         return USABLE
-    from discoagent.model import filters
-
     return f"{USABLE} and ({filters.parse(expression).expression})"
 
 
 def _print(
     printer: output.Printer,
-    events: "Iterable[AnyEvent]",
+    events: Iterable[AnyEvent],
     count: int | None,
     saved: "TokenFile | None",
 ) -> None:
@@ -189,8 +196,8 @@ def _print(
 
 
 def _run(
-    run: "Callable[[Sequence[AnyEvent]], object]",
-    batches: "Iterable[Sequence[AnyEvent]]",
+    run: Callable[[Sequence[AnyEvent]], object],
+    batches: Iterable[Sequence[AnyEvent]],
     count: int | None,
 ) -> None:
     """Run CMD for each batch of events, until `count` events have followed `synced`."""
@@ -237,11 +244,6 @@ def wait(
     Nothing is printed, unless -o is given: then the usable instances. The wait goes on while the
     datacenter of --dc is stale or unreachable.
     """
-    from discoagent.api import rules
-    from discoagent.client import calls
-    from discoagent.client.choice import enough
-    from discoagent.client.wanted import wanted_text
-
     if gone and count is not None:
         usage("--gone and --count exclude each other: give one of them", "gone")
     if node is not None:
@@ -265,7 +267,7 @@ def wait(
 
 def wait_until(
     options: GlobalOptions,
-    disco: "Disco",
+    disco: Disco,
     service: str,
     met: Callable[[list[Instance]], bool],
     *,
@@ -277,8 +279,6 @@ def wait_until(
 
     With `node`, only its instances count. Raises TimeoutExpired if `--timeout` ends the wait.
     """
-    from discoagent.client.choice import WatchedInstances
-
     found = WatchedInstances()
     complete = False
     try:
@@ -308,7 +308,7 @@ def wait_until(
 
 
 def _warn_of_gaps(
-    options: GlobalOptions, disco: "Disco", node: str | None, found: list[Instance]
+    options: GlobalOptions, disco: Disco, node: str | None, found: list[Instance]
 ) -> None:
     """Report an agent that is alone, and an unknown node. Neither is an error: nodes may join."""
     warn_if_alone(options, disco)
@@ -319,16 +319,15 @@ def _warn_of_gaps(
 
 def wait_remote(
     options: GlobalOptions,
-    disco: "Disco",
+    disco: Disco,
     service: str,
     met: Callable[[list[Instance]], bool],
     *,
-    asked: "Call[list[Instance]]",
+    asked: Call[list[Instance]],
     patience: float | None = None,
     stale_ok: bool = False,
 ) -> list[Instance]:
     """Wait as `wait_until` does, for a query of other datacenters; after `patience` return none."""
-    from discoagent.client._sync.polling import poll_until
 
     def report(hindrance: str) -> None:
         info(f"still waiting: {plain(hindrance)}", quiet=options.quiet)
@@ -353,7 +352,7 @@ class PatienceOverError(Exception):
 
 
 def _beginning(
-    disco: "Disco",
+    disco: Disco,
     services: tuple[str, ...],
     topics: tuple[str, ...],
     filter: str | None,  # noqa: A002 - the contract's word
@@ -425,10 +424,8 @@ class Hook:
         self._quiet = quiet
         self.token: str | None = None
 
-    def run(self, events: "Sequence[AnyEvent]") -> bool:
+    def run(self, events: Sequence[AnyEvent]) -> bool:
         """Run the command to its end; return whether it succeeded. Report a failure on stderr."""
-        from discoagent.cli.child import NotStartedError
-
         tokens = (event.token for event in reversed(events))
         self.token = next(filter(None, tokens), self.token)
         known = {} if self.token is None else {"DISCO_TOKEN": self.token}
@@ -443,9 +440,6 @@ class Hook:
 
     def _execute(self, variables: dict[str, str], lines: str) -> str | None:
         """Run the command; return its failure, or None. Stdin is a file, so it may stay unread."""
-        from discoagent.cli.child import Child, Signals  # loaded for a CMD alone
-        from discoagent.syscalls import memory_file
-
         with Signals(()) as signals, memory_file("events") as stdin:
             stdin.write(lines.encode())
             stdin.seek(0)
@@ -465,7 +459,7 @@ class Backlog:
         self._quiet = quiet
         self._batches: list[Sequence[AnyEvent]] = []
 
-    def run(self, new: "Sequence[AnyEvent]") -> None:
+    def run(self, new: Sequence[AnyEvent]) -> None:
         """Run the command for the kept events and these."""
         self._batches.append(new)
         events = [event for batch in self._batches for event in batch]
@@ -482,7 +476,7 @@ class Backlog:
                     )
         self._batches.clear()
 
-    def _deliver(self, events: "Sequence[AnyEvent]") -> bool:
+    def _deliver(self, events: Sequence[AnyEvent]) -> bool:
         before = self._hook.token
         if succeeded := self._hook.run(events):
             self._saved.save(events[-1].token)

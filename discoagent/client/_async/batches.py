@@ -1,7 +1,7 @@
 """Operations for presence servers, which run only on asyncio. Not part of the public API.
 
-These are functions, not methods, because a running program may import this module after an
-upgrade, while its client classes are still those of the previous release.
+These are functions, not methods, because a running asyncio application of 0.12.0 may import
+`PresenceApp` after an upgrade, while its watches and handles are still the old classes.
 """
 
 # ruff: noqa: SLF001
@@ -10,14 +10,13 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
-from discoagent.client._async.handles import AsyncRegistrationRequests, AsyncTrack
+from discoagent.client._async.handles import AsyncTrack
 from discoagent.client._async.registering import AsyncRegistrationMethods
 from discoagent.client._async.watch import AsyncWatchBase
-from discoagent.client.drafts import draft_or_error
 from discoagent.client.meta_ids import new_meta_id
-from discoagent.client.registrations import ENDS, HeldRegistration
+from discoagent.client.registrations import ENDS
 from discoagent.client.specs import MetaSpec
-from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
+from discoagent.errors import DiscoError, NoInstance
 
 
 def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
@@ -38,27 +37,10 @@ async def track_or_draft(
 ) -> AsyncTrack:
     """Track a meta. If the agent does not answer, the keeper retries with the same id."""
     requests, spec = disco._requests, MetaSpec(topic, key, meta, id=new_meta_id())
-    (made,) = await requests.keeper.finish(lambda: _track(requests, spec))
+    (made,) = await requests.keeper.finish(lambda: requests._register_or_draft([spec], hold=True))
     if isinstance(made, DiscoError):
         raise made
     return AsyncTrack(requests, made)
-
-
-async def _track(
-    requests: AsyncRegistrationRequests, spec: MetaSpec
-) -> list[HeldRegistration | DiscoError]:
-    """Do as `_register_or_draft`, but make the draft last: it costs a tenth of a join."""
-    sent = False
-    with suppress(AgentUnavailable, TimeoutExpired):
-        results, broken = await requests._register([spec], hold=True)
-        if not (results[0] is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
-            return results
-        sent = True
-    draft = draft_or_error(spec, hold=True)
-    if isinstance(draft, HeldRegistration):
-        draft.sent = sent
-        requests.keeper.hold([draft])
-    return [draft]
 
 
 def is_draft(track: AsyncTrack) -> bool:

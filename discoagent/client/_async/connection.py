@@ -17,8 +17,8 @@ from discoagent.api import socket_path
 from discoagent.client import calls
 from discoagent.client._sync.connection import WINDOW, Connection, Late, forked, this_process
 from discoagent.client.calls import Greeting
-from discoagent.client.session import Call, CallOutcome, PackedBatch, Quality, Reply
-from discoagent.client.shortages import report_left
+from discoagent.client.session import Call, CallOutcome, PackedBatch, Quality, Reply, _OpenRequest
+from discoagent.client.shortages import NoThreadError, report_left
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 
 T = TypeVar("T")
@@ -112,7 +112,6 @@ class AsyncConnection:
         """Connect as `Connection` does; `on_lost` is called when the connection ends."""
         self.lost: DiscoError | None = None
         self._connection = Connection(path)
-        self._connection.corked = False  # after an upgrade, the loaded class may predate this flag
         self.real_path = self._connection.real_path
         self._on_lost = on_lost
         self._loop = asyncio.get_running_loop()
@@ -224,6 +223,28 @@ class AsyncConnection:
         self._send(frame)
         return stream
 
+    def send_soon(self, call: Call[Any], receiver_for: Callable[[int], Receiver]) -> int:
+        """Do as `stream`, but write all such calls in the loop's next pass; return its number."""
+        self._connection.corked = True
+        try:
+            number = self.stream(call).number
+        finally:
+            self._connection.corked = False
+        self._streams[number] = receiver_for(number)
+        self._loop.call_soon(self._flush)
+        return number
+
+    def attach(self, receiver: Receiver, call: Call[Any]) -> None:
+        """Pass the batches of a stream that the agent has opened to a receiver."""
+        request = _OpenRequest(call, stream=True, bodies=[])
+        self._connection.session._open[receiver.number] = request  # noqa: SLF001 - may be of 0.12.0
+        self._streams[receiver.number] = receiver
+
+    def detach(self, number: int) -> None:
+        """Drop the further replies of this number, without telling the agent."""
+        self._connection.session.forget(number)
+        del self._streams[number]
+
     def notify(self, call: Call[None]) -> None:
         """Make a call that has no answer. Raises AgentUnavailable, TimeoutExpired."""
         if self.lost is not None:
@@ -324,6 +345,11 @@ class AsyncConnection:
         if not self._connection.corked:
             self._write_when_possible()
 
+    def _flush(self) -> None:
+        if self.lost is None and self._connection.backlogged:
+            self._connection._flush()  # noqa: SLF001 - the class may be that of 0.12.0
+            self._write_when_possible()
+
     def _write_when_possible(self) -> None:
         if not self._connection.backlogged:
             self._drained.set()
@@ -378,7 +404,7 @@ class AsyncConnection:
         self._loop.remove_writer(self._connection.descriptor)
         try:
             self._connection.release()
-        except RuntimeError as error:  # no thread; the loaded class may predate NoThreadError
+        except NoThreadError as error:
             self._connection.close()
             report_left(error)
         if self._loop.is_closed():  # none of its tasks will run again

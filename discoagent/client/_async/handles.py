@@ -34,6 +34,10 @@ if TYPE_CHECKING:
     from discoagent.model.results import SeenResult
 
 
+def _has_meta_id(spec: LifetimeSpec) -> bool:
+    return isinstance(spec, MetaSpec) and spec.id is not None
+
+
 class AsyncRegistrationRequests:
     """The requests of one client that make, change and end registrations.
 
@@ -50,9 +54,7 @@ class AsyncRegistrationRequests:
     ) -> list[HeldRegistration | DiscoError]:
         """Register these; return each, or its error, in the same order."""
         self._pool.check()
-        # After an upgrade, the loaded class of the keeper may predate this method.
-        standing_by = getattr(self.keeper, "standing_by", nullcontext)
-        with standing_by() if hold or not self._pool.require else nullcontext():
+        with self.keeper.standing_by() if hold or not self._pool.require else nullcontext():
             if not self._pool.require:
                 return await self._register_or_draft(specs, hold=hold)
             results, broken = await self._register(specs, hold=hold)
@@ -64,20 +66,30 @@ class AsyncRegistrationRequests:
         self, specs: Sequence[LifetimeSpec], *, hold: bool
     ) -> list[HeldRegistration | DiscoError]:
         """Register these; those that get no answer are left to the keeper as drafts."""
-        results = [draft_or_error(spec, hold=hold) for spec in specs]
+        # A draft validates at once, but costs a presence server a tenth of a join. So a meta whose
+        # caller has chosen its id gets one only if the agent does not answer.
+        early = [None if _has_meta_id(it) else draft_or_error(it, hold=hold) for it in specs]
         # A draft of the same id would overwrite it later, so such a one goes the same way.
         direct = {
-            index: it
-            for index, it in enumerate(results)
-            if isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key)
+            index: specs[index] if it is None else it.spec
+            for index, it in enumerate(early)
+            if it is None
+            or (isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key))
         }
+        sent = set()
         with suppress(AgentUnavailable, TimeoutExpired):
-            made, broken = await self._register([it.spec for it in direct.values()], hold=hold)
-            for (index, draft), result in zip(direct.items(), made, strict=True):
-                draft.sent = True
+            made, broken = await self._register(list(direct.values()), hold=hold)
+            for index, result in zip(direct, made, strict=True):
+                sent.add(index)
                 if not (result is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
-                    results[index] = result
-        if drafts := [it for it in results if isinstance(it, HeldRegistration) and not it.made]:
+                    early[index] = result
+        results = [it or draft_or_error(specs[index], hold=hold) for index, it in enumerate(early)]
+        drafts = []
+        for index, result in enumerate(results):
+            if isinstance(result, HeldRegistration) and not result.made:
+                result.sent = index in sent
+                drafts.append(result)
+        if drafts:
             self.keeper.hold(drafts)
         return results
 
@@ -88,7 +100,7 @@ class AsyncRegistrationRequests:
 
         A caller that gives the id of a meta must leave it as a draft if it gets no answer.
         """
-        drafted = any(isinstance(it, MetaSpec) and it.id is not None for it in specs)
+        drafted = any(map(_has_meta_id, specs))
         specs = [with_meta_id(it) for it in specs]
         timeout = self._pool.timeout
         with ENDS.observe() as ends:

@@ -1,13 +1,10 @@
 """Keeps many topics subscribed to one multiplexed stream, also across restarts of the agent.
 
-It is for presence servers, and not part of the public API. A running program may import this module
-after an upgrade, so it uses only what the client classes of the previous release have.
+It is for presence servers, and not part of the public API.
 
 Replies are processed as they arrive, not by a task: the first batch of an opened stream may follow
 its `opened` row directly, and the session drops batches whose number it does not know.
 """
-
-# ruff: noqa: SLF001
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -15,20 +12,17 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from discoagent.api.protocol import Status
 from discoagent.api.rules import NAMES_MAX
 from discoagent.client import calls
-from discoagent.client._async.connection import AsyncConnection
+from discoagent.client._async.client import AsyncDisco
+from discoagent.client._async.connection import AsyncConnection, Receiver
 from discoagent.client._sync.connection import pause_before
 from discoagent.client.reports import watch_outage
-from discoagent.client.session import Call, PackedBatch, Reply, _OpenRequest, protocol_error
+from discoagent.client.session import Call, PackedBatch, Reply, protocol_error
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
-
-if TYPE_CHECKING:
-    from discoagent.client._async.client import AsyncDisco
-    from discoagent.client._async.connection import Receiver
 
 Position = tuple[str, Any] | None
 """The argument of `subscribe` with which a topic resumes, and its value; None for a new topic."""
@@ -98,7 +92,7 @@ class MultiplexedStream:
         self.unpaused: Collection[str] = ()
         self._leaving: list[str] = []
         self._answer: asyncio.Future[DiscoError | None] = asyncio.Future()
-        self._call: Call[None] = Call("multiplex", {"kind": kind}, calls._nothing)
+        self._call: Call[None] = Call("multiplex", {"kind": kind}, lambda *_: None)
         self._number = self._send(self._call, self._take_rows, self._take_loss)
 
     async def confirmed(self) -> None:
@@ -112,7 +106,7 @@ class MultiplexedStream:
         """Send the request, whose answer is passed to `then`; await `confirmed` next."""
 
         def take_answer(reply: Reply) -> None:
-            del self.connection._streams[reply.number]
+            self.connection.detach(reply.number)
             answer, error, _ = reply.outcome()
             if error is None:
                 self.token = answer.token
@@ -132,16 +126,9 @@ class MultiplexedStream:
             self.connection.call_soon(self._send_leaves)
         self._leaving.append(topic)
 
-    def receive(self, receiver: "Receiver") -> None:
+    def receive(self, receiver: Receiver) -> None:
         """Pass the batches of an opened stream to a receiver."""
-        request = _OpenRequest(self._call, stream=True, bodies=[])
-        self.connection._connection.session._open[receiver.number] = request
-        self.connection._streams[receiver.number] = receiver
-
-    def ignore(self, receiver: "Receiver") -> None:
-        """Undo `receive`."""
-        self.connection._connection.session.forget(receiver.number)
-        del self.connection._streams[receiver.number]
+        self.connection.attach(receiver, self._call)
 
     def notify(self, call: Call[None]) -> None:
         """Send a request whose answer does not matter, unless the connection has ended."""
@@ -157,25 +144,13 @@ class MultiplexedStream:
         topics, self._leaving = self._leaving, []
         for start in range(0, len(topics), NAMES_MAX):
             arguments = {"stream": self._number, "topics": topics[start : start + NAMES_MAX]}
-            self.notify(Call("unsubscribe", arguments, calls._nothing))
+            self.notify(Call("unsubscribe", arguments, lambda *_: None))
 
     def _send(
         self, call: Call[Any], put: Callable[[Any], None], wake: Callable[[], None] = lambda: None
     ) -> int:
         """Send a request in the loop's next pass, so that a join's two need only one write."""
-        self.connection._connection.corked = True
-        try:
-            number = self.connection.stream(call).number
-        finally:
-            self.connection._connection.corked = False
-        self.connection._streams[number] = _Callbacks(number, put, wake)
-        asyncio.get_running_loop().call_soon(self._flush)
-        return number
-
-    def _flush(self) -> None:
-        if self.connection.lost is None and self.connection._connection.backlogged:
-            self.connection._connection._flush()
-            self.connection._write_when_possible()
+        return self.connection.send_soon(call, lambda number: _Callbacks(number, put, wake))
 
     def _confirm(self, error: DiscoError | None) -> None:
         if not self._answer.done():
@@ -184,7 +159,7 @@ class MultiplexedStream:
     def _take_rows(self, arrived: Reply | PackedBatch) -> None:
         reply = arrived.take() if isinstance(arrived, PackedBatch) else arrived
         if reply.status is not Status.MORE:
-            del self.connection._streams[self._number]
+            self.connection.detach(self._number)
             self._confirm(reply.outcome().error)
             return
         try:
@@ -220,7 +195,7 @@ class Multiplexer:
     which has left and returned. Positions take turns: a new topic never waits for all old ones.
     """
 
-    def __init__(self, disco: "AsyncDisco", kind: str) -> None:
+    def __init__(self, disco: AsyncDisco, kind: str) -> None:
         self.disco = disco
         self._kind = kind
         self._waiting: dict[Position, dict[Subscription, None]] = {}
@@ -316,13 +291,14 @@ class Multiplexer:
 
     async def _connect(self) -> MultiplexedStream | None:
         """Return the stream; None if the agent does not offer one, or refuses it."""
-        pool = self.disco._pool
+        pool = self.disco._pool  # noqa: SLF001 - not for the users of the library
         pool.check()
         connection = await pool.connect()
         if self._stream is not None and self._stream.connection is connection:
             return self._stream
         await connection.greeting(pool.timeout)
-        if "multiplex" not in connection.offers:
+        # An application of 0.12.0 that imports `PresenceApp` after an upgrade has the old class.
+        if "multiplex" not in connection.offers or not hasattr(connection, "attach"):
             return None
         stream = MultiplexedStream(connection, self._kind)
         try:

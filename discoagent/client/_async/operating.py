@@ -219,8 +219,6 @@ class AsyncOperatorMethods:
             for event in await disco.history("web/web-8080", since="1h"):
                 print(event.at, event.kind, event.cause)
         """
-        if service is None:  # after an upgrade, a running program may still have the older `calls`
-            return await self._pool.ask(calls.history(id, since=since))
         return await self._pool.ask(calls.history(id, since=since, service=service))
 
     async def why_instance(self, id: str) -> list[Event]:  # noqa: A002 - the contract's word

@@ -87,7 +87,7 @@ class ResumeQueue:
                 turn.set_result(None)
 
 
-# Not in the pool: after an upgrade, its loaded class may be that of the previous release.
+# Not in the pool: after an upgrade, its loaded class may be that of 0.12.0.
 _queues = WeakValueDictionary[Hashable, ResumeQueue]()
 
 
@@ -97,7 +97,7 @@ def queue_for(pool: Hashable, progress: Progress[Any]) -> ResumeQueue:
     Each datacenter has its own, because it may be unreachable. So have listeners, which must resume
     before the agent drops their messages. Services and logouts must not wait behind many topics.
     """
-    # `begin` would change the state, and the loaded class may predate any new method.
+    # `begin` would change the state, and the loaded class may be that of 0.12.0.
     asked = progress._call(None).arguments if isinstance(progress, WatchProgress) else {}  # noqa: SLF001
     dc, services, topics = map(asked.get, ("dc", "services", "topics"))
     kind = progress.noun, repr(dc), services is None, topics == [LOGOUT_TOPIC]

@@ -1,6 +1,6 @@
 """A topic's watch or listener within a multiplexed stream, and its handover to an ordinary one.
 
-The rules of `multiplexing.py` for upgrades apply here too.
+It uses private members of `ListenProgress`, because a blocking client of 0.12.0 may have loaded it.
 """
 
 # ruff: noqa: SLF001
@@ -11,9 +11,10 @@ from typing import Any, Protocol, TypeVar
 
 from discoagent.api.protocol import Status
 from discoagent.client import calls
+from discoagent.client._async import watch as watches
 from discoagent.client._async.connection import Stream
 from discoagent.client._async.multiplexing import MultiplexedStream, Multiplexer, Subscription
-from discoagent.client._async.watch import AsyncListener, AsyncPresenceWatch, AsyncWatchBase
+from discoagent.client._async.watch import AsyncListener, AsyncPresenceWatch
 from discoagent.client.listening import ListenProgress
 from discoagent.client.session import Call, PackedBatch, Reply
 from discoagent.client.view import WatchProgress
@@ -81,11 +82,11 @@ class WatchSubscription(Subscription):
     def _make_watch(self) -> AsyncPresenceWatch:
         watch = self.multiplexer.disco.watch_presence(self.topic, on_link=self._reader.take_link)
         if self.position is not None:
-            assert isinstance(watch._progress, WatchProgress)
-            synced = ["synced", 0, None, None, None, b"", self.position[1], None]
-            watch._progress.view.receive([synced], time.monotonic())
             opened, self._opened = self._opened, None
-            _continue(watch, opened)
+            progress = watches.take_over(watch, opened)
+            assert isinstance(progress, WatchProgress)
+            synced = ["synced", 0, None, None, None, b"", self.position[1], None]
+            progress.view.receive([synced], time.monotonic())
         return watch
 
 
@@ -108,7 +109,7 @@ class ListenSubscription(Subscription):
     def close(self) -> None:
         """End the subscription. The reader closes the listener that it has made."""
         if self.stream is not None and self.number:
-            self.stream.ignore(self)
+            self.stream.connection.detach(self.number)
         super().close()
         self._lost = self._unread = None
 
@@ -173,20 +174,13 @@ class ListenSubscription(Subscription):
     def _make_listener(self) -> AsyncListener:
         listener = self.multiplexer.disco.listen(self.topic, on_link=self._reader.take_link)
         if self.position is not None:
-            progress = listener._progress
+            progress = watches.take_over(listener, None)
             assert isinstance(progress, ListenProgress)
             progress._paused_by = self.position[1]
             if self._progress is not None:
                 progress._latest = self._progress._latest
-            _continue(listener, None)
         return listener
 
 
-def _continue(watch: AsyncWatchBase[Any], stream: Stream | None) -> None:
-    """Let a new watch or listener read this stream; without one, it resumes as after an outage."""
-    watch._began, watch._stream = True, stream
-    watch._progress.report_link(up=stream is not None)
-
-
 def _batch(rows: list[Any]) -> Reply:
-    return Reply(0, Call("listen", {}, calls._nothing), Status.MORE, [rows], None)
+    return Reply(0, Call("listen", {}, lambda *_: None), Status.MORE, [rows], None)

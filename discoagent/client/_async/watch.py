@@ -276,6 +276,13 @@ def keeping(watch: AsyncWatch, rows: Rows) -> AsyncWatch:
     return watch
 
 
+def take_over(watch: AsyncWatchBase[E], stream: Stream | None) -> Progress[E]:
+    """Let a new watch read this stream, or resume without one. Set its position in the result."""
+    watch._began, watch._stream, progress = True, stream, watch._progress  # noqa: SLF001 - as above
+    progress.report_link(up=stream is not None)
+    return progress
+
+
 class AsyncPresenceWatch(AsyncWatchBase[PresenceEvent]):
     """Events of topics. Replaying them gives the result of `presence`."""
 

@@ -218,8 +218,6 @@ class OperatorMethods:
             for event in disco.history("web/web-8080", since="1h"):
                 print(event.at, event.kind, event.cause)
         """
-        if service is None:  # after an upgrade, a running program may still have the older `calls`
-            return self._pool.ask(calls.history(id, since=since))
         return self._pool.ask(calls.history(id, since=since, service=service))
 
     def why_instance(self, id: str) -> list[Event]:  # noqa: A002 - the contract's word

@@ -356,6 +356,13 @@ def test_the_wheel_has_them(tmp_path: Path) -> None:
     data = [*ROOT.glob("discoagent/cli/*.toml"), *ROOT.glob("discoagent/cli/schemas/*.json")]
     assert units_in_it == {path.name for path in UNITS.iterdir() if path.is_file()}
     assert {str(path.relative_to(ROOT)) for path in data} <= files
+    in_zip = (
+        "import discoagent.aio, discoagent.cli, discoagent.doors.page as page\n"
+        "assert '.whl' in page.__file__ and '<script>' in page.live().html\n"
+        "discoagent.cli.main(['--help'])"
+    )
+    run = ["env", f"PYTHONPATH={wheel}", sys.executable, "-P", "-c", in_zip]
+    assert b"Usage:" in subprocess.check_output(run, timeout=60)
 
 
 def test_the_door_for_containers(tmp_path, ask) -> None:

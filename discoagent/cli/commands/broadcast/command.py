@@ -11,7 +11,6 @@ import click
 from discoagent.api import rules  # pure: the rules that the agent applies
 from discoagent.cli import output
 from discoagent.cli.command import GlobalOptions, completes, subcommand, usage, whole_number
-from discoagent.cli.commands.watch import reconnecting, timed_out
 from discoagent.cli.output import Printer, info
 from discoagent.cli.views import plain, plain_json
 
@@ -107,6 +106,8 @@ def listen(
     SIGTERM, SIGINT, SIGHUP and --timeout also stop a running CMD and its process group: by SIGTERM,
     and by SIGKILL after 5 s or at a second signal.
     """
+    from discoagent.cli.commands.watch import reconnecting
+
     if run_missed and command is None:
         usage("--run-missed needs a CMD: add -- CMD, or leave out --run-missed", "run-missed")
     printer = options.stream_printer()
@@ -165,6 +166,7 @@ def _run(
 ) -> None:
     """Run CMD for each message. Raises TimeoutExpired after `--timeout`."""
     from discoagent.cli.commands.broadcast.handler import handle
+    from discoagent.cli.commands.watch import timed_out
 
     report = partial(info, quiet=options.quiet)
     deadline = None if options.timeout is None else time.monotonic() + options.timeout

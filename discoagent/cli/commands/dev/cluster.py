@@ -37,7 +37,8 @@ from discoagent.cli.commands.dev.doors import (
 )
 from discoagent.cli.commands.dev.sites import Sites
 from discoagent.cli.output import info
-from discoagent.client import Spec
+from discoagent.client.specs import Spec
+from discoagent.doors.xds.bootstrap import bootstrap
 from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired
 from discoagent.system.interpreter import module_command
 from discoagent.testing.scratch import Scratch
@@ -175,8 +176,6 @@ class DevCluster:
         if "http" in self.doors:
             found["CONSUL_HTTP_ADDR"] = self.doors["http"].address
         if "xds" in self.doors:
-            from discoagent.doors.xds.bootstrap import bootstrap
-
             found[XDS_CONFIG] = bootstrap(self.doors["xds"].address)
         return {"DISCO_SOCKET": self.socket, **found}
 

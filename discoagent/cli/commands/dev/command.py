@@ -19,10 +19,10 @@ from discoagent.cli.child import (
     Signals,
     not_ignored,
 )
-from discoagent.cli.command import GlobalOptions, subcommand, usage, whole_number
+from discoagent.cli.command import GlobalOptions, load_library, subcommand, usage, whole_number
 from discoagent.cli.commands.dev.cluster import AGENTS_MAX, XDS_CONFIG, DevCluster, StoppedError
 from discoagent.cli.output import Printer, info, next_steps
-from discoagent.client import Disco
+from discoagent.client._sync.client import Disco
 from discoagent.system.extras import OF_DOORS, missing
 
 XDS_FILE = "GRPC_XDS_BOOTSTRAP"  # gRPC prefers it to XDS_CONFIG, and would use another door
@@ -84,6 +84,7 @@ def dev(
     `ready` is followed by the `export` line of each other datacenter, and CMD has their sockets in
     DISCO_SOCKET_DC2 and so on.
     """
+    load_library()
     size = n or (3 if datacenters == 1 else 2)
     if size * datacenters > AGENTS_MAX:
         usage(
