@@ -229,6 +229,7 @@ DEAR = {
         "test_a_chat_room",
     ),
     "house/test_imports.py": (),
+    "house/test_late_imports.py": (),
     "house/test_patterns.py": (),
     "loops/test_hung_code.py": (),
     "loops/test_trace.py": ("test_the_trace_shows_the_calls_that_may_wait",),

@@ -2,7 +2,7 @@
 
 import ast
 import functools
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -49,11 +49,12 @@ def imports(path: Path) -> frozenset[str]:
     `from a.b import c` gives `a.b.c` if that is a module of the project, else `a.b`; of
     `import_module` it is what stands there as text.
     """
-    return frozenset(_imported(path))
+    return frozenset(imported(nodes(path), path))
 
 
-def _imported(path: Path) -> Iterator[str]:
-    for node in nodes(path):
+def imported(some: Iterable[ast.AST], path: Path) -> Iterator[str]:
+    """Yield what some nodes of a file import, as `imports` does."""
+    for node in some:
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):

@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from tests.releases.known import ROOT
-from tests.releases.running import Code
+from tests.releases.running import TODAY, Code
 
 # Logs the real path of each module that a process executes, and of the HTML files that it opens.
 SITECUSTOMIZE = """
@@ -54,6 +54,10 @@ class Installation:
         """Return the modules that a process has loaded from today's files."""
         return set(self._loaded(pid, self._new))
 
+    def check_late(self, pid, *modules):
+        """Check that the test has made a process load these from the new files."""
+        assert self.new(pid) >= set(modules)
+
     def pending(self, pid):
         """Return the modules that the old code in a process may still import in its functions."""
         old = self._loaded(pid, self._old)
@@ -66,6 +70,33 @@ class Installation:
         lines = self._link.with_name(f"{pid}.loaded").read_text(encoding="utf-8").splitlines()
         paths = (it for it in map(Path, lines) if it.is_relative_to(package))
         return {_name(it.relative_to(package)): it for it in paths}
+
+
+class BreakingInstallation(Installation):
+    """`code` runs today's files until `upgrade` replaces them with those of `raising_package`."""
+
+    def __init__(self, directory, raising):
+        super().__init__(directory, TODAY)
+        self._new = raising.resolve()
+
+    def check_late(self, pid, *modules):
+        assert self.old(pid) >= set(modules)
+
+    def check_untouched(self):
+        """Check that no process has tried an import, even one whose error it has caught."""
+        for log in self._link.parent.glob("*.loaded"):
+            assert not self.new(log.stem)
+
+
+def raising_package(directory):
+    """Fill a directory with modules that have our names, and raise when they are imported."""
+    for path in (ROOT / "discoagent").rglob("*.py"):
+        copy = directory / path.relative_to(ROOT / "discoagent")
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.write_text("raise RuntimeError(f'{__name__} was imported late')\n")
+    killer = "agent/health/group_killer.py"  # a program of its own, which stays fixed
+    shutil.copy(ROOT / "discoagent" / killer, directory / killer)
+    return directory
 
 
 def _name(path):

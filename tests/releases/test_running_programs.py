@@ -2,6 +2,8 @@
 
 Their lazy imports then run new modules against the old ones that are already loaded. If an
 assertion on `pending` fails after a release, use the feature that imports the reported module.
+
+Today's programs import nothing late, so they even survive files that raise: the variant `broken`.
 """
 
 import asyncio
@@ -25,12 +27,15 @@ from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.agent.harness import Raw, own_loopback
 from tests.doors.beside_consul.systems import own_network
+from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.presence_socket import connected
+from tests.doors.programs import get
 from tests.doors.tls_door import TlsDoor
 from tests.doors.xds.ads import Ads
 from tests.phoenix.sockets import OK
+from tests.ports import free_port
 from tests.processes import Running, command_line, isolated
-from tests.releases.installation import Installation
+from tests.releases.installation import BreakingInstallation, Installation, raising_package
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, WITHOUT_DOORS, Site
 from tests.waiting import DEADLINE, wait_until
@@ -38,6 +43,8 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.releases
 
 STATIC = ["static"]
+also_broken = pytest.mark.parametrize("installed", ["upgraded", "broken"], indirect=True)
+only_broken = pytest.mark.parametrize("installed", ["broken"], indirect=True)
 
 
 @pytest.fixture
@@ -48,10 +55,20 @@ def site():
             print(f"--- log of {title}", *lines, sep="\n")
 
 
+@pytest.fixture(scope="session")
+def raising(tmp_path_factory):
+    return raising_package(tmp_path_factory.mktemp("raising"))
+
+
 @pytest.fixture
-def installed(site, code_of, monkeypatch):
+def installed(request, site, code_of, raising, monkeypatch):
     monkeypatch.setenv("PYTHONSAFEPATH", "1")  # or `python -m` would import from the clone
-    return Installation(site.directory / "installed", code_of(RELEASES[-1]))
+    if getattr(request, "param", None) == "broken":
+        installation = BreakingInstallation(site.directory / "installed", raising)
+        yield installation
+        installation.check_untouched()
+    else:
+        yield Installation(site.directory / "installed", code_of(RELEASES[-1]))
 
 
 @pytest.fixture
@@ -145,7 +162,11 @@ def use_gateway(site, host, disco):
         assert next(events).instance.port == 5432
 
 
-@pytest.mark.parametrize("partly_loaded", [False, True], ids=["idle", "partly-loaded"])
+@pytest.mark.parametrize(
+    ("installed", "partly_loaded"),
+    [("upgraded", False), ("upgraded", True), ("broken", False)],
+    indirect=["installed"],
+)
 def test_an_agent(site, installed, partly_loaded):
     site.flags += ["--set=datacenter=east", *WITHOUT_DOORS]
     host, peer = site.host("a").start(installed.code), site.host("b").start(TODAY)
@@ -170,12 +191,13 @@ def test_an_agent(site, installed, partly_loaded):
         host.start(TODAY).ask("broadcast", topic="news", event="restarted")
         assert next(listener).event == "restarted"
 
-    assert installed.new(pid) >= {"agent.next_start", "agent.remote.wan"}
+    installed.check_late(pid, "agent.next_start", "agent.remote.wan")
     # The first is only for `--check-config`, and the next test covers the second.
     assert installed.pending(pid) <= {"agent.check_config", "agent.join.beacon"}
 
 
 @pytest.mark.root
+@also_broken
 def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
     """An agent on loopback refuses `beacon`, so this needs network namespaces."""
 
@@ -201,7 +223,7 @@ def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
 
     wait_until(lambda: len(host.ask("members")["members"]) == 2)
     assert any(it[2].startswith("beacon: sent") for it in host.ask("examine")["diagnoses"])
-    assert "agent.join.beacon" in installed.new(host.agent.process.pid)
+    installed.check_late(host.agent.process.pid, "agent.join.beacon")
 
 
 def children(pid, word):
@@ -214,6 +236,7 @@ def children(pid, word):
     return [it for it in found if word in command_line(it)]
 
 
+@also_broken
 def test_the_first_exec_check_ends_with_a_killed_agent(site, installed):
     host = site.host("a").start(installed.code)
     pid = host.agent.process.pid
@@ -251,6 +274,7 @@ def test_an_agent_restarts_its_doors(site, installed):
     host.stop()
 
 
+@also_broken
 def test_the_http_door(site, installed, host):
     door = TlsDoor(
         host.socket, site.directory, {"write": True}, variables=installed.code.environment
@@ -271,7 +295,7 @@ def test_the_http_door(site, installed, host):
         answer = door.ask(path, method, body)
         assert answer.status < 300, (path, answer)
 
-    assert "doors.page.html" in installed.new(door.process.pid)
+    installed.check_late(door.process.pid, "doors.page.html")
     # `test_an_application` covers the rest of the client library.
     pending = {it for it in installed.pending(door.process.pid) if not it.startswith("client.")}
     assert pending == {"doors.check_config"}  # only for `--check-config`
@@ -300,6 +324,7 @@ def assert_door_stops(installed, door):
     assert pending_beyond_the_client(installed, door) == {"doors.check_config"}
 
 
+@also_broken
 def test_the_dns_door(site, installed, host):
     door, port = start_door(site, installed, host, "dns")
     installed.upgrade()
@@ -324,6 +349,7 @@ def test_the_dns_door(site, installed, host):
     assert_door_stops(installed, door)
 
 
+@also_broken
 def test_the_xds_door(site, installed, host):
     door, port = start_door(site, installed, host, "xds")
     with Ads(f"127.0.0.1:{port}") as early:
@@ -343,7 +369,11 @@ def test_the_xds_door(site, installed, host):
     assert_door_stops(installed, door)
 
 
-@pytest.mark.parametrize("moment", ["late", "connected", "joined"])
+@pytest.mark.parametrize(
+    ("installed", "moment"),
+    [*(("upgraded", it) for it in ("late", "connected", "joined")), ("broken", "connected")],
+    indirect=["installed"],
+)
 async def test_a_presence_app(site, installed, host, moment):
     """What it has done before the upgrade decides which of its modules are old."""
     for name in ("uvicorn", "websockets"):
@@ -381,13 +411,16 @@ async def test_a_presence_app(site, installed, host, moment):
 
 
 @pytest.mark.parametrize(
-    ("flavour", "early"),
+    ("installed", "flavour", "early"),
     [
-        ("blocking", "ping"),
-        ("blocking", "register"),
-        ("blocking", "watch"),
-        ("asyncio", "register"),
+        ("upgraded", "blocking", "ping"),
+        ("upgraded", "blocking", "register"),
+        ("upgraded", "blocking", "watch"),
+        ("upgraded", "asyncio", "register"),
+        ("broken", "blocking", "ping"),
+        ("broken", "asyncio", "ping"),
     ],
+    indirect=["installed"],
 )
 def test_an_application(site, installed, host, flavour, early):
     """What it has used before the upgrade decides which of its modules are old."""
@@ -403,7 +436,7 @@ def test_an_application(site, installed, host, flavour, early):
     print(file=program.process.stdin, flush=True)
 
     assert program.code() == 0
-    assert "client.prometheus" in installed.new(program.process.pid)
+    installed.check_late(program.process.pid, "client.prometheus")
     assert installed.pending(program.process.pid) <= {"syscalls"}  # only doors use `agent_uid`
 
 
@@ -441,6 +474,7 @@ def test_an_interrupt_in_a_program_that_had_imported_only_spec(site, installed, 
     assert "client._sync.connection" in installed.new(program.process.pid)
 
 
+@also_broken
 def test_discoctl_run_registers_again_and_drains(site, installed, host):
     words = ["run", "api", "--port=80", "--drain=10m", "--", "cat"]
     run = discoctl(site, installed.code, host, *words)
@@ -473,6 +507,7 @@ def has_socket(pid):
     ],
     ids=["watch", "render"],
 )
+@also_broken
 def test_a_command_that_waits_for_its_agent(site, installed, host, command, lazy):
     template = site.directory / "template"
     template.write_text('{{ service("web")[0].port }}')
@@ -485,4 +520,122 @@ def test_a_command_that_waits_for_its_agent(site, installed, host, command, lazy
 
     assert program.code() == 0
     assert program.line("8080")
-    assert lazy in installed.new(program.process.pid)
+    installed.check_late(program.process.pid, lazy)
+
+
+@only_broken
+@pytest.mark.parametrize(
+    ("command", "printed"),
+    [
+        ("resolve web --wait 30s --key alice", "8080"),
+        ("wait web -o table", "8080"),
+        ("sd prometheus --file /dev/stdout", "8080"),
+        ("track room alice -- echo tracked", "tracked"),
+    ],
+)
+def test_further_commands_that_wait(site, installed, host, command, printed):
+    host.agent.signal(signal.SIGSTOP)
+    program = discoctl(site, installed.code, host, *command.split())
+    wait_until(lambda: has_socket(program.process.pid))
+    installed.upgrade()
+
+    host.agent.signal(signal.SIGCONT)
+
+    assert program.line(printed)
+    assert "client.library" in installed.old(program.process.pid)
+
+
+@also_broken
+def test_discoctl_listen_runs_its_first_command(site, installed, host):
+    program = discoctl(site, installed.code, host, "listen", "news", "--count=1", "--", "cat")
+    program.line("listening on")
+    installed.upgrade()
+
+    host.ask("broadcast", topic="news", event="said", payload={"text": "hello"})
+
+    assert program.code() == 0
+    assert program.line("hello")
+
+
+@also_broken
+def test_the_containers_door(site, installed, host):
+    engine, port = site.enter_context(MockEngine(site.directory / "engine.sock")), free_port()
+    flags = isolated("--socket", host.socket, "--listen", f"127.0.0.1:{port}")
+    command = [*installed.code.command("discoagent-containers"), f"--engine=unix://{engine.path}"]
+    start(site, installed.code, [*command, *flags]).line("^ready")
+    installed.upgrade()
+
+    labels = {"SERVICE_NAME": "boxed", "SERVICE_CHECK_HTTP": "/"}
+    container = engine.run("box", labels, ports={"80/tcp": ["127.0.0.1:1"]})
+    wait_until(lambda: len(host.names()) == 2)
+    container.kill()
+    wait_until(lambda: len(host.names()) == 1)
+    assert "# TYPE " in get(port, "/metrics")
+
+
+@only_broken
+@pytest.mark.parametrize("adapter", ["httpx", "httpx2", "requests", "channels", "socketio"])
+def test_an_adapter(site, installed, host, adapter):
+    server = [sys.executable, "-um", "http.server", "-b", "127.0.0.1", "-d", site.directory, "0"]
+    port = int(start(site, TODAY, server).line(r"port (\d+)")[1])
+    host.ask("register", service="site", address="127.0.0.1", port=port, lifetime=STATIC)
+    script = str(Path(__file__).with_name("adapter_application.py"))
+    program = start(site, installed.code, [sys.executable, script, adapter, host.socket])
+    program.line("^started$")
+    installed.upgrade()
+
+    print(file=program.process.stdin, flush=True)
+
+    assert program.code() == 0
+
+
+GUNICORN_CONFIG = """
+from discoagent import Disco
+
+def when_ready(server):
+    server.disco = Disco(timeout=30)
+    server.disco.register("shop", port=80)
+    server.disco.watch("shop").close()
+    server.disco.listen("news").close()
+"""
+GUNICORN_APP = """
+import os
+from discoagent.adapters import channels, httpx, phoenix, requests, socketio
+
+async def authorize(scope, topic, payload):
+    return payload.pop("name"), payload
+
+app = phoenix.PresenceApp(authorize, broadcasts=True)
+print("worker", os.getpid(), flush=True)
+"""
+
+
+@pytest.mark.timeout(4 * DEADLINE)
+async def test_a_gunicorn_master_with_a_client_starts_new_workers(site, installed, host):
+    """They inherit the old blocking library, and import the new asyncio library and adapters."""
+    for name in ("gunicorn", "uvicorn", "websockets"):
+        pytest.importorskip(name, reason=f"missing: {name}")
+    (site.directory / "hooks.py").write_text(GUNICORN_CONFIG)
+    (site.directory / "shop.py").write_text(GUNICORN_APP)
+    address = SimpleNamespace(port=free_port())
+    argv = [sys.executable, "-m", "gunicorn", "--no-control-socket", "--chdir", site.directory]
+    argv += ["-c", site.directory / "hooks.py", "-e", f"DISCO_SOCKET={host.socket}"]
+    argv += ["-k", "uvicorn.workers.UvicornWorker", "-b", f"127.0.0.1:{address.port}", "shop:app"]
+    master = start(site, installed.code, argv)
+    site.callback(lambda: (master.signal(signal.SIGTERM), master.code()))  # with its workers
+    old = int(master.line(r"^worker (\d+)")[1])
+    master.line("Application startup complete")
+    installed.upgrade()
+
+    master.signal(signal.SIGHUP)
+    new = int(master.line(rf"^worker (?!{old}\b)(\d+)")[1])
+    wait_until(lambda: not command_line(old))
+
+    async with connected(address) as alice:
+        await alice.join("room", name="alice")
+        await alice.sees("room", {"alice": [{}]})
+        host.ask("broadcast", topic="room", event="said")
+        assert await alice.message() == ("said", {})
+    assert "shop/shop-80@a" in host.names()
+    assert "client.session" in installed.old(master.process.pid)
+    installed.check_late(new, "aio", "client._async.multiplexing")
