@@ -34,7 +34,7 @@ def privileges(uid: int, policy: Policy | None = None) -> Privileges:
 def load_all_modules() -> None:
     """Load what is otherwise loaded on use: another user may be unable to read where it lies."""
     for module in pkgutil.walk_packages(discoagent.__path__, "discoagent."):
-        if not module.name.endswith(("__main__", "grpc_call")):  # the latter needs an extra
+        if not module.name.endswith("__main__"):
             import_module(module.name)
     "localhost".encode("idna")  # as a request over HTTP does
     import_module("encodings.ascii")  # `open` needs it, although `encode` does not

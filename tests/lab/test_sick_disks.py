@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from discoagent.errors import AgentUnavailable, DiscoError
+from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.house.project import ROOT
 from tests.lab.sickness import frozen, loop_device, sick_pair
@@ -80,7 +80,7 @@ def test_a_frozen_disk_with_the_state_the_keys_and_the_log(pair, seconds):
 
 
 def test_a_file_server_with_the_state_the_settings_and_the_code_hangs(pair):
-    """Only a request that needs a part of the code that is not loaded yet fails."""
+    """The agent has loaded its code, so even a feature's first use works."""
     served = pair.directory / "served"
     shutil.copytree(ROOT / "discoagent", served / "discoagent")
     (served / "agent.toml").touch()
@@ -96,13 +96,9 @@ def test_a_file_server_with_the_state_the_settings_and_the_code_hangs(pair):
     metrics = [sys.executable, "-m", "discoagent.cli", "--socket", pair.sick.socket, "metrics"]
     cause = f"the disk of {served}/state does not answer"
 
-    with pair.sick.raw() as sick:
-        with pair.unharmed_by(pair.host.mount_hangs(served), cause=cause):
-            refusal = sick.refusal("broadcast", topic="news", event="late")
-            assert "the gateways were not checked" in str(pair.sick.findings())
-            assert "discoagent_state_error" in pair.disco.metrics()
-            assert "discoagent_state_error" in pair.host.run(*metrics)
-        wait_until(lambda: sick.answer_to(sick.send("broadcast", topic="news", event="x"))[1] == 0)
-
-    assert isinstance(refusal, AgentUnavailable)
-    assert "cannot be read: its disk" in refusal.message
+    with pair.sick.raw() as sick, pair.unharmed_by(pair.host.mount_hangs(served), cause=cause):
+        assert sick.ask("broadcast", topic="news", event="first") == {}
+        assert sick.ask("datacenters")["datacenters"][0]["gateways"] == 1
+        assert cause in str(pair.sick.findings())
+        assert "discoagent_state_error" in pair.disco.metrics()
+        assert "discoagent_state_error" in pair.host.run(*metrics)
