@@ -78,5 +78,6 @@ if not TYPE_CHECKING:  # a type checker would accept every name of this module
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module
 
-        import_module("discoagent.client.library")
+        # This loads the library by a public name, which also exists after a rollback.
+        _ = import_module("discoagent.client").Disco
         return getattr(import_module(_HOMES.get(name, "discoagent.errors")), name)

@@ -440,6 +440,14 @@ def test_an_application(site, installed, host, flavour, early):
     assert installed.pending(program.process.pid) <= {"syscalls"}  # only doors use `agent_uid`
 
 
+def test_a_rollback_before_the_first_name_is_used(code_of, host):
+    program = f"""import discoagent
+discoagent.__path__[:] = [{str(code_of(RELEASES[-1]).root / "discoagent")!r}]
+print(discoagent.Disco({host.socket!r}, timeout=30).resolve("web").port)"""
+
+    assert TODAY.run([sys.executable, "-c", program]) == "8080\n"
+
+
 INTERRUPTED_TRACK = """
 import sys
 from discoagent.client import Spec
