@@ -4,14 +4,13 @@ A user may have one listener, whose queue is short. The topic `fast` has no allo
 """
 
 from discoagent.agent.command import main
-from discoagent.broadcast import limits
+from discoagent.broadcast import limits, listeners
+from discoagent.broadcast.allowance import Allowances
+from discoagent.broadcast.exchange import Exchange
 
 if __name__ == "__main__":
-    limits.LISTENERS_PER_USER_MAX, limits.QUEUE_BYTES = 1, 64 * 1024
-
-    from discoagent.broadcast.allowance import Allowances
-    from discoagent.broadcast.exchange import Exchange
-
+    listeners.LISTENERS_PER_USER_MAX = 1
+    listeners.Listeners.__init__.__kwdefaults__["queue_bytes"] = 64 * 1024
     post = Exchange.post
 
     def post_unless_fast(exchange, uid, topic, body, now):
