@@ -390,6 +390,9 @@ class KeeperReports:
 
 def _failure(call: PendingCall, error: DiscoError) -> str | None:
     """Return what an error has done to a registration; None if it has done no harm."""
+    has_exited = isinstance(error, NoInstance) and error.field == "lifetime"
+    if has_exited and call.purpose is Purpose.RESTORE and call.held.spec.wrapper is not None:
+        return None  # the wrapper sees its child's exit itself
     if call.held.ended is not None:
         return "is no longer registered" if call.held.made else "was not registered"
     if call.purpose is Purpose.RENEW:
