@@ -178,7 +178,11 @@ listener "tcp" {{
   address = "127.0.0.1:8200"
   tls_disable = true
 }}
-service_registration "consul" {{ address = "{door}" }}
+service_registration "consul" {{
+  address = "{door}"
+  # Vault skips a change of its tags while it updates them, until this timer (default: 60s).
+  reconcile_timeout = "2s"
+}}
 """
 
 
