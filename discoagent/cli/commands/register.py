@@ -584,24 +584,26 @@ class Draining:
 
     def _drain(self, name: str, drain: "Drain", *, retry_seconds: float) -> None:
         deadline = time.monotonic() + retry_seconds
-        is_retry = False
-        while not is_retry or time.monotonic() < deadline:
+        try:
+            drain()
+        except NoInstance:
+            pass  # it has ended or was replaced
+        except DiscoError as error:
+            retries = retry_seconds > 0 and isinstance(error, AgentUnavailable | TimeoutExpired)
+            self._warn(name, error, retries=retries)
+            if retries:
+                self._retry(name, drain, deadline)
+
+    def _retry(self, name: str, drain: "Drain", deadline: float) -> None:
+        while time.monotonic() + DRAIN_RETRY_SECONDS < deadline:
+            time.sleep(DRAIN_RETRY_SECONDS)
             try:
                 drain()
-            except NoInstance:
-                # It has ended or was replaced, unless a restarted agent does not have it yet.
-                if not is_retry:
-                    return
+            except (AgentUnavailable, TimeoutExpired, NoInstance):
+                continue  # a restarted agent may not have the instance yet
             except DiscoError as error:
-                retries = retry_seconds > 0 and isinstance(error, AgentUnavailable | TimeoutExpired)
-                if not is_retry:
-                    self._warn(name, error, retries=retries)
-                if not retries:
-                    return
-            else:
-                return
-            is_retry = True
-            time.sleep(DRAIN_RETRY_SECONDS)
+                self._warn(name, error, retries=False)
+            return
 
     def _warn(self, name: str, error: DiscoError, *, retries: bool) -> None:
         if retries:

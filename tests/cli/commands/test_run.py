@@ -14,7 +14,7 @@ from queue import SimpleQueue
 import pytest
 
 from discoagent.client import Disco, Watch
-from discoagent.errors import Conflict, NoInstance, Refused
+from discoagent.errors import AgentUnavailable, Conflict, NoInstance, Refused
 from discoagent.model.instance import Event
 from tests.agent.harness import Cluster, Raw, scratch_directory
 from tests.cli.agents import Agent, clear
@@ -286,12 +286,14 @@ def test_each_kind_of_reason_is_printed_once(stub_socket: str, command: tuple[st
             assert remark(wrapper).endswith("the command runs unregistered: not found")
 
 
-def test_a_drain_that_is_refused(stub_socket: str) -> None:
+@pytest.mark.parametrize("outages", [0, 1], ids=["at once", "at a retry"])
+def test_a_drain_that_is_refused(stub_socket: str, outages: int) -> None:
     """CMD still gets clients meanwhile, so that is said."""
+    errors = iter([AgentUnavailable("stopping")] * outages + [Refused("not now")])
 
     def refusing(operation: str, number: int, arguments: dict[str, object]) -> Iterable[Reply]:
         if operation == "drain":
-            return [(number, 1, Refused("not now").to_json())]
+            return [(number, 1, next(errors).to_json())]
         return friendly(operation, number, arguments)
 
     with (
@@ -300,6 +302,8 @@ def test_a_drain_that_is_refused(stub_socket: str) -> None:
     ):
         stub.wait_for("hello", 2)  # the second is of the keeper, which follows the registration
         wrapper.send_signal(signal.SIGTERM)
+        if outages:
+            assert "not drained yet, retrying" in remark(wrapper)
         assert remark(wrapper).endswith("not drained, and may get clients until it ends: not now")
 
 
