@@ -363,10 +363,10 @@ class Instances:
         body = self._requested_body(call, ownership, held)
         missed_change = call.ref == held.ref and 0 < (call.updated_ms or 0) < held.updated_ms
         keeps_address = missed_change or (_is_restated(call, held) and not call.address)
-        if keeps_address:  # an `update` may have set it
-            body = body._replace(address=held.address)
         if missed_change:
             body = held._replace(lifetime=ownership.lifetime)
+        elif keeps_address:  # an `update` may have set it
+            body = body._replace(address=held.address)
         private = private_of(call.checks)
         if _is_restated(call, held):  # the client may not know all options that others have set
             body = body._replace(checks=given_checks(held) + _port_checks(body), extras=held.extras)
