@@ -370,10 +370,16 @@ class HeldRegistrations:
     def abandon(self, held: HeldRegistration) -> None:
         """Close a registration whose caller gets no handle, unless it repeats an earlier one."""
         held.orphaned = True
-        if not (held.repeats or (not held.made and held.key in self._held)):
-            self.close(held)
-            if held.successor is not None:  # what it repeated is no longer wanted
-                held.successor.repeats = False
+        if held.repeats or (not held.made and held.key in self._held):
+            return
+        self.close(held)
+        later = held.successor
+        while later is not None and later.orphaned and later.repeats:  # these stayed only for it
+            later.repeats = False
+            self.close(later)
+            later = later.successor
+        if later is not None:
+            later.repeats = False
 
     def close_all(self) -> None:
         """Close the registrations that end with their client, and stop holding all."""

@@ -6,6 +6,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import permutations
 
 import pytest
 
@@ -116,6 +117,11 @@ async def cancel_register(disco, service):
         await asyncio.wait_for(disco.register(service), 0.01)
 
 
+async def cleaned_up(disco):
+    keeper = disco._requests.keeper
+    await until(lambda: not (keeper._changes or keeper._held._closing))
+
+
 @pytest.mark.parametrize("times", [2, 3])
 async def test_a_register_that_is_cancelled_repeatedly(cluster, other, times):
     with cluster["a"].raw() as raw:
@@ -129,10 +135,26 @@ async def test_a_register_that_is_cancelled_repeatedly(cluster, other, times):
                 await cancel_register(disco, service)
             last = asyncio.create_task(disco.register("last"))
         await asyncio.gather(between, last)
-        await until(lambda: not disco._requests.keeper._held._closing)
+        await cleaned_up(disco)
 
         assert {it.service for it in other.list()} >= {"between", "earlier", "last", "open"}
         assert other.list("unwanted") == []
+
+
+async def test_cancelled_registers_complete_in_any_order(cluster, other):
+    """The instance stays exactly if one of three callers got its handle."""
+    async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as disco:
+        for cancelled in (*permutations(range(3)), *permutations(range(3), 2)):
+            service = "web" + "".join(map(str, cancelled))
+            handles = [await disco.register(service) for _ in range(3)]
+            for index in cancelled:
+                disco._requests.keeper.abandon(handles[index]._held)
+            await cleaned_up(disco)
+
+            assert len(other.list(service)) == 3 - len(cancelled), cancelled
+            for index in {0, 1, 2}.difference(cancelled):
+                await handles[index].close()
+            assert other.list(service) == [], cancelled
 
 
 def test_the_newest_of_concurrent_registrations_is_held(cluster, other, monkeypatch):
