@@ -165,7 +165,6 @@ DEAR = {
     "client/test_overlapping_calls.py": (),
     "client/test_presence.py": ("test_many_metas_from_several_nodes_and_processes",),
     "client/test_replaced.py": ("test_its_calls_raise",),
-    "client/test_reports.py": ("test_a_wrapper_is_not_warned_that_its_child_has_exited",),
     "client/test_restored_addresses.py": (),
     "client/test_resuming.py": (),
     "client/test_resuming_under_policy.py": (),

@@ -1,7 +1,5 @@
 """What fails in the background of a client is logged, once for each kind of reason."""
 
-import os
-import subprocess
 import time
 from itertools import count
 
@@ -10,7 +8,7 @@ import pytest
 from discoagent import AgentUnavailable, NoInstance, Refused
 from discoagent.client import Spec, reports
 from discoagent.client.registrations import HeldRegistrations
-from tests.agent.harness import Cluster, start_agent
+from tests.agent.harness import start_agent
 from tests.client.stub import GREETING, Stub, friendly
 from tests.waiting import DEADLINE, wait_until
 
@@ -74,20 +72,6 @@ def test_many_lost_registrations_are_one_line(path, connect, lines):
             (line,) = lines()
 
     assert line.endswith("is no longer registered: by policy (and 49 more for such a reason)")
-
-
-def test_a_wrapper_is_not_warned_that_its_child_has_exited(connect, lines):
-    with Cluster("a") as cluster, connect(cluster["a"].socket, timeout=DEADLINE) as disco:
-        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-            disco.register("wrapped", pid=child.pid, wrapper=os.getpid())
-            disco.track("room", "alice", pid=child.pid, wrapper=os.getpid())
-            plain = disco.register("plain", pid=child.pid)
-            cluster["a"].stop()
-        cluster.start("a")
-
-        assert lines() == [
-            f"{plain.name} is no longer registered: lifetime: process {child.pid} is not running"
-        ]
 
 
 def test_registrations_that_the_agent_has_no_room_for(path, connect, lines):

@@ -1,5 +1,6 @@
 """An agent that is restarted, killed or stopped: held registrations and watches go on."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -282,6 +283,20 @@ def test_an_id_that_was_taken_meanwhile_is_lost(cluster: Cluster, disco: Disco) 
     assert said == "Conflict\n"
     assert "s/x@a is no longer registered" in logged
     assert disco.get("s/x") == mine.instance
+
+
+def test_a_wrapper_is_not_warned_that_its_child_has_exited(cluster, connect, caplog):
+    with connect(cluster["a"].socket, timeout=DEADLINE) as disco:
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+            disco.register("wrapped", pid=child.pid, wrapper=os.getpid())
+            disco.track("room", "alice", pid=child.pid, wrapper=os.getpid())
+            plain = disco.register("plain", pid=child.pid)
+            cluster["a"].stop()
+        cluster.start("a")
+
+        assert wait_until(lambda: [it for it in caplog.messages if "is not running" in it]) == [
+            f"{plain.name} is no longer registered: lifetime: process {child.pid} is not running"
+        ]
 
 
 def test_a_watch_of_an_agent_that_never_returns_can_be_closed(
