@@ -40,6 +40,7 @@ RELEASES = (  # oldest first
     Release("e2365be0", "0.10.0"),
     Release("555e577b", "0.11.0"),
     Release("d9294b49", "0.12.0"),
+    Release("b13e70c5", "0.13.0"),
 )
 # For tests of what came with 0.3.0, such as ids of checks and the health of a node.
 UP_TO_0_2 = RELEASES[:3]
