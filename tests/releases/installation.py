@@ -1,6 +1,5 @@
 """An installed release whose files can be replaced with today's while its programs run."""
 
-import ast
 import shutil
 from pathlib import Path
 
@@ -54,18 +53,6 @@ class Installation:
         """Return the modules that a process has loaded from today's files."""
         return set(self._loaded(pid, self._new))
 
-    def check_late(self, pid, *modules):
-        """Check that the test has made a process load these from the new files."""
-        assert self.new(pid) >= set(modules)
-
-    def pending(self, pid):
-        """Return the modules that the old code in a process may still import in its functions."""
-        old = self._loaded(pid, self._old)
-        assert old, f"process {pid} has loaded nothing from the release"
-        named = {name for path in old.values() for name in _lazy_imports(path)}
-        modules = {_name(it.relative_to(self._old)) for it in self._old.rglob("*.py")}
-        return (named & modules) - old.keys() - self.new(pid)
-
     def _loaded(self, pid, package):
         lines = self._link.with_name(f"{pid}.loaded").read_text(encoding="utf-8").splitlines()
         paths = (it for it in map(Path, lines) if it.is_relative_to(package))
@@ -78,9 +65,6 @@ class BreakingInstallation(Installation):
     def __init__(self, directory, raising):
         super().__init__(directory, TODAY)
         self._new = raising.resolve()
-
-    def check_late(self, pid, *modules):
-        assert self.old(pid) >= set(modules)
 
     def check_untouched(self):
         """Check that no process has tried an import, even one whose error it has caught."""
@@ -101,16 +85,3 @@ def raising_package(directory):
 
 def _name(path):
     return ".".join(path.parts).removesuffix(".py").removesuffix(".__init__")
-
-
-def _lazy_imports(path):
-    """Yield the dotted names that the functions of a file import from the package."""
-    source = path.read_bytes()
-    if b"    from discoagent" not in source:  # parsing all files would take seconds
-        return
-    for function in ast.walk(ast.parse(source)):
-        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
-            for node in ast.walk(function):
-                if isinstance(node, ast.ImportFrom) and node.module.startswith("discoagent"):
-                    names = [node.module, *(f"{node.module}.{it.name}" for it in node.names)]
-                    yield from (it.removeprefix("discoagent.") for it in names)

@@ -1,7 +1,7 @@
 """An application that uses each feature which the client library imports lazily.
 
-Its arguments are a socket, `blocking` or `asyncio`, and the feature to use at once. After a line
-on its input it uses all of them.
+Its arguments are a socket, and `blocking` or `asyncio`. It connects at once, and uses the features
+after a line on its input.
 """
 
 import asyncio
@@ -79,12 +79,12 @@ async def broadcast(disco, stack):
     assert (await first(listener)).payload == {"text": "hello"}
 
 
-async def main(socket, flavour, early):
+async def main(socket, flavour):
     package = import_module("discoagent.aio" if flavour == "asyncio" else "discoagent.client")
     client = package.AsyncDisco if flavour == "asyncio" else package.Disco
     async with AsyncExitStack() as stack:
         disco = await enter(stack, client(socket, timeout=30))
-        await globals()[early](disco, stack)
+        await ping(disco, stack)
         await asyncio.to_thread(input, "started\n")
         for feature in (ping, register, watch, update, query, presence, broadcast):
             await feature(disco, stack)

@@ -1,9 +1,7 @@
-"""Running programs of the last release survive the replacement of their files with today's.
+"""Running programs survive the replacement of their files.
 
-Their lazy imports then run new modules against the old ones that are already loaded. If an
-assertion on `pending` fails after a release, use the feature that imports the reported module.
-
-Today's programs import nothing late, so they even survive files that raise: the variant `broken`.
+They import nothing late, so most tests replace today's files with files that raise. Where a process
+must read the new files, as when it starts another one, the test upgrades the last release instead.
 """
 
 import asyncio
@@ -25,7 +23,7 @@ from discoagent import Check, Disco
 from discoagent.aio import AsyncDisco
 from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS, LISTENERS
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import Raw, own_loopback
+from tests.agent.harness import own_loopback
 from tests.doors.beside_consul.systems import own_network
 from tests.doors.containers.mock_engine import MockEngine
 from tests.doors.presence_socket import connected
@@ -43,8 +41,7 @@ from tests.waiting import DEADLINE, wait_until
 pytestmark = pytest.mark.releases
 
 STATIC = ["static"]
-also_broken = pytest.mark.parametrize("installed", ["upgraded", "broken"], indirect=True)
-only_broken = pytest.mark.parametrize("installed", ["broken"], indirect=True)
+from_last_release = pytest.mark.parametrize("installed", ["upgraded"], indirect=True)
 
 
 @pytest.fixture
@@ -63,7 +60,7 @@ def raising(tmp_path_factory):
 @pytest.fixture
 def installed(request, site, code_of, raising, monkeypatch):
     monkeypatch.setenv("PYTHONSAFEPATH", "1")  # or `python -m` would import from the clone
-    if getattr(request, "param", None) == "broken":
+    if getattr(request, "param", "broken") == "broken":
         installation = BreakingInstallation(site.directory / "installed", raising)
         yield installation
         installation.check_untouched()
@@ -162,22 +159,10 @@ def use_gateway(site, host, disco):
         assert next(events).instance.port == 5432
 
 
-@pytest.mark.parametrize(
-    ("installed", "partly_loaded"),
-    [("upgraded", False), ("upgraded", True), ("broken", False)],
-    indirect=["installed"],
-)
-def test_an_agent(site, installed, partly_loaded):
+def test_an_agent(site, installed):
     site.flags += ["--set=datacenter=east", *WITHOUT_DOORS]
     host, peer = site.host("a").start(installed.code), site.host("b").start(TODAY)
     disco, at_peer = (site.enter_context(Disco(it.socket, timeout=DEADLINE)) for it in (host, peer))
-    pid = host.agent.process.pid
-    if partly_loaded:  # these two lazy modules have lazy imports of their own
-        reload(site, host, {"agent.d/join.toml": 'join = ["exec=true"]'})
-        with Raw(host.socket) as raw:
-            raw.watch("other", dc="north", resumed=True)  # not west: the failure is cached
-            raw.ask("ping")
-        assert installed.old(pid) >= {"agent.join.sources", "agent.remote.driver"}
     installed.upgrade()
 
     use_exec_source(site, host, peer)
@@ -191,13 +176,8 @@ def test_an_agent(site, installed, partly_loaded):
         host.start(TODAY).ask("broadcast", topic="news", event="restarted")
         assert next(listener).event == "restarted"
 
-    installed.check_late(pid, "agent.next_start", "agent.remote.wan")
-    # The first is only for `--check-config`, and the next test covers the second.
-    assert installed.pending(pid) <= {"agent.check_config", "agent.join.beacon"}
-
 
 @pytest.mark.root
-@also_broken
 def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
     """An agent on loopback refuses `beacon`, so this needs network namespaces."""
 
@@ -214,8 +194,6 @@ def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
             peer.start(TODAY)
         ip("address add 192.0.2.1/24 dev near", "link set near up")
         host.start(installed.code, *WITHOUT_DOORS)
-    # The new beacon must also fit the old modules that all sources share.
-    reload(site, host, {"agent.d/join.toml": 'join = ["exec=true"]'})
     installed.upgrade()
 
     for each in (host, peer):
@@ -223,7 +201,6 @@ def test_an_agent_finds_a_peer_by_its_first_beacon(site, installed):
 
     wait_until(lambda: len(host.ask("members")["members"]) == 2)
     assert any(it[2].startswith("beacon: sent") for it in host.ask("examine")["diagnoses"])
-    installed.check_late(host.agent.process.pid, "agent.join.beacon")
 
 
 def children(pid, word):
@@ -236,7 +213,7 @@ def children(pid, word):
     return [it for it in found if word in command_line(it)]
 
 
-@also_broken
+@pytest.mark.parametrize("installed", ["upgraded", "broken"], indirect=True)
 def test_the_first_exec_check_ends_with_a_killed_agent(site, installed):
     host = site.host("a").start(installed.code)
     pid = host.agent.process.pid
@@ -258,6 +235,7 @@ def test_the_first_exec_check_ends_with_a_killed_agent(site, installed):
     wait_until(lambda: not command_line(command) and not command_line(killer))
 
 
+@from_last_release
 def test_an_agent_restarts_its_doors(site, installed):
     doors = ("http", "dns", "xds")
     host = site.host("a").start(installed.code, *(f"--{it}=127.0.0.1:0" for it in doors))
@@ -274,7 +252,6 @@ def test_an_agent_restarts_its_doors(site, installed):
     host.stop()
 
 
-@also_broken
 def test_the_http_door(site, installed, host):
     door = TlsDoor(
         host.socket, site.directory, {"write": True}, variables=installed.code.environment
@@ -295,14 +272,9 @@ def test_the_http_door(site, installed, host):
         answer = door.ask(path, method, body)
         assert answer.status < 300, (path, answer)
 
-    installed.check_late(door.process.pid, "doors.page.html")
-    # `test_an_application` covers the rest of the client library.
-    pending = {it for it in installed.pending(door.process.pid) if not it.startswith("client.")}
-    assert pending == {"doors.check_config"}  # only for `--check-config`
-
 
 def start_door(site, installed, host, name):
-    """Return a door of the release, and its port."""
+    """Return a running door, and its port."""
     flags = isolated("--socket", host.socket, "--listen", "127.0.0.1:0")
     door = start(site, installed.code, [*installed.code.command(f"discoagent-{name}"), *flags])
     return door, int(door.line(r"^ready listen=\S+:(\d+)$")[1])
@@ -312,19 +284,11 @@ def register(host, service, port):
     host.ask("register", service=service, port=port, address="10.0.0.1", lifetime=STATIC)
 
 
-def pending_beyond_the_client(installed, program):
-    """`test_an_application` covers the client library."""
-    pending = installed.pending(program.process.pid)
-    return {it for it in pending if not it.startswith(("client.", "model.", "syscalls"))}
-
-
-def assert_door_stops(installed, door):
+def assert_door_stops(door):
     door.signal(signal.SIGTERM)
     assert door.code() == 0
-    assert pending_beyond_the_client(installed, door) == {"doors.check_config"}
 
 
-@also_broken
 def test_the_dns_door(site, installed, host):
     door, port = start_door(site, installed, host, "dns")
     installed.upgrade()
@@ -338,7 +302,7 @@ def test_the_dns_door(site, installed, host):
     assert wait_until(lambda: ask("db.service.consul", "A")) == ["10.0.0.1"]
     assert " 8080 " in ask("web.service.consul", "SRV", dns.query.tcp)[0]
     assert ask("a.node.consul", "A")
-    subnet = dns.edns.ECSOption("192.0.2.0", 24)  # 0.10.0 answers FORMERR while it loads a parser
+    subnet = dns.edns.ECSOption("192.0.2.0", 24)
     assert wait_until(lambda: ask("db.service.consul", "A", options=[subnet])) == ["10.0.0.1"]
     assert ask("consul", "SOA")
     assert not ask("unknown.service.consul", "A")
@@ -346,10 +310,9 @@ def test_the_dns_door(site, installed, host):
     register(host, "mail", 25)
     wait_until(lambda: ask("mail.service.consul", "A"))
 
-    assert_door_stops(installed, door)
+    assert_door_stops(door)
 
 
-@also_broken
 def test_the_xds_door(site, installed, host):
     door, port = start_door(site, installed, host, "xds")
     with Ads(f"127.0.0.1:{port}") as early:
@@ -366,33 +329,20 @@ def test_the_xds_door(site, installed, host):
         register(host, "db", 5433)
         early.until("db", {"10.0.0.1:5433": 1})
 
-    assert_door_stops(installed, door)
+    assert_door_stops(door)
 
 
-@pytest.mark.parametrize(
-    ("installed", "moment"),
-    [*(("upgraded", it) for it in ("late", "connected", "joined")), ("broken", "connected")],
-    indirect=["installed"],
-)
-async def test_a_presence_app(site, installed, host, moment):
-    """What it has done before the upgrade decides which of its modules are old."""
+async def test_a_presence_app(site, installed, host):
     for name in ("uvicorn", "websockets"):
         pytest.importorskip(name, reason=f"missing: {name}")
     script = str(Path(__file__).with_name("presence_application.py"))
-    server = start(site, installed.code, [sys.executable, script, host.socket, moment])
-    if moment == "late":
-        server.line("^client used$")
-        installed.upgrade()
-        print(file=server.process.stdin, flush=True)
+    server = start(site, installed.code, [sys.executable, script, host.socket])
     address = SimpleNamespace(port=int(server.line(r"^port (\d+)$")[1]))
 
     async with connected(address) as alice:
         await alice.beat()
-        if moment == "connected":
-            installed.upgrade()
+        installed.upgrade()
         await alice.join("room", name="alice", away=False)
-        if moment == "joined":
-            installed.upgrade()
 
         async with connected(address) as bob:
             await bob.join("room", name="bob")
@@ -406,26 +356,11 @@ async def test_a_presence_app(site, installed, host, moment):
             await disco.track("room", "carol", {})
             await alice.sees("room", {"alice": [{"away": False}], "carol": [{}]})
 
-    assert ("adapters.phoenix" in installed.old(server.process.pid)) == (moment != "late")
-    assert not pending_beyond_the_client(installed, server)
 
-
-@pytest.mark.parametrize(
-    ("installed", "flavour", "early"),
-    [
-        ("upgraded", "blocking", "ping"),
-        ("upgraded", "blocking", "register"),
-        ("upgraded", "blocking", "watch"),
-        ("upgraded", "asyncio", "register"),
-        ("broken", "blocking", "ping"),
-        ("broken", "asyncio", "ping"),
-    ],
-    indirect=["installed"],
-)
-def test_an_application(site, installed, host, flavour, early):
-    """What it has used before the upgrade decides which of its modules are old."""
+@pytest.mark.parametrize("flavour", ["blocking", "asyncio"])
+def test_an_application(site, installed, host, flavour):
     script = str(Path(__file__).with_name("lazy_application.py"))
-    program = start(site, installed.code, [sys.executable, script, host.socket, flavour, early])
+    program = start(site, installed.code, [sys.executable, script, host.socket, flavour])
     program.line("^started$")
     installed.upgrade()
 
@@ -436,8 +371,6 @@ def test_an_application(site, installed, host, flavour, early):
     print(file=program.process.stdin, flush=True)
 
     assert program.code() == 0
-    installed.check_late(program.process.pid, "client.prometheus")
-    assert installed.pending(program.process.pid) <= {"syscalls"}  # only doors use `agent_uid`
 
 
 def test_a_rollback_before_the_first_name_is_used(code_of, host):
@@ -448,41 +381,6 @@ print(discoagent.Disco({host.socket!r}, timeout=30).resolve("web").port)"""
     assert TODAY.run([sys.executable, "-c", program]) == "8080\n"
 
 
-INTERRUPTED_TRACK = """
-import sys
-from discoagent.client import Spec
-input("started\\n")
-from discoagent import Disco
-from discoagent.client._sync.connection import Connection
-
-def interrupt(*_, wait=Connection.wait, **__):
-    Connection.wait = wait
-    raise KeyboardInterrupt
-
-with Disco(sys.argv[1], timeout=30) as disco:
-    disco.register("connected", hold=False)
-    Connection.wait = interrupt
-    try:
-        disco.track("room", "alice", hold=False)
-    except KeyboardInterrupt:
-        print("then", disco.register("api").instance.service)
-"""
-
-
-def test_an_interrupt_in_a_program_that_had_imported_only_spec(site, installed, host):
-    program = start(site, installed.code, [sys.executable, "-c", INTERRUPTED_TRACK, host.socket])
-    program.line("^started$")
-    installed.upgrade()
-
-    print(file=program.process.stdin, flush=True)
-
-    assert program.code() == 0
-    assert program.line("^then api$")
-    assert "client.session" in installed.old(program.process.pid)
-    assert "client._sync.connection" in installed.new(program.process.pid)
-
-
-@also_broken
 def test_discoctl_run_registers_again_and_drains(site, installed, host):
     words = ["run", "api", "--port=80", "--drain=10m", "--", "cat"]
     run = discoctl(site, installed.code, host, *words)
@@ -508,15 +406,11 @@ def has_socket(pid):
 
 
 @pytest.mark.parametrize(
-    ("command", "lazy"),
-    [
-        ("watch web --count=0 -- cat", "cli.child"),
-        ("render {template} - --once --wait-for-agent", "client.view"),
-    ],
+    "command",
+    ["watch web --count=0 -- cat", "render {template} - --once --wait-for-agent"],
     ids=["watch", "render"],
 )
-@also_broken
-def test_a_command_that_waits_for_its_agent(site, installed, host, command, lazy):
+def test_a_command_that_waits_for_its_agent(site, installed, host, command):
     template = site.directory / "template"
     template.write_text('{{ service("web")[0].port }}')
     host.agent.signal(signal.SIGSTOP)
@@ -528,10 +422,8 @@ def test_a_command_that_waits_for_its_agent(site, installed, host, command, lazy
 
     assert program.code() == 0
     assert program.line("8080")
-    installed.check_late(program.process.pid, lazy)
 
 
-@only_broken
 @pytest.mark.parametrize(
     ("command", "printed"),
     [
@@ -553,7 +445,6 @@ def test_further_commands_that_wait(site, installed, host, command, printed):
     assert "client.library" in installed.old(program.process.pid)
 
 
-@also_broken
 def test_discoctl_listen_runs_its_first_command(site, installed, host):
     program = discoctl(site, installed.code, host, "listen", "news", "--count=1", "--", "cat")
     program.line("listening on")
@@ -565,7 +456,6 @@ def test_discoctl_listen_runs_its_first_command(site, installed, host):
     assert program.line("hello")
 
 
-@also_broken
 def test_the_containers_door(site, installed, host):
     engine, port = site.enter_context(MockEngine(site.directory / "engine.sock")), free_port()
     flags = isolated("--socket", host.socket, "--listen", f"127.0.0.1:{port}")
@@ -581,7 +471,6 @@ def test_the_containers_door(site, installed, host):
     assert "# TYPE " in get(port, "/metrics")
 
 
-@only_broken
 @pytest.mark.parametrize("adapter", ["httpx", "httpx2", "requests", "channels", "socketio"])
 def test_an_adapter(site, installed, host, adapter):
     server = [sys.executable, "-um", "http.server", "-b", "127.0.0.1", "-d", site.directory, "0"]
@@ -618,6 +507,7 @@ print("worker", os.getpid(), flush=True)
 """
 
 
+@from_last_release
 @pytest.mark.timeout(4 * DEADLINE)
 async def test_a_gunicorn_master_with_a_client_starts_new_workers(site, installed, host):
     """They inherit the old blocking library, and import the new asyncio library and adapters."""
@@ -646,4 +536,4 @@ async def test_a_gunicorn_master_with_a_client_starts_new_workers(site, installe
         assert await alice.message() == ("said", {})
     assert "shop/shop-80@a" in host.names()
     assert "client.session" in installed.old(master.process.pid)
-    installed.check_late(new, "aio", "client._async.multiplexing")
+    assert "aio" in installed.new(new)
