@@ -60,5 +60,6 @@ if not TYPE_CHECKING:  # a type checker would accept every name of this module
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module
 
-        import_module("discoagent.client.library")
+        import discoagent.client.library  # noqa: F401 - a statement, so that PyInstaller finds it
+
         return getattr(import_module(_HOMES.get(name, "discoagent.client._sync.watch")), name)

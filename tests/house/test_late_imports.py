@@ -6,11 +6,14 @@ An import within a function is harmless if the program has already loaded that m
 import ast
 import functools
 import re
+import subprocess
+import sys
+from modulefinder import ModuleFinder
 
 import pytest
 
 from discoagent.config.settings import DOORS
-from tests.house.project import imported, module_name, python_files, tree
+from tests.house.project import ROOT, imported, module_name, python_files, tree
 
 PATHS = {module_name(it).removeprefix("discoagent."): it for it in python_files("discoagent")}
 LIBRARY = "client.library"
@@ -111,3 +114,18 @@ def test_each_exception_exists():
     for function, targets in (*AT_START.items(), *QUICK.items()):
         _, late = imports_of(function.partition(":")[0])
         assert {(function, it) for it in targets.split()} <= set(late)
+
+
+@pytest.mark.parametrize(
+    ("module", "name"), [("discoagent", "Disco"), ("discoagent.aio", "AsyncDisco")]
+)
+def test_a_bundler_finds_each_module_that_the_library_loads(module, name):
+    """PyInstaller follows `import` statements, and cannot see a module name in a string."""
+    program = f"import sys; from {module} import {name}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True).split()
+    finder = ModuleFinder([str(ROOT)])
+
+    finder.import_hook(module)
+
+    assert f"discoagent.{LIBRARY}" in loaded
+    assert {it for it in loaded if it.startswith("discoagent.")} - finder.modules.keys() == set()
