@@ -179,8 +179,13 @@ def test_the_token_is_asked_for(host: Host, browser: "Browser", tmp_path: Path) 
         page.get_by_label("Token").fill("secret")
         page.keyboard.press("Enter")
         page.locator("#services .row", has_text="guarded").wait_for()
-        page.reload()
+        with page.expect_request("**/v1/watch") as sent:
+            page.reload()
         page.locator("#services .row", has_text="guarded").wait_for()
+        # Proxies redact this header in their logs, but not `X-Consul-Token`.
+        assert [key for key, it in sent.value.headers.items() if "secret" in it] == [
+            "authorization"
+        ]
         context.close()
 
 

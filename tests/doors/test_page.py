@@ -5,6 +5,8 @@ import hashlib
 import json
 import re
 
+import pytest
+
 from discoagent.doors import page
 from tests.doors.door import Host
 
@@ -37,6 +39,17 @@ def test_the_door_serves_it(host: Host) -> None:
     assert (answer.status, answer.body.decode()) == (200, page.live().html)
     policy = answer.headers["Content-Security-Policy"]
     assert policy == f"{page.live().policy}; frame-ancestors 'none'"
-    for path in ("/", "/ui/"):
+    for path, location in (("/", "ui"), ("/ui/", "../ui")):  # these keep a proxy's path prefix
         moved = host.door.ask(path)
-        assert (moved.status, moved.headers["Location"]) == (302, "/ui")
+        assert (moved.status, moved.headers["Location"]) == (302, location)
+
+
+@pytest.mark.parametrize(
+    "foreign", [{"Sec_Fetch_Site": "cross-site"}, {"Origin": "http://wiki.example"}]
+)
+def test_other_sites_may_link_only_to_the_page(host: Host, foreign: dict[str, str]) -> None:
+    for path, status in (("/", 302), ("/ui/", 302), ("/ui", 200)):
+        assert host.door.ask(path, **foreign).status == status
+        assert host.door.ask(path, Host="unknown.example", **foreign).status == 403
+    for path in ("/v1/status/leader", "/v1/services", "/v1/catalog/nodes", "/metrics"):
+        assert host.door.ask(path, **foreign).status == 403

@@ -31,7 +31,9 @@ from discoagent.doors.http.secret_files import Tokens
 from discoagent.errors import Refused
 from discoagent.phoenix.frames import bearer_token
 
-OPEN = frozenset({"/", "/ui", "/ui/", "/v1/status/leader"})  # need no token: they have no data
+PAGE_REDIRECTS = {"/": "ui", "/ui/": "../ui"}  # relative, so that they keep a proxy's path prefix
+PAGE_PATHS = frozenset({"/ui", *PAGE_REDIRECTS})  # other sites may link to these
+OPEN = PAGE_PATHS | {"/v1/status/leader"}  # need no token: they have no data
 PRESENCE_SOCKET = "/v1/socket/websocket"  # a GET that leads to changes
 LISTEN = "/v1/listen"  # a GET for the messages of applications, which are no part of the registry
 ENVOY_PATH = "/v3/discovery:endpoints"  # a POST that changes nothing
@@ -72,7 +74,7 @@ class Access:
                 f"Host {host!r} is not a name of this host; add it to `hosts` in [http]",
                 kind="host",
             )
-        if request.path != "/ui" and _is_foreign(request, host):
+        if request.path not in PAGE_PATHS and _is_foreign(request, host):
             raise Refused("pages of other origins may not use this API", kind="origin")
         if any(self._tokens):
             self._check_token(request)

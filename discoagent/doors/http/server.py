@@ -15,7 +15,7 @@ from discoagent import endpoints
 from discoagent.config.settings import HttpSettings
 from discoagent.doors import page
 from discoagent.doors.follower import Follower
-from discoagent.doors.http.access import OPEN, Access
+from discoagent.doors.http.access import OPEN, PAGE_REDIRECTS, Access
 from discoagent.doors.http.answers import STALE_HEADER, failure, status_of
 from discoagent.doors.http.api import Api
 from discoagent.doors.http.body import BODY_BYTES_MAX
@@ -50,7 +50,6 @@ HEADERS = {
     "Server": "discoagent",
     "X-Content-Type-Options": "nosniff",
 }
-LEAD_TO_PAGE = ("/", "/ui/")
 LOADED_ON_DEMAND = ("discoagent.doors.http.certificate",)  # by `check_start`; it needs `ssl`
 
 _log = logging.getLogger("discoagent")
@@ -110,7 +109,7 @@ async def serve(follower: Follower, settings: HttpSettings) -> AsyncIterator[str
     ):
         app.add_routes(guarded(follower, part.routes()))
     app.add_routes(consul.routes())
-    app.add_routes([web.get("/ui", _page), *(web.get(it, _redirect) for it in LEAD_TO_PAGE)])
+    app.add_routes([web.get("/ui", _page), *(web.get(it, _redirect) for it in PAGE_REDIRECTS)])
 
     async def end_waiting(_: web.Application) -> None:
         streams.close()
@@ -212,8 +211,8 @@ async def _page(_: web.Request) -> web.Response:
     return web.Response(text=shown.html, content_type="text/html", headers=headers)
 
 
-async def _redirect(_: web.Request) -> web.Response:
-    return web.Response(status=302, headers={"Location": "/ui"})
+async def _redirect(request: web.Request) -> web.Response:
+    return web.Response(status=302, headers={"Location": PAGE_REDIRECTS[request.path]})
 
 
 class _Rules:
