@@ -17,6 +17,7 @@ from discoagent.store.rows import (
     BOUNDS,
     EVENTS_LEAST,
     PEERS_KEPT,
+    Batch,
     Bounds,
     KnownPeer,
     StoredEntry,
@@ -41,6 +42,16 @@ def test_a_new_store_recalls_nothing_and_is_not_trusted(tmp_path: Path) -> None:
     recalled = store.recalled
     assert (recalled.incarnation, recalled.entries, recalled.peers) == (0, [], [])
     assert not recalled.good
+
+
+@pytest.mark.parametrize("needs", [(False, False), (False, True), (True, False)])
+def test_a_merged_batch_needs_an_fsync_if_either_part_does(needs: tuple[bool, bool]) -> None:
+    """Batches are merged while the writer is busy."""
+    queued, later = Batch(), Batch()
+    queued.needs_fsync, later.needs_fsync = needs
+    queued.merge(later)
+
+    assert queued.needs_fsync == any(needs)
 
 
 @seeds(2, 5)

@@ -1,7 +1,7 @@
 /* Preloaded into an agent, so that SQLite's calls are covered too.
  *
  * Each fsync and fdatasync is recorded in FLAGS/fsyncs. It waits while FLAGS/hang exists, and fails
- * while FLAGS/fail exists.
+ * while FLAGS/EIO, FLAGS/ENOSPC or FLAGS/EINTR exists, with that error.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -20,11 +20,21 @@ static void record(const char *stage, int fd) {
     close(log);
 }
 
+static int injected_error(void) {
+    if (access(FLAGS "/EIO", F_OK) == 0)
+        return EIO;
+    if (access(FLAGS "/ENOSPC", F_OK) == 0)
+        return ENOSPC;
+    return access(FLAGS "/EINTR", F_OK) == 0 ? EINTR : 0;
+}
+
 static int observed(long call, int fd) {
     record("began", fd);
     while (access(FLAGS "/hang", F_OK) == 0)
         usleep(5000);
-    int error = access(FLAGS "/fail", F_OK) == 0 ? EIO : syscall(call, fd) ? errno : 0;
+    int error = injected_error();
+    if (!error && syscall(call, fd))
+        error = errno;
     record(error ? "failed" : "done", fd);
     errno = error;
     return error ? -1 : 0;

@@ -66,7 +66,7 @@ class Fsyncs:
 
     @contextmanager
     def fault(self, kind):
-        """Let each call `hang` or `fail` during a block."""
+        """Let each call `hang`, or fail with `EIO`, `ENOSPC` or `EINTR`, during a block."""
         (self.directory / kind).touch()
         try:
             yield

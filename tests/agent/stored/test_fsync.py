@@ -1,9 +1,12 @@
 """What causes no fsync, and that nothing waits for one. `test_power_cuts.py` has its effect."""
 
+import errno
+import os
 import secrets
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 
@@ -14,12 +17,13 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.programs.prompt_commits import EVENTS_KEPT
 from tests.agent.restarting import told
 from tests.agent.stored.fsyncs import WAL, Fsyncs, needs_gcc
-from tests.shortages import NO_THREAD
+from tests.shortages import NO_DESCRIPTOR, NO_THREAD
 from tests.waiting import DEADLINE, wait_until
 
 pytestmark = needs_gcc
 STATIC = ["static"]
-WARNING = "cannot be synced"
+WARNING, RECOVERY = "cannot be synced", "can be synced again"
+SHORTAGES = {"no-thread": NO_THREAD, "no-descriptor": NO_DESCRIPTOR}
 
 
 @pytest.fixture
@@ -58,6 +62,25 @@ def settle(agent, fsyncs):
         wait_until(lambda: fsyncs.count("began") == fsyncs.count() + fsyncs.count("failed"))
 
 
+def sync_twice(agent, fsyncs):
+    """Cause two successful fsyncs. The second shows that the agent has handled the first."""
+    for _ in range(2):
+        with fsyncs.awaited():
+            register(agent, secrets.token_hex(4))
+
+
+def sync_findings(agent):
+    return [it[1:] for it in agent.findings() if WARNING in it[2]]
+
+
+def wal_descriptors(agent):
+    count = 0
+    for link in Path(f"/proc/{agent.process.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            count += link.readlink().name == WAL
+    return count
+
+
 def test_frequent_changes_cause_no_fsync(fsyncs, agent, peer):
     check = Check.ttl("1h", id="own").packed()
     with agent.raw() as raw:
@@ -88,7 +111,7 @@ def test_frequent_changes_cause_no_fsync(fsyncs, agent, peer):
     assert fsyncs.count("began") == before
 
 
-@pytest.mark.parametrize("fault", ["hang", "fail"])
+@pytest.mark.parametrize("fault", ["hang", "EIO"])
 def test_nothing_depends_on_an_fsync(fsyncs, agent, peer, fault):
     """With `synchronous = FULL`, the writer would hold the lock that readers of the log need."""
     names = [f"web-{it}" for it in range(3 * EVENTS_KEPT)]
@@ -138,29 +161,70 @@ def test_changes_during_a_slow_fsync_share_the_next_one(fsyncs, agent):
     assert fsyncs.count() == before + 2
 
 
-def test_failing_fsyncs_log_one_warning(fsyncs, agent):
-    with fsyncs.fault("fail"):
-        for name in ("first", "second", "third"):
-            with fsyncs.awaited("failed"):
-                register(agent, name)
-    assert WARNING in str(agent.findings())
+@pytest.mark.parametrize("error", ["EIO", "ENOSPC"])
+def test_failing_fsyncs_log_one_warning(fsyncs, error):
+    """It lasts until a restart, because a later fsync does not repeat the failed writes."""
+    with fsyncs.agent() as agent:
+        settle(agent, fsyncs)
+        with fsyncs.fault(error):
+            for name in ("first", "second", "third"):
+                with fsyncs.awaited("failed"):
+                    register(agent, name)
+            assert agent.status()["state_error"] is None
+        sync_twice(agent, fsyncs)
 
-    register(agent, "fourth")
-    agent.logged("can be synced again")
-    (line,) = [it for it in agent.lines if WARNING in it]
-    assert f"{WAL} {WARNING} (Input/output error)" in line
-    assert WARNING not in str(agent.findings())
+        ((state, text, advice),) = sync_findings(agent)
+        assert state == "warning"
+        assert f"{WAL} {WARNING} ({os.strerror(getattr(errno, error))})" in text
+        assert "repair the disk, restart the agent" in advice
+        wait_until(lambda: wal_descriptors(agent) == 1)  # SQLite's own
+        assert agent.stop() == 0
+        assert sum(WARNING in it for it in agent.lines) == 1
+        assert RECOVERY not in str(agent.lines)
+
+    with fsyncs.agent() as agent, agent.raw() as raw:
+        assert len(raw.list()) == 5
+        assert not sync_findings(agent)
 
 
-def test_without_a_thread_the_agent_serves_and_tries_again(fsyncs):
-    (fsyncs.directory / "no-thread").touch()
+def test_an_interrupted_fsync_and_a_removed_database_are_no_write_errors(fsyncs, agent):
+    with fsyncs.fault("EINTR"), fsyncs.awaited("failed"):
+        register(agent, "first")
+    for name in (WAL, "agent.db"):
+        (agent.state / name).unlink()
+        register(agent, name)
+    agent.logged("can be written again")
+    sync_twice(agent, fsyncs)
+
+    assert not sync_findings(agent)
+    assert WARNING not in str(agent.lines)
+
+
+@pytest.mark.parametrize("shortage", SHORTAGES)
+def test_during_a_shortage_the_agent_serves_and_tries_again(fsyncs, shortage):
+    (fsyncs.directory / shortage).touch()
     with fsyncs.agent() as agent:
         register(agent, "first")
         settle(agent, fsyncs)
         assert agent.status()["state_error"] is None
 
-        (fsyncs.directory / "no-thread").unlink()
-        with fsyncs.awaited():
-            register(agent, "second")
-        agent.logged("can be synced again")
-        assert sum(f"{WARNING} ({NO_THREAD})" in it for it in agent.lines) == 1
+        (fsyncs.directory / shortage).unlink()
+        sync_twice(agent, fsyncs)
+        agent.logged(RECOVERY)
+        assert sum(f"{WARNING} ({SHORTAGES[shortage]})" in it for it in agent.lines) == 1
+        assert not sync_findings(agent)
+
+
+def test_the_end_of_a_shortage_is_no_recovery_from_a_write_error(fsyncs):
+    (fsyncs.directory / "no-thread").touch()
+    with fsyncs.agent() as agent:
+        agent.logged(WARNING)
+        with fsyncs.fault("EIO"), fsyncs.awaited("failed"):
+            (fsyncs.directory / "no-thread").unlink()
+            register(agent, "first")
+        sync_twice(agent, fsyncs)
+
+        ((_, text, _),) = sync_findings(agent)
+        assert os.strerror(errno.EIO) in text
+        assert agent.stop() == 0
+        assert RECOVERY not in str(agent.lines)
