@@ -22,7 +22,7 @@ from discoagent.config.datacenters import (
     RemoteSettings,
 )
 from discoagent.config.join import SOURCES_MAX, BeaconEntry, SourceEntry, is_source, parse_source
-from discoagent.config.policy import Policy
+from discoagent.config.policy import TOPIC_TABLES, Policy
 from discoagent.config.settings import DOORS, REMOTES, DnsSettings, DoorSettings, HttpSettings
 from discoagent.core import limits
 from discoagent.core.limits import DEFAULT_BUDGETS, Budgets
@@ -40,6 +40,8 @@ DEFAULT_FILE = CONFIG_DIRECTORY / "agent.toml"
 ENVIRONMENT_PREFIX = "DISCOAGENT_"
 LOOKUP_SECONDS = 0.5  # for host names: a start or a reload waits for them
 LOOKUPS_MAX = 64  # of them: each takes a thread
+PATTERN_KEYS = tuple(f"policy.{it}" for it in ("register", *TOPIC_TABLES))
+PATTERNS_SHOWN = 3  # in the warning about a replaced table
 SHARED = frozenset({"socket", "log_level", "log_format"})  # keys that the doors read, too
 # The keys that a reload can change.
 LIVE = frozenset({"labels", "join", "log_level", "policy", "insecure", "key_file"})
@@ -263,12 +265,14 @@ def _gathered(
     `wanted` decides by the dotted name of a key.
     """
     given: dict[str, Given] = {}
+    pattern_tables: list[tuple[str, Given]] = []
     warnings = [] if warnings is None else warnings
 
     def add(source: dict[str, Given]) -> None:
         if (remotes := source.pop(REMOTES, None)) and wanted(REMOTES):
             given.update(_of_remotes(remotes, problems))
         given.update(source)
+        pattern_tables.extend((key, source[key]) for key in PATTERN_KEYS if key in source)
 
     for path in _files(config_file, problems, warnings):
         add(_from_file(path, wanted, problems, warnings))
@@ -279,7 +283,23 @@ def _gathered(
         for key, value in flags.items()
         if key != "set" and value not in (None, False, ())
     }
+    for key, table in pattern_tables:
+        warnings += _lost_patterns(table, given[key])
     return {key: value for key, value in given.items() if wanted(key)}
+
+
+def _lost_patterns(earlier: Given, final: Given) -> Iterator[str]:
+    """Yield a warning if the policy table in effect lacks patterns of one that it replaces."""
+    old, new = earlier.forms[0], final.forms[0]
+    if not (isinstance(old, Mapping) and isinstance(new, Mapping)):
+        return
+    if lost := [it for it in old if it not in new]:
+        shown = ", ".join(map(shorten, lost[:PATTERNS_SHOWN]))
+        rest = f" and {len(lost) - PATTERNS_SHOWN} more" if len(lost) > PATTERNS_SHOWN else ""
+        yield (
+            f"{earlier.source} is replaced by {final.source}, which lacks {shown}{rest}; "
+            "keep all patterns in one table"
+        )
 
 
 def _top(key: str) -> str:

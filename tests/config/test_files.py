@@ -64,6 +64,48 @@ def test_a_key_of_the_agent_in_the_table_of_a_door(tmp_path, table):
     assert warning.endswith(f"cluster has no effect below [{table}]; move it above the first table")
 
 
+def policy_files(directory, *lines):
+    """Write each line of `[policy]` into a file of its own, and return the main file."""
+    for number, line in enumerate(lines[1:], 1):
+        written(directory / "agent.d", f"[policy]\n{line}", f"{number}.toml")
+    return written(directory, f"[policy]\n{lines[0]}")
+
+
+@pytest.mark.parametrize("table", ["register", "broadcast", "listen"])
+def test_each_policy_table_is_compared_with_the_final_one(tmp_path, table):
+    file = policy_files(
+        tmp_path, f"{table} = {{a=[], b=[], c=[], d=[], e=[], f=[]}}", f"{table} = {{a=[]}}"
+    )
+    key = f"policy.{table}"
+    loaded = config.load(file, {"node": "n", "set": [f"{key}={{b=['ann']}}"]}, {})
+
+    assert getattr(loaded.policy, table) == (("b", ("ann",)),)
+    assert [it.partition("; ")[0] for it in loaded.warnings] == [
+        f"{file}:2: {key} is replaced by --set {key}, which lacks 'a', 'c', 'd' and 2 more",
+        f"{tmp_path}/agent.d/1.toml:2: {key} is replaced by --set {key}, which lacks 'a'",
+    ]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["register = {a=[]}", "listen = {b=[]}"],
+        ["register = {a=[]}", "register = {b=[]}", "register = {b=[], a=['ann']}"],
+        ["register = ['a']", "register = 1", "register = {b=[]}"],
+    ],
+)
+def test_no_warning_unless_a_policy_pattern_is_lost(tmp_path, lines):
+    assert load(policy_files(tmp_path, *lines)).warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("line", "environ"), [("register = 1", {}), ("", {"DISCOAGENT_POLICY__REGISTER": "{b=[]}"})]
+)
+def test_only_a_table_replaces_a_policy_table(tmp_path, line, environ):
+    with pytest.raises(config.ConfigError, match="must be a table such as"):
+        config.load(policy_files(tmp_path, "register = {a=[]}", line), {"node": "n"}, environ)
+
+
 @pytest.mark.parametrize(("typed", "level"), [("INFO", "info"), ("Warn", "warning")])
 def test_log_levels_and_quoted_numbers(tmp_path, typed, level):
     text = f'log_level = "{typed}"\nhistory.rows = "50000"\nlimits.memory = "2097152"'
