@@ -86,7 +86,7 @@ def nft_block(page):
 
 
 def test_init_and_the_manual_s_firewall_and_a_restart():
-    chain, end = nft_block("operating.md").split("    }\n")
+    chain, end = nft_block("operating.md").split("    }\n", 1)
     rules = f"{chain}{nft_block('joining.md')}    }}\n{end}"
     with Lan(3) as lan:
         for host in lan.lab.hosts:
