@@ -461,7 +461,7 @@ class HeldRegistrations:
     def _renewals(self, now: float) -> list[PendingCall]:
         found = []
         while (due := self.next_renewal()) is not None and due <= now:
-            held = self._leases[0][2]
+            held = heapq.heappop(self._leases)[2]
             self._plan_renewal(held, after=now)
             if not (held.busy or held.over) and held.incarnation == self._incarnation:
                 found.append(PendingCall(held, Purpose.RENEW, held.spec.renew_call(held.row)))

@@ -118,6 +118,16 @@ def test_the_next_agent_gets_the_rest_if_one_goes_away_meanwhile(
     assert summary(registrations.pending_calls(SECOND, 0.0)) == [("register", "2")]
 
 
+def test_a_superseded_lease_leaves_the_schedule(registrations):
+    first, other = held(ttl="9s"), held("other", ttl="9s")
+    registrations.add(first)
+    registrations.add(other)
+    supersede("agent.sock", [first, held(ttl="9s")])
+
+    assert summary(registrations.pending_calls(FIRST, 3.0)) == [("renew", "other")]
+    assert registrations.next_renewal() == 6.0
+
+
 def test_a_busy_one_is_looked_at_again(registrations: HeldRegistrations) -> None:
     it = held()
     registrations.add(it)
