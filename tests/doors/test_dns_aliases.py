@@ -6,7 +6,6 @@ import dns.rcode
 import pytest
 
 from discoagent.doors.dns.aliases import CHAIN_MAX, Resolved
-from discoagent.doors.dns.cache import CACHED_ANSWERS
 from discoagent.doors.dns.hosts import NAMES_MAX, packed
 from discoagent.doors.dns.responder import Responder, UnresolvedError
 from discoagent.model.instance import ServiceEvent
@@ -162,7 +161,7 @@ def test_a_bounded_and_stable_selection_of_many_names_is_looked_up():
 def test_a_change_of_the_target_applies_to_the_next_answer():
     zone = zone_of()
     of = door("app.service.consul", zone=zone)
-    for _ in range(CACHED_ANSWERS + 1):
+    for _ in range(2):
         asked(of, "db.service.consul")
     zone.apply(ServiceEvent("updated", "", instance("app", "i0", "10.1.0.8")))
     assert records(asked(of, "db.service.consul").answer)[1:] == [

@@ -6,7 +6,6 @@ import dns.flags
 import dns.message
 import pytest
 
-from discoagent.doors.dns.cache import CACHED_ANSWERS
 from discoagent.doors.dns.responder import Responder
 from tests.doors.dns_zones import instance, zone_of
 
@@ -62,7 +61,7 @@ def test_a_node_an_address_and_a_host_name(datacenter, labels):
 )
 def test_a_cached_name_goes_when_it_no_longer_leads_to_the_address(members):
     zone, door = door_of(["10.0.0.1"], [member("h1", "10.0.0.1")])
-    for _ in range(CACHED_ANSWERS + 1):
+    for _ in range(2):
         assert list(targets(door)) == ["h1.node.dc1.consul."]
 
     zone.take_members(members)

@@ -4,9 +4,10 @@ import dns.message
 import pytest
 
 from discoagent.doors.dns import cache, service
-from discoagent.doors.dns.cache import AnswerCache
+from discoagent.doors.dns.cache import Answer, AnswerCache
 from discoagent.doors.dns.hosts import Contents, Version
 from discoagent.model.instance import ServiceEvent
+from tests.doors.dns_queries import opt, query
 from tests.doors.dns_zones import asked, instance, responder, zone_of
 
 SERVICES, EACH = 6, 1_000
@@ -74,16 +75,55 @@ def test_records_that_fit_come_once_each_and_any_may_be_the_first(count):
     assert {it[0] for it in orders} == {*items}
 
 
+@pytest.mark.parametrize(
+    ("kind", "count", "payload", "is_cached"),
+    [
+        ("A", 20, 512, True),
+        ("A", 400, 4_096, True),
+        ("AAAA", 1, 512, True),  # only the SOA
+        ("TXT", 20, 512, True),
+        ("SRV", 12, 1_232, True),
+        ("SRV", 20, 1_232, False),  # some addresses do not fit
+        ("SRV", 330, 65_000, False),  # beyond the reach of pointers
+        ("A", 200, 512, False),
+    ],
+)
+def test_a_repeated_query(monkeypatch, kind, count, payload, is_cached):
+    """The SRV targets differ in length, and some share an address."""
+    addresses = [f"fd00::{n}" if n % 2 else f"10.0.0.{n // 4}" for n in range(count)]
+    of = responder(
+        zone_of(*(instance("web", f"i{n}", it, n + 1) for n, it in enumerate(addresses)))
+    )
+    lookups, look_up = [], of._look_up
+    monkeypatch.setattr(
+        of, "_look_up", lambda *it, **more: lookups.append(it) or look_up(*it, **more)
+    )
+    packet = query(opt(payload=payload), kind=dns.rdatatype.from_text(kind))
+
+    answers = [dns.message.from_wire(of.answer(packet, loopback=True)) for _ in range(5)]
+
+    assert len(lookups) == (1 if is_cached else 5)
+    assert len(of.answer(packet, loopback=False)) <= 1_232
+    for answer in answers:
+        assert answer.edns == 0
+        if is_cached:
+            assert answer == answers[0]  # in any order
+        if kind == "SRV":
+            glue = {it.name: it[0].to_digestable().hex().encode() for it in answer.additional}
+            assert answer.answer[0][0].target in glue
+            assert all(name[0] == address for name, address in glue.items())
+
+
 def test_a_cache_of_half_the_size_gives_about_half_of_the_answers(monkeypatch):
     """And questions that come later get their place, too."""
-    monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 50 * 8_600)
+    monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 50 * 1_600)
     held, version = AnswerCache(), Version()
 
     def hits(numbers):
         found = 0
         for key in [(b"%d" % it, True) for it in numbers] * 200:
             if held.get(key) is None:
-                held.add(key, version, bytes(1_000))
+                held.add(key, version, Answer(bytes(1_000), [], {}, b""))
             else:
                 found += 1
         return found / 200

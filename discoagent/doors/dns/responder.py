@@ -19,7 +19,7 @@ from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 
 from discoagent.doors.dns.aliases import Aliases, Resolved
-from discoagent.doors.dns.cache import AnswerCache
+from discoagent.doors.dns.cache import POINTER, POINTER_MAX, Answer, AnswerCache
 from discoagent.doors.dns.forms import FAILOVER, Elsewhere, Labels
 from discoagent.doors.dns.hosts import (
     FAILED,
@@ -39,7 +39,6 @@ from discoagent.doors.dns.zone import Zone
 QUERY_BYTES_MAX = 1_232
 LOOPBACK_BYTES = 65_507  # the longest datagram; loopback needs no fragments
 TCP_BYTES = 65_535
-POINTER_MAX = 0x3FFF
 CONSUL = ("consul",)  # the domain of its clients
 ANSWER, AUTHORITY, ADDITIONAL = range(3)
 
@@ -67,12 +66,16 @@ class Domain(NamedTuple):
 
 
 class Sections(NamedTuple):
-    """The records of an answer, packed, with their numbers by section, the flags and the code."""
+    """The records of an answer, packed, with their numbers by section, the flags and the code.
+
+    `glue` is that of a cached `Answer`, or None if these records must not be cached.
+    """
 
     rcode: int
     flags: int = 0
     counts: tuple[int, ...] = (0, 0, 0)
-    records: bytes = b""
+    records: Sequence[bytes] = ()
+    glue: Mapping[bytes, bytes] | None = None
 
 
 class Gap(Enum):
@@ -178,10 +181,13 @@ class Responder:
         answers, authorities, more = found.counts
         more += bool(question.opt)
         header = _HEADER.pack(0, flags, bool(question.wire), answers, authorities, more)
-        answer = b"".join((header[2:], question.wire, found.records, question.opt))
-        if hosts is not None and hosts.version is not None and not tcp and not hosts.names:
-            self._cache.add(key, hosts.version, answer)
-        return query[:2] + answer
+        head, records = header[2:] + question.wire, found.records
+        version = None if hosts is None or tcp or hosts.names else hosts.version
+        # Reordering an answer to ANY would interleave its A and AAAA records.
+        if version is not None and found.glue is not None and question.type != RdataType.ANY:
+            tail = b"".join((*records[answers : answers + authorities], question.opt))
+            self._cache.add(key, version, Answer(head, [*records[:answers]], found.glue, tail))
+        return b"".join((query[:2], head, *records, question.opt))
 
     def _look_up(
         self,
@@ -243,7 +249,7 @@ class Responder:
             return Sections(Rcode.NOERROR, AA)
         data = packed_name(name)  # with the question it fits into 512 bytes
         record = _QUESTION_NAME + _RECORD.pack(RdataType.PTR, RdataClass.IN, self._ttl, len(data))
-        return Sections(Rcode.NOERROR, AA, (1, 0, 0), record + data)
+        return Sections(Rcode.NOERROR, AA, (1, 0, 0), [record + data])
 
     def _add(
         self, packer: "Packer", question: Question, hosts: Hosts, fetched: Fetched, *, final: bool
@@ -324,6 +330,7 @@ class Packer:
         self._complete = True
         self._counts = [0, 0, 0]
         self._records: list[bytes] = []
+        self._glue: dict[bytes, bytes] = {}
         self._named: dict[bytes, bytes] = {}  # host names in SRV records, as owners of records
 
     @property
@@ -334,7 +341,11 @@ class Packer:
     def packed(self, rcode: int) -> Sections:
         """Return the records that were added."""
         flags = AA if self._complete or not self._truncates else AA | TC
-        return Sections(rcode, flags, tuple(self._counts), b"".join(self._records))
+        # A cached selection would always leave out the same instances.
+        has_all = self._complete and self._counts[ADDITIONAL] == len(self._glue)
+        cacheable = has_all and (not self._glue or self._place <= POINTER_MAX)
+        glue = self._glue if cacheable else None
+        return Sections(rcode, flags, tuple(self._counts), self._records, glue)
 
     def add_hosts(self, wanted: int, hosts: Hosts) -> None:
         """Add the records of a type, or of `ANY`: the addresses (RFC 8482)."""
@@ -409,24 +420,22 @@ class Packer:
         """Add SRV records, then the addresses of their targets as far as they fit."""
         selected, contents = self._services(hosts)
         place = self._place
-        added = self._add_all(ANSWER, self._answers(RdataType.SRV, contents))
-        self._complete &= added == len(hosts.ports)
+        records = self._answers(RdataType.SRV, contents)
+        self._complete &= self._add_all(ANSWER, records) == len(hosts.ports)
         if not self._complete:
             return
-        targets: dict[bytes, bytes] = {}
-        for port, content in zip(selected, contents, strict=True):
+        more: dict[bytes, bytes] = {}  # by address
+        for port, content, record in zip(selected, contents, records, strict=True):
             place += _ANSWER_HEAD.size + PORT.size
             name = content[PORT.size :]
-            if port[-1]:
-                targets.setdefault(unhexlify(port[PORT.size + 1 :]), _owner(place, name))
-            else:
+            if not port[-1]:
                 self._named.setdefault(name.lower(), _owner(place, name))
+            elif (address := unhexlify(port[PORT.size + 1 :])) not in more:
+                size = len(address)
+                self._glue[record] = _RECORD.pack(_FAMILIES[size], _IN, self._ttl, size) + address
+                more[address] = _owner(place, name) + self._glue[record]
             place += len(name)
-        more = [
-            owner + _RECORD.pack(_FAMILIES[len(it)], _IN, self._ttl, len(it)) + it
-            for it, owner in targets.items()
-        ]
-        self._add_all(ADDITIONAL, more)
+        self._add_all(ADDITIONAL, [*more.values()])
 
     def _services(self, hosts: Hosts) -> tuple[list[bytes], list[bytes]]:
         """Return a selection of `hosts.ports`, and the same with the whole names of the targets."""
@@ -481,4 +490,4 @@ class Packer:
 
 def _owner(place: int, name: bytes) -> bytes:
     """Return a pointer to a name at a place of the message, or the name if none reaches there."""
-    return struct.pack(">H", 0xC000 | place) if place <= POINTER_MAX else name
+    return struct.pack(">H", POINTER | place) if place <= POINTER_MAX else name
