@@ -2,7 +2,6 @@
 
 import json
 import math
-import random
 import shutil
 from collections import Counter
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
@@ -14,6 +13,7 @@ import pytest
 from discoagent import Disco, InvalidRequest
 from discoagent.cli import main
 from discoagent.cli.commands.render.template import weighted
+from discoagent.client import choice
 from discoagent.client.choice import Shares, choose, in_order, shuffled
 from tests.agent.harness import Cluster
 from tests.cli.ctl import started
@@ -110,7 +110,7 @@ def test_a_canary_gets_its_share_from_discoctl(agent, monkeypatch):
     """A command is slow, so evenly spaced numbers stand in for the random ones."""
     ports = []
     for step in range(40):
-        monkeypatch.setattr(random, "random", lambda step=step: (step + 0.5) / 40)
+        monkeypatch.setattr(choice, "random", lambda step=step: (step + 0.5) / 40)
         ports.append(discoctl(agent, "resolve web --one")[1]["port"])
 
     assert Counter(ports) == {1: 38, 2: 2}

@@ -6,7 +6,6 @@ import ssl
 import time
 from collections.abc import Callable
 from functools import lru_cache
-from random import random
 from typing import NamedTuple, NoReturn, Self
 
 from discoagent.adapters.balancer import Balancer, Call, Outcome
@@ -140,7 +139,7 @@ class Attempts:
             return choice.by_key(choices.usable, self._key)[0]
         now = time.monotonic()
         if self._key is None:  # a request has few attempts, so only its first may be a probe
-            self._call = _balancer.begin(choices, now, random, may_probe=not self._tried)
+            self._call = _balancer.begin(choices, now, choice.random, may_probe=not self._tried)
         else:
             self._call = _balancer.begin_by_key(choices, self._key, now)
         return self._call.instance

@@ -1,19 +1,31 @@
-"""The choice of an instance to connect to: by state, preferences and distance, or by a key. Pure.
+"""The choice of an instance to connect to: by state, preferences and distance, or by a key.
 
 Also the condition for which a caller waits: a service has enough instances.
 """
 
 import math
+import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
+from typing import TypeVar
 
 from discoagent.errors import InvalidRequest, NoInstance
 from discoagent.model.instance import NO_META, Event, Instance, Member
 
+T = TypeVar("T")
 Pairs = Sequence[tuple[str, str]]
 
 STATES_BY_WORTH = ("passing", "warning")  # then all remaining usable ones
+
+
+def random() -> float:
+    """Return a random number, 0 <= u < 1, for code that runs within applications.
+
+    An application may seed the global generator alike in all its processes, and rely on its
+    sequence. Forked workers would inherit the state of a private generator.
+    """
+    return (int.from_bytes(os.urandom(7)) >> 3) / 2**53
 
 
 def resolvable(instances: Iterable[Instance]) -> list[Instance]:
@@ -44,9 +56,7 @@ def choose(
     near: bool = False,
 ) -> Instance:
     """Return a random one of the best instances, so that clients are spread by the weights."""
-    import random
-
-    return Shares(best(instances, prefer, members, near=near)).draw(random.random())  # noqa: S311
+    return Shares(best(instances, prefer, members, near=near)).draw(random())
 
 
 def best(
@@ -63,11 +73,9 @@ def best(
     return [it for value, it in rated if value == least]
 
 
-def any_of(instances: Sequence[Instance]) -> Instance:
-    """Return one of them at random, whatever their weights."""
-    import random
-
-    return random.choice(instances)  # noqa: S311 - no secret
+def any_of(items: Sequence[T]) -> T:
+    """Return one of them uniformly at random."""
+    return items[int(random() * len(items))]
 
 
 def weight_of(instance: Instance) -> int:
@@ -98,11 +106,10 @@ class Shares:
 
 def shuffled(instances: Iterable[Instance]) -> list[Instance]:
     """Return them in a random order, in which any subset has its first one as `Shares` draws it."""
-    import random
 
     def place(it: Instance) -> tuple[bool, float]:
         weight = weight_of(it)
-        return not weight, random.expovariate(weight or 1)
+        return not weight, -math.log(1 - random()) / (weight or 1)  # exponentially distributed
 
     return sorted(instances, key=place)
 

@@ -9,11 +9,12 @@ along with the chosen one, so that they share their diffs.
 """
 
 import asyncio
-import random
 from collections import deque
 from collections.abc import Hashable
 from itertools import islice
 from typing import NamedTuple, TypeVar
+
+from discoagent.client.choice import any_of
 
 TURNS_MAX = 128  # at a time
 TURN_SECONDS_MAX = 2.0  # then a request goes on, but no longer keeps another one waiting
@@ -88,7 +89,7 @@ class Turns:
                 return turn
         if not self._by_socket:
             return None
-        turn = next(iter(random.choice(list(self._by_socket.values()))))  # noqa: S311 - no secret
+        turn = next(iter(any_of(list(self._by_socket.values()))))
         others = (it for it in reversed(self._by_topic[turn.topic]) if it is not turn)
         self._chosen.extend(islice(others, TURNS_MAX))
         return turn

@@ -187,7 +187,7 @@ def call(caller):
 @pytest.fixture
 def in_order(monkeypatch):
     """Try the instances in the order in which they were made, unless they are ejected."""
-    monkeypatch.setattr(attempts, "random", lambda: 0.0)
+    monkeypatch.setattr(choice, "random", lambda: 0.0)
 
 
 def reuse_for(seconds, monkeypatch):
@@ -620,7 +620,7 @@ class TestBalancing:
         assert call("GET", API, headers={"X-Disco-Key": key}).status_code == 202
 
     def test_the_time_of_a_cancelled_call_counts(self, library, serve, clock, monkeypatch):
-        monkeypatch.setattr(attempts, "random", random.Random(1).random)
+        monkeypatch.setattr(choice, "random", random.Random(1).random)
         hung, _ = serve("hang"), serve()
 
         async def calls():
@@ -678,7 +678,7 @@ class TestBalancing:
 
     def test_a_canary_gets_its_share(self, call, serve, disco, monkeypatch):
         steps = itertools.cycle(range(40))
-        monkeypatch.setattr(attempts, "random", lambda: (next(steps) + 0.5) / 40)
+        monkeypatch.setattr(choice, "random", lambda: (next(steps) + 0.5) / 40)
         main, canary = serve(service=None), serve()
         disco.register("api", port=main.port, weights={"passing": 19, "warning": 1})
 
@@ -687,7 +687,7 @@ class TestBalancing:
         assert (len(main.seen), len(canary.seen)) == (38, 2)
 
     def test_without_it_neither_weights_nor_errors_count(self, caller, serve, disco, monkeypatch):
-        monkeypatch.setattr(random, "choice", random.Random(1).choice)
+        monkeypatch.setattr(choice, "random", random.Random(1).random)
         main, sick = serve(service=None), serve(503)
         disco.register("api", port=main.port, weights={"passing": 99, "warning": 1})
 
@@ -702,7 +702,7 @@ class TestNoWorseThanChance:
 
     @pytest.fixture(autouse=True)
     def seeded(self, monkeypatch):
-        monkeypatch.setattr(attempts, "random", random.Random(1).random)
+        monkeypatch.setattr(choice, "random", random.Random(1).random)
 
     @pytest.fixture
     def begin(self, caller, serve):

@@ -174,7 +174,7 @@ def services(options: GlobalOptions, dc: str | None) -> int:
     example="discoctl resolve db\ndiscoctl resolve db --near --prefer zone=a\n"
     "discoctl resolve db --tag v2 --failover\ndiscoctl resolve cache --key user:7 --one\n"
     'curl "http://$(discoctl resolve web --one --wait 10s)"\n'
-    'eval "$(discoctl resolve db -o env)"; psql -h "$DB_HOST" -p "$DB_PORT"',
+    'eval "$(discoctl resolve db --one -o env)"; psql -h "$DB_HOST" -p "$DB_PORT"',
     exits={
         1: "no usable instance has a port, or none appeared within --wait",
         5: "the answer may be outdated (see above), a datacenter is unreachable, or the agent "

@@ -1,6 +1,5 @@
 """Queries for a choice of instances. They can go on while the agent gives no answer."""
 
-import random
 import time
 from collections.abc import Iterable, Sequence, Sized
 from contextlib import suppress
@@ -86,7 +85,7 @@ class AsyncResolver:
             listing = await ask(*_question(names, dc))
         choices = listing.choices(service, tags)
         if choices.usable and not prefer and not near and hashed is None:
-            return choices.best.draw(random.random())  # noqa: S311 - no secret
+            return choices.best.draw(choice.random())
         unasked = self.pool.quality.unreachable
         if not choices.usable and self.pool.quality.partial:
             none = choice.none_usable(service, unasked)
