@@ -31,6 +31,7 @@ OPTIONS = {
     "mesh": ("agents", "factor", "baseline"),
     "overload": ("baseline",),
     "private_topics": ("cases", "baseline"),
+    "repeated_queries": ("baseline",),
     "scale": ("baseline",),
     "wave": ("agents", "factor", "baseline"),
     "door_weight": ("baseline",),

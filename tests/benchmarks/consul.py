@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
-from itertools import count
+from itertools import count, product
 from typing import NamedTuple
 
 from tests.agent.harness import scratch_directory
@@ -63,9 +63,10 @@ def _measure(much: Load) -> None:
                 rates = _in_turns(systems, much.rounds, partial(_wrk, query, much.seconds))
                 _rate(f"health/service{query}, {SMALL} instances", rates)
         if _installed("dnsperf", "DNS queries a second"):
-            for setting in ("defaults", "use_cache"):
-                rates = _in_turns(systems, much.rounds, partial(_dnsperf, setting, much.seconds))
-                _rate(f"DNS queries, Consul with {setting}", rates)
+            for kind, setting in product(("A", "SRV"), ("defaults", "use_cache")):
+                measure = partial(_dnsperf, kind, setting, much.seconds)
+                rates = _in_turns(systems, much.rounds, measure)
+                _rate(f"DNS queries, {kind}, Consul with {setting}", rates)
         _memory(systems, f"{SMALL} instances")
         for size in much.sizes:
             _rate(f"registrations in turn, {size:,}", _fill(systems, f"of{size}", size))
@@ -160,12 +161,13 @@ def _wrk(query: str, seconds: int, system: System) -> float:
     return float(re.findall(r"Requests/sec:\s+(\S+)", printed)[0])
 
 
-def _dnsperf(setting: str, seconds: int, system: System) -> float:
+def _dnsperf(kind: str, setting: str, seconds: int, system: System) -> float:
     host, port = system.default_dns if setting == "defaults" else system.reader.dns
     with scratch_directory() as directory:
         file = directory / "queries"
-        file.write_text("small.service.consul A\n")
-        printed = _output("dnsperf", f"-s{host}", f"-p{port}", f"-d{file}", f"-l{seconds}", "-t1")
+        file.write_text(f"small.service.consul {kind}\n")
+        flags = ["-t1", "-e"] if kind == "SRV" else ["-t1"]  # the SRV records fit only with EDNS
+        printed = _output("dnsperf", f"-s{host}", f"-p{port}", f"-d{file}", f"-l{seconds}", *flags)
     assert re.search(r"NOERROR \d+ \(100", printed), printed
     return float(re.findall(r"Queries per second:\s+(\S+)", printed)[0])
 

@@ -56,11 +56,11 @@ def _row(figure: str, values: Sequence[float], unit: str, *goals: Goal) -> None:
 
 
 @contextmanager
-def _door(host: Host, code: Code, name: str) -> Iterator[tuple[int, int]]:
+def running_door(socket: str, code: Code, name: str) -> Iterator[tuple[int, int]]:
     """Run a door; the value is its pid and its port."""
     argv = [
         *code.command(f"discoagent-{name}"),
-        *isolated("--socket", host.socket),
+        *isolated("--socket", socket),
         "--listen",
         "127.0.0.1:0",
     ]
@@ -82,8 +82,8 @@ def _memory(code: Code, agents: int) -> dict[str, float]:
     """Return the figures of a host, in MiB."""
     with Site(keyed=True) as site:
         reader = _reader(site, code, EACH, agents)
-        http, http_port = site.enter_context(_door(reader, code, "http"))
-        names, dns_port = site.enter_context(_door(reader, code, "dns"))
+        http, http_port = site.enter_context(running_door(reader.socket, code, "http"))
+        names, dns_port = site.enter_context(running_door(reader.socket, code, "dns"))
         query = dns.message.make_query("s0.service.consul", "A")
         with closing(Client(("127.0.0.1", http_port))) as client:
             for _ in range(QUESTIONS):
@@ -131,7 +131,7 @@ def _reader(site: Site, code: Code, entries: int, agents: int) -> Host:
 def _round(host: Host, code: Code, route: str, repeats: int) -> tuple[float, float, float]:
     """Return the milliseconds of a first list and of a repeated one, and the door's growth."""
     with (
-        _door(host, code, "http") as (pid, port),
+        running_door(host.socket, code, "http") as (pid, port),
         closing(Client(("127.0.0.1", port))) as client,
         Raw(host.socket) as raw,
     ):

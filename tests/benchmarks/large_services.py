@@ -35,7 +35,9 @@ def main(*, services: int = 50, each: int = 1_000, queries: int = 3_000, rounds:
     """Measure each form, then all of them mixed, and print each figure."""
     count = services * each
     with Cluster("a") as cluster, load.Bare(cluster["a"].socket) as asker:
-        for answer in asker.pipeline([_registration(it, services) for it in range(count)]):
+        for answer in asker.pipeline(
+            [registration(it, f"s{it % services}") for it in range(count)]
+        ):
             load.done(answer)
         title(f"large_services: DNS for {services} services of {each:,} instances")
         with DnsDoor(cluster["a"].socket) as door, DnsDoor(cluster["a"].socket) as calm:
@@ -53,7 +55,10 @@ def main(*, services: int = 50, each: int = 1_000, queries: int = 3_000, rounds:
             )
             for name, asked in cases.items():
                 pairs = [
-                    (_cost(door, asked), _cost(calm, random.choices(few, k=queries)))
+                    (
+                        query_cost(door.process.pid, door.port, asked),
+                        query_cost(calm.process.pid, calm.port, random.choices(few, k=queries)),
+                    )
                     for _ in range(1 + rounds)
                 ]
                 cost, floor = map(statistics.median, zip(*pairs[1:], strict=True))
@@ -64,8 +69,9 @@ def main(*, services: int = 50, each: int = 1_000, queries: int = 3_000, rounds:
             row("memory that the queries add, for an instance", f"{grown:.0f} B")
 
 
-def _registration(number: int, services: int) -> bytes:
-    record = load.record(number, f"s{number % services}")
+def registration(number: int, service: str) -> bytes:
+    """Return the request for an instance with an address of its own."""
+    record = load.record(number, service)
     record["address"] = socket.inet_ntoa((10 << 24 | number).to_bytes(4))
     return load.request(number, "register", **record)
 
@@ -75,15 +81,15 @@ def _query(form: tuple[str, str, int], number: int, services: int) -> bytes:
     return dns.message.make_query(f"{name}.consul", form[1], use_edns=0, payload=form[2]).to_wire()
 
 
-def _cost(door: DnsDoor, queries: list[bytes]) -> float:
+def query_cost(pid: int, port: int, queries: list[bytes]) -> float:
     """Return the microseconds for which the door runs for each query."""
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.settimeout(load.PATIENCE_MS / 1_000)
-        client.connect(("127.0.0.1", door.port))
-        before = ran(door.process.pid)
+        client.connect(("127.0.0.1", port))
+        before = ran(pid)
         for at in range(len(queries) + WINDOW):
             if at >= WINDOW:
                 assert client.recv(8_192)[3] & 0xF in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN)
             if at < len(queries):
                 client.send(queries[at])
-        return ran_since(door.process.pid, before) / len(queries) * 1e6
+        return ran_since(pid, before) / len(queries) * 1e6

@@ -37,6 +37,7 @@ from tests.benchmarks import (
     private_topics,
     propagation,
     reading,
+    repeated_queries,
     scale,
     scrape,
     soak,
@@ -142,6 +143,10 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
     "large_services": (
         partial(large_services.main, services=4, each=10, queries=20, rounds=1),
         ["sN.service SRV", "all of these", "memory that the queries add"],
+    ),
+    "repeated_queries": (
+        partial(repeated_queries.main, names=2, queries=20, rounds=1),
+        ["A, 20 instances", "SRV, 20 instances", "truncated"],
     ),
     "scale": (
         partial(
