@@ -23,7 +23,8 @@ from discoagent.client.session import Call, CallOutcome
 from discoagent.client.specs import LifetimeSpec, Spec
 from discoagent.core.limits import OWNER_IDENTITY_BYTES
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance
-from discoagent.model.rows import ID, NAME, NODE, OWNER, Row, is_meta
+from discoagent.model.instance import Body
+from discoagent.model.rows import BODY, ID, NAME, NODE, OWNER, Row, is_meta
 from discoagent.portability import after_fork_in_child
 
 T = TypeVar("T")
@@ -129,7 +130,7 @@ class HeldRegistration:
     def of_handle(self) -> "HeldRegistration":
         """Return what its handle ends: itself, or the last successor if none has a handle."""
         held = self
-        while held.successor is not None and held.successor.orphaned and not held.replaced:
+        while _is_open(held) and held.successor is not None and held.successor.orphaned:
             held = held.successor
         return held
 
@@ -206,12 +207,28 @@ def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
             former = _newest.get(place)
             if former is not None and former is not held:
                 former.pass_on(held)
-                held.repeats = _is_open(former) and (held.repeats or former.hold)
+                held.repeats = _has_other_user(former, held)
             _newest[place] = held
 
 
 def _is_open(held: HeldRegistration) -> bool:
     return not held.closing and held.ended is None
+
+
+def _has_other_user(former: HeldRegistration, held: HeldRegistration) -> bool:
+    """Return whether the instance of `held` must stay if that registration is undone."""
+    if _is_open(former):
+        return held.repeats or former.hold
+    return held.repeats and not _was_to_end(former, held.row)
+
+
+def _was_to_end(former: HeldRegistration, row: Row) -> bool:
+    """Return whether this row is the one that `former` was about to remove."""
+    if not (former.closing and (former.spec.ends_with_handle or former.deregistered)):
+        return False
+    if _owner_of(row) != _owner_of(former.row):
+        return False
+    return is_meta(row) or Body.unpack(row[BODY]).ref == Body.unpack(former.row[BODY]).ref
 
 
 def answered(
@@ -241,7 +258,7 @@ def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
     with _newest_lock:
         place = (path, held.row[NODE], held.key)
         former = _newest.get(place)
-        if held.repeats if former is None else _is_open(former):
+        if held.repeats if former is None else _is_open(former) or _has_other_user(former, held):
             return False
         if former is not None:
             former.pass_on(held)
@@ -279,10 +296,24 @@ class PendingCall:
     call: Call[Row]
 
 
-def newly_made(settled: Iterable[PendingCall]) -> list[HeldRegistration]:
-    """Return the drafts that these calls have made, unless they have a successor."""
+def supersede_by_drafts(
+    path: str, settled: Sequence[PendingCall], ends: set[HeldRegistration]
+) -> dict[HeldRegistration, HeldRegistration]:
+    """Call `supersede` for the drafts that these calls have made; return those `endangered`."""
     drafts = (it.held for it in settled if it.purpose is Purpose.MAKE)
-    return [held for held in drafts if held.made and not held.over]
+    made = [held for held in drafts if held.made and not held.over]
+    if not made:
+        return {}
+    supersede(path, made)
+    return endangered(made, ends - {it.held for it in settled})  # one pipeline keeps its order
+
+
+def repetitions(raced: Iterable[HeldRegistration]) -> list[PendingCall]:
+    """Return the calls that register `endangered` drafts again; each is `busy` from now on."""
+    wanted = [it for it in dict.fromkeys(raced) if not it.closing]
+    for held in wanted:
+        held.busy, held.lapsed, held.incarnation = True, True, 0
+    return [PendingCall(it, Purpose.RESTORE, it.restore_call()) for it in wanted]
 
 
 class HeldRegistrations:

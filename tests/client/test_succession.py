@@ -1,12 +1,15 @@
-"""A client's late deregistration does not remove what another client of the process registers."""
+"""Several registrations of one id in a process: an earlier one never harms a later one."""
 
+import asyncio
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
+from discoagent.aio import AsyncDisco
 from tests.client.relay import Relay
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 LATE = 0.05  # seconds; enough for a `register` that does not wait for the deregistration
 
@@ -63,3 +66,45 @@ def test_a_late_untrack_ends_only_its_own_meta(agent, connect):
         closing.result(DEADLINE)
 
         assert later.presence("room") == {"alice": [made.meta]}
+
+
+@pytest.mark.parametrize("hold", [True, False])
+def test_a_deregistration_that_a_draft_overtakes(agent, connect, hold):
+    with (
+        Relay(agent.socket, "deregister") as relay,
+        ThreadPoolExecutor() as threads,
+        connect(relay.path, timeout=DEADLINE) as former,
+        connect(relay.path, timeout=DEADLINE, require=False) as later,
+    ):
+        closing = threads.submit(former.register("drafted", id="x").close)
+        assert relay.holding.wait(DEADLINE)
+        os.rename(relay.path, f"{relay.path}.away")
+        draft = later.register("drafted", id="x", port=5, hold=hold)
+        os.rename(f"{relay.path}.away", relay.path)
+        wait_until(lambda: "@" in draft.name)
+
+        relay.release()
+        closing.result(DEADLINE)
+
+        assert [it.port for it in later.wait("drafted", timeout=DEADLINE)] == [5]
+        draft.close()
+        assert later.list("drafted") == []
+
+
+@pytest.mark.parametrize("lifetime", ["shared", "static"])
+async def test_a_cancelled_register_leaves_what_a_closed_handle_has_not_ended(agent, lifetime):
+    static = lifetime == "static"
+    with agent.raw() as other:
+        async with AsyncDisco(agent.socket, timeout=DEADLINE) as disco:
+            closed = await disco.register(lifetime, id="x", static=static, shared=not static)
+            await closed.close()
+            if static:
+                other.register(lifetime, id="x", lifetime=["static"])
+
+            call = asyncio.Task(disco.register(lifetime, id="x", port=5, static=static, hold=False))
+            await asyncio.sleep(0)
+            call.cancel()
+            await asyncio.gather(call, *disco._requests.keeper._changes, return_exceptions=True)
+            await closed.close()
+
+        assert [it.port for it in other.list() if it.service == lifetime] == [5]

@@ -15,12 +15,13 @@ from discoagent.client._async.connection import AsyncConnection, AsyncConnection
 from discoagent.client._sync.connection import ConnectionPool, pause_before
 from discoagent.client._sync.keeper import POLL_SECONDS, Keeper, KeeperReports
 from discoagent.client.registrations import (
+    ENDS,
     HeldKey,
     HeldRegistration,
     HeldRegistrations,
     PendingCall,
-    newly_made,
-    supersede,
+    repetitions,
+    supersede_by_drafts,
 )
 from discoagent.client.session import Call
 from discoagent.errors import DiscoError, TimeoutExpired
@@ -254,20 +255,32 @@ class AsyncKeeper:
             await self._call(connection, pending)
         self._move()  # closed registrations may have expired without a call
 
-    async def _call(self, connection: AsyncConnection, pending: list[PendingCall]) -> None:
-        asked = time.monotonic()
+    async def _call(
+        self,
+        connection: AsyncConnection,
+        pending: list[PendingCall],
+        after: Collection[HeldRegistration] = (),
+    ) -> None:
+        """Make these calls once the ends of `after` are no longer in flight."""
         requests = (it.call for it in pending)
-        try:
-            outcomes, broken = await connection.exchange(requests, self._pool.timeout)
-        except asyncio.CancelledError:
-            self._held.undone(pending)
-            raise
-        self._held.settle(pending, outcomes, broken, asked)
-        supersede(connection.real_path, newly_made(pending))
+        with ENDS.observe() as ends:
+            try:
+                await self.wait_for_calls(after)
+                asked = time.monotonic()
+                outcomes, broken = await connection.exchange(requests, self._pool.timeout)
+            except asyncio.CancelledError:
+                self._held.undone(pending)
+                raise
+            self._held.settle(pending, outcomes, broken, asked)
+            raced = supersede_by_drafts(connection.real_path, pending, ends)
         self._reports.add_outcomes(pending, outcomes, broken)
         self._move()
+        again = repetitions(raced.values())
         if broken is not None:
+            self._held.undone(again)
             raise broken
+        if again:
+            await self._call(connection, again, raced)
 
     async def _sleep(self, seconds: float | None) -> None:
         with suppress(TimeoutError):

@@ -14,13 +14,14 @@ from typing import TypeVar
 from discoagent.client._sync.connection import Connection, ConnectionPool, Waker, pause_before
 from discoagent.client._sync.threads import wait_until_asleep
 from discoagent.client.registrations import (
+    ENDS,
     HeldKey,
     HeldRegistration,
     HeldRegistrations,
     PendingCall,
     Purpose,
-    newly_made,
-    supersede,
+    repetitions,
+    supersede_by_drafts,
 )
 from discoagent.client.reports import Outage, new_troubles
 from discoagent.client.session import Call, CallOutcome
@@ -352,15 +353,21 @@ class Keeper:
 
     def _call(self, connection: Connection, pending: list[PendingCall]) -> None:
         asked, self._asking = time.monotonic(), True
-        outcomes, broken = connection.exchange((it.call for it in pending), self._pool.timeout)
-        with self._lock:
-            self._held.settle(pending, outcomes, broken, asked)
-            if made := newly_made(pending):
-                supersede(connection.real_path, made)
-            self._changed.notify_all()
+        with ENDS.observe() as ends:
+            outcomes, broken = connection.exchange((it.call for it in pending), self._pool.timeout)
+            with self._lock:
+                self._held.settle(pending, outcomes, broken, asked)
+                raced = supersede_by_drafts(connection.real_path, pending, ends)
+                again = repetitions(raced.values())
+                if broken is not None:
+                    self._held.undone(again)
+                self._changed.notify_all()
         self._reports.add_outcomes(pending, outcomes, broken)
         if broken is not None:
             raise broken
+        if again:
+            self.wait_for_calls(raced)
+            self._call(connection, again)
 
 
 class KeeperReports:
