@@ -36,7 +36,7 @@ class Caller:
     """
 
     def __init__(self, disco, reconnecting):
-        self.disco = disco
+        self.disco, self.require = disco, disco._pool.require
         self.is_keeper_late = False
         self.is_impatient = False  # set before a call whose wait will be ended
         self._keeper = disco._requests.keeper
@@ -102,6 +102,10 @@ class ThreadCaller(Caller):
                 closing.result(POLL_SECONDS)
         return closing
 
+    def wake_keeper(self):
+        with self._keeper._lock:
+            self._keeper._start()
+
     def read_answers(self):
         """Do nothing: late answers are read by the threads of `late_readers`."""
 
@@ -125,19 +129,22 @@ class TaskCaller(Caller):
         return asyncio.run_coroutine_threadsafe(whole(), self._loop)
 
     def time_out(self):
-        self.run(_turn_loop)
+        self.run(turn_loop)
         self.run(partial(skip, 10 * TIMEOUT))  # some calls add to the timeout
-        self.run(_turn_loop)
+        self.run(turn_loop)
 
     def abort(self, future):
-        self.run(_turn_loop)
+        self.run(turn_loop)
         future.cancel()
-        self.run(_turn_loop)
+        self.run(turn_loop)
 
     def start_closing(self):
         closing = self.start(self.disco.close)
-        self.run(_turn_loop)
+        self.run(turn_loop)
         return closing
+
+    def wake_keeper(self):
+        self.run(self._keeper._wake.set)
 
     def read_answers(self):
         """Complete the changes whose callers were cancelled, and read late answers."""
@@ -162,6 +169,11 @@ def late_readers():
     return {it for it in threading.enumerate() if it.name == "discoagent-late"}
 
 
+def is_being_repeated(handle):
+    """Return whether the keeper is sending a draft again. It may not hold that one any more."""
+    return handle._held.lapsed and handle._held.busy
+
+
 def _has_no_calls(registrations, incarnation):
     if registrations._drafts or registrations._closing:
         return False
@@ -172,6 +184,6 @@ def _interrupt():
     raise Interrupted
 
 
-async def _turn_loop():
+async def turn_loop():
     for _ in range(LOOP_TURNS):
         await asyncio.sleep(0)
