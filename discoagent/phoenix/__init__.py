@@ -21,3 +21,7 @@ policy    what a server lets a client do
 channel   one join of a topic
 session   one socket: its requests and its channels
 """
+
+from discoagent.system.releases import warn_if_mixed
+
+warn_if_mixed()

@@ -13,6 +13,7 @@ network      this host's addresses and routes, and waiting for one that is missi
 output_files the files that a user names: replaced as a whole, with their owner and mode
 ports        the kernel's tables of TCP sockets, and whether a program could listen on a port
 proc         the fields of a process's `stat` and `status` in /proc, and its children
+releases     the warning for a process that mixes the files of two releases
 safe_paths   files and directories that no other user can replace
 stall_guard  calls that a stalled disk can block, with a limit for the wait
 stderr       the log on stderr, which is dropped or delayed if it cannot be written

@@ -6,6 +6,7 @@ must read the new files, as when it starts another one, the test upgrades the la
 
 import asyncio
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -496,20 +497,22 @@ def when_ready(server):
     server.disco.listen("news").close()
 """
 GUNICORN_APP = """
-import os
+import logging, os
+logging.basicConfig(format="%(name)s %(process)d: %(message)s")
+import discoagent.aio
 from discoagent.adapters import channels, httpx, phoenix, requests, socketio
 
 async def authorize(scope, topic, payload):
     return payload.pop("name"), payload
 
 app = phoenix.PresenceApp(authorize, broadcasts=True)
-print("worker", os.getpid(), flush=True)
+logging.warning("worker")
 """
 
 
 @from_last_release
 @pytest.mark.timeout(4 * DEADLINE)
-async def test_a_gunicorn_master_with_a_client_starts_new_workers(site, installed, host):
+async def test_new_workers_of_an_old_gunicorn_master_warn_until_its_restart(site, installed, host):
     """They inherit the old blocking library, and import the new asyncio library and adapters."""
     for name in ("gunicorn", "uvicorn", "websockets"):
         pytest.importorskip(name, reason=f"missing: {name}")
@@ -519,21 +522,37 @@ async def test_a_gunicorn_master_with_a_client_starts_new_workers(site, installe
     argv = [sys.executable, "-m", "gunicorn", "--no-control-socket", "--chdir", site.directory]
     argv += ["-c", site.directory / "hooks.py", "-e", f"DISCO_SOCKET={host.socket}"]
     argv += ["-k", "uvicorn.workers.UvicornWorker", "-b", f"127.0.0.1:{address.port}", "shop:app"]
-    master = start(site, installed.code, argv)
-    site.callback(lambda: (master.signal(signal.SIGTERM), master.code()))  # with its workers
-    old = int(master.line(r"^worker (\d+)")[1])
-    master.line("Application startup complete")
+
+    def pids(pattern):
+        return sorted(re.findall(pattern, "\n".join(master.lines)))
+
+    def await_workers(count):
+        wait_until(lambda: len(pids("Application startup complete")) == count)
+        return set(pids(r"root (\d+): worker"))
+
+    def stop():
+        master.process.terminate()  # with its workers
+        assert master.code() == 0
+
+    warning = r"discoagent[.]client (\d+): this process has loaded discoagent"
+    master = start(site, installed.code, [*argv, "--workers=2"])
+    site.callback(stop)
+    old = await_workers(2)
     installed.upgrade()
 
     master.signal(signal.SIGHUP)
-    new = int(master.line(rf"^worker (?!{old}\b)(\d+)")[1])
-    wait_until(lambda: not command_line(old))
+    new = await_workers(4) - old
+    assert len(new) == 2
+    assert pids(warning) == sorted(new)
+    assert "shop/shop-80@a" in host.names()
 
+    stop()
+    master = start(site, installed.code, argv)
+    site.callback(stop)
+    await_workers(1)
     async with connected(address) as alice:
         await alice.join("room", name="alice")
         await alice.sees("room", {"alice": [{}]})
         host.ask("broadcast", topic="room", event="said")
         assert await alice.message() == ("said", {})
-    assert "shop/shop-80@a" in host.names()
-    assert "client.session" in installed.old(master.process.pid)
-    assert "aio" in installed.new(new)
+    assert pids(warning) == []

@@ -7,3 +7,7 @@ names       the rule for the name of an application
 threads     starts a thread with the first call that needs it
 forks       gives each process its own state
 """
+
+from discoagent.system.releases import warn_if_mixed
+
+warn_if_mixed()
