@@ -448,11 +448,11 @@ def warn_of_filter(options: GlobalOptions, expression: str | None) -> None:
     from discoagent.model import filters
 
     if warning := filters.parse(expression).warning:
-        from discoagent.client.filter_warnings import log
+        from discoagent.client.reports import filter_log
 
         output.info(plain(warning), quiet=options.quiet)
-        log.disabled = True
-        click.get_current_context().call_on_close(lambda: setattr(log, "disabled", False))
+        filter_log.disabled = True
+        click.get_current_context().call_on_close(lambda: setattr(filter_log, "disabled", False))
 
 
 def warn_if_alone(options: GlobalOptions, disco: "Disco") -> None:

@@ -231,9 +231,9 @@ def checked_filter(expression: str) -> str:
         raise InvalidRequest(f"filter: must be a text, not {shorten(expression)}", field="filter")
     parsed = filters.parse(expression)
     if parsed.warning is not None:
-        from discoagent.client.filter_warnings import warnings
+        from discoagent.client.reports import filter_warnings
 
-        warnings.report(expression, parsed.warning)
+        filter_warnings.report(expression, parsed.warning)
     return parsed.expression
 
 
@@ -298,15 +298,21 @@ def members() -> Call[list[Member]]:
     return Call("members", {}, lambda _, body: list(map(_member, body["members"])), waits=True)
 
 
-def presence(topic: str, *, dc: str | None = None) -> "Call[list[Tracked]]":
-    """Ask for the metas of a topic."""
+def presence(topic: str, key: str | None = None, *, dc: str | None = None) -> "Call[list[Tracked]]":
+    """Ask for the metas of one key of a topic, or of all its keys."""
+    from discoagent.api import rules
     from discoagent.model.presence import Tracked
 
-    return _query("presence", {"topic": topic}, _each(Tracked.from_row), dc)
+    call = _query("presence", {"topic": topic}, _each(Tracked.from_row), dc)
+    if key is None:
+        return call
+    return _filtered(call, {"key": rules.topic(key, "key")}, lambda it: it.key == key)
 
 
-def topics(*, dc: str | None = None) -> "Call[list[results.TopicSummary]]":
-    """Ask for the topics with counts of their keys and metas."""
+def topics(
+    names: Sequence[str] = (), *, dc: str | None = None
+) -> "Call[list[results.TopicSummary]]":
+    """Ask for these topics, or for all, with counts of their keys and metas."""
 
     def read(_: list[Any], body: Any) -> "list[results.TopicSummary]":
         return [
@@ -314,7 +320,24 @@ def topics(*, dc: str | None = None) -> "Call[list[results.TopicSummary]]":
             for topic, keys, metas, *_ in body["topics"]
         ]
 
-    return _query("topics", {}, read, dc)
+    call = _query("topics", {}, read, dc)
+    if not names:
+        return call
+    from discoagent.api import rules
+
+    wanted = frozenset(rules.topics(names, "topics"))
+    return _filtered(call, {"only": list(wanted)}, lambda it: it["topic"] in wanted)
+
+
+def _filtered(
+    call: Call[list[T]], arguments: dict[str, Any], matches: Callable[[T], bool]
+) -> Call[list[T]]:
+    """Add optional arguments. Agents before 0.10.0 lack them, so the client filters too."""
+
+    def read(pages: list[Any], body: Any) -> list[T]:
+        return list(filter(matches, call.read(pages, body)))
+
+    return call._replace(read=read, if_offered=arguments)
 
 
 def at(ms: int, asked: Call[list[Instance]]) -> Call[list[Instance]]:

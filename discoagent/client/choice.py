@@ -259,3 +259,10 @@ def enough(count: int, *, gone: bool = False) -> Callable[[list[Instance]], bool
             field="count",
         )
     return lambda found: not found if gone else sum(it.usable for it in found) >= count
+
+
+def wanted_text(count: int, *, gone: bool) -> str:
+    """Name the goal of a wait for its timeout, where "2 of 2 instances" would read as a success."""
+    if gone:
+        return ", while waiting for all to be gone"
+    return f", while waiting for {count} usable instances" if count > 1 else ""

@@ -35,6 +35,17 @@ class ListenProgress(Progress[Message]):
             return self._call
         return self._call._replace(arguments={**self._call.arguments, "resume": self._paused_by})
 
+    def end_stream(self) -> int | None:
+        """Prepare for a new stream. Return the incarnation that has paused the last one, if any."""
+        paused_by, self._paused_by, self._consumed = self._paused_by, None, 0
+        return paused_by
+
+    def continue_from(self, paused_by: int | None, earlier: "ListenProgress | None") -> None:
+        """Resume after this incarnation's pause, and skip the messages that `earlier` has shown."""
+        self._paused_by = paused_by
+        if earlier is not None:
+            self._latest = earlier._latest  # noqa: SLF001 - of this class
+
     def report_link(self, *, up: bool) -> None:
         """Call `on_link`; the agent is back only when the listener is in place again."""
         if not up:

@@ -1,4 +1,4 @@
-"""Logs what fails in the background, where no call of the application could raise it."""
+"""Logs what no call can raise: failures in the background, and warnings about filters."""
 
 import logging
 import time
@@ -9,6 +9,8 @@ from discoagent.system.troubles import NEVER, Troubles
 ABSENCE_SECONDS = 10.0  # of the agent, before that is logged; a restart takes less
 
 _log = logging.getLogger("discoagent.client")
+filter_log = logging.getLogger("discoagent.client.filters")
+filter_warnings = Troubles(None, repeats=NEVER, log=filter_log)  # once for each filter
 
 
 def new_troubles(*, once: bool = False) -> Troubles:

@@ -247,6 +247,14 @@ class Session:
         self._number += 1
         return self._pack(self._number, call)
 
+    def expect_stream(self, number: int, call: Call[Any]) -> None:
+        """Accept the batches of a stream that the agent has opened under this number."""
+        self._open[number] = _OpenRequest(call, stream=True, bodies=[])
+
+    def is_open(self, number: int) -> bool:
+        """Return whether a request still awaits its last answer."""
+        return number in self._open
+
     def forget(self, number: int) -> None:
         """Drop further answers to a request."""
         self._open.pop(number, None)

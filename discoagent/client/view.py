@@ -15,7 +15,7 @@ yet. So it is *missing*, and still shown, until the agent reports that it has `c
 
 from abc import abstractmethod
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, takewhile
 from typing import Any, Generic, TypeVar
 
@@ -356,6 +356,11 @@ class WatchProgress(Progress[E]):
         super().__init__(on_link)
         self.view = WatchView(read, token)
         self._call = call
+
+    @property
+    def arguments(self) -> Mapping[str, Any]:
+        """The arguments of the watch's request, without a position."""
+        return self._call(None).arguments
 
     def begin(self) -> Call[None]:
         """Return the request that starts the watch, or continues it with a restarted agent."""

@@ -84,11 +84,11 @@ async def test_the_reply_to_a_leave_follows_the_removal(app, agent, disco):
 
 
 async def test_a_batch_is_one_write(agent, disco, monkeypatch):
-    writes, flush = [], Connection._flush
+    writes, flush = [], Connection.flush
     async with AsyncDisco(agent.socket) as own:
         tracks = [await own.track("batch", key) for key in "abcd"]
         disco.untrack("batch", tracks[1].ref)
-        monkeypatch.setattr(Connection, "_flush", lambda it: writes.append(flush(it)))
+        monkeypatch.setattr(Connection, "flush", lambda it: writes.append(flush(it)))
 
         assert not await close_tracks(own, tracks)
         assert len(writes) == 1

@@ -11,10 +11,6 @@ from discoagent.core.effects import Greeted
 from discoagent.model.results import SeedSource
 
 
-def load(entries: Iterable[SourceEntry]) -> None:
-    """Do nothing. A running agent of 0.12.0 calls this at a reload."""
-
-
 class Sources:
     """Runs the sources. `found` is called with all their seeds whenever these change."""
 

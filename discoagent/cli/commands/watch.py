@@ -33,9 +33,8 @@ from discoagent.cli.views import INSTANCES, plain
 from discoagent.client import calls
 from discoagent.client._sync.client import Disco
 from discoagent.client._sync.polling import poll_until
-from discoagent.client.choice import WatchedInstances, enough
+from discoagent.client.choice import WatchedInstances, enough, wanted_text
 from discoagent.client.session import Call
-from discoagent.client.wanted import wanted_text
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.model import filters
 from discoagent.model.instance import Instance

@@ -1,7 +1,6 @@
 """Operations for presence servers, which run only on asyncio. Not part of the public API.
 
-These are functions, not methods, because a running asyncio application of 0.12.0 may import
-`PresenceApp` after an upgrade, while its watches and handles are still the old classes.
+These are functions because methods of the client, its watches or its handles would be public.
 """
 
 # ruff: noqa: SLF001
@@ -22,7 +21,7 @@ from discoagent.errors import DiscoError, NoInstance
 def has_backlog(watch: AsyncWatchBase[Any]) -> bool:
     """Return whether a watch has unread events or replies. An empty `poll(0)` costs a timer."""
     stream = watch._stream
-    return bool(watch._progress.ready or (stream is not None and stream._replies))
+    return bool(watch._progress.ready or (stream is not None and stream.has_replies()))
 
 
 def ready_events(watch: AsyncWatchBase[Any]) -> Iterator[Any]:

@@ -333,11 +333,10 @@ class AsyncDisco(
             if await disco.presence("room:1", key="alice"):
                 print("alice is there")
         """
-        from discoagent.client import lookups
         from discoagent.model.presence import by_key
 
         if topic is not None:
-            return by_key(await self._pool.ask(lookups.metas(topic, key, dc)))
+            return by_key(await self._pool.ask(calls.presence(topic, key, dc=dc)))
         if key is not None:
             raise InvalidRequest("key: needs a topic", field="key")
         return await self._pool.ask(calls.topics(dc=dc))
@@ -359,9 +358,7 @@ class AsyncDisco(
         Example:
             online = sum(it["keys"] for it in await disco.topics("room:1"))
         """
-        from discoagent.client import lookups
-
-        return await self._pool.ask(lookups.topics(topics, dc))
+        return await self._pool.ask(calls.topics(topics, dc=dc))
 
     async def tracked(
         self, topic: str, *, key: str | None = None, dc: str | None = None
@@ -383,10 +380,9 @@ class AsyncDisco(
         Example:
             print([(it.key, it.node) for it in await disco.tracked("room:1")])
         """
-        from discoagent.client import lookups
         from discoagent.model.presence import in_order
 
-        return in_order(await self._pool.ask(lookups.metas(topic, key, dc)))
+        return in_order(await self._pool.ask(calls.presence(topic, key, dc=dc)))
 
     async def wait(
         self,
@@ -420,8 +416,7 @@ class AsyncDisco(
         Example:
             db, *_ = await disco.wait("db", timeout="30s")
         """
-        from discoagent.client.choice import WatchedInstances, enough
-        from discoagent.client.wanted import wanted_text
+        from discoagent.client.choice import WatchedInstances, enough, wanted_text
 
         seconds = None if timeout is None else calls.timeout_seconds(timeout)
         met, wanted = enough(count, gone=gone), wanted_text(count, gone=gone)

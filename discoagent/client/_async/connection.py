@@ -15,9 +15,10 @@ from typing import Any, Protocol, Self, TypeVar
 
 from discoagent.api import socket_path
 from discoagent.client import calls
+from discoagent.client._async.resuming import ResumeQueues
 from discoagent.client._sync.connection import WINDOW, Connection, Late, forked, this_process
 from discoagent.client.calls import Greeting
-from discoagent.client.session import Call, CallOutcome, PackedBatch, Quality, Reply, _OpenRequest
+from discoagent.client.session import Call, CallOutcome, PackedBatch, Quality, Reply
 from discoagent.client.shortages import NoThreadError, report_left
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 
@@ -54,6 +55,10 @@ class Stream:
     def lost(self) -> DiscoError | None:
         """The reason why no more replies arrive, or None; earlier replies can still be taken."""
         return self._connection.lost
+
+    def has_replies(self) -> bool:
+        """Return whether `take` would return a reply."""
+        return bool(self._replies)
 
     def silent(self, timeout: float) -> TimeoutExpired:
         """Return the error for a reply that did not arrive in time."""
@@ -236,8 +241,7 @@ class AsyncConnection:
 
     def attach(self, receiver: Receiver, call: Call[Any]) -> None:
         """Pass the batches of a stream that the agent has opened to a receiver."""
-        request = _OpenRequest(call, stream=True, bodies=[])
-        self._connection.session._open[receiver.number] = request  # noqa: SLF001 - may be of 0.12.0
+        self._connection.session.expect_stream(receiver.number, call)
         self._streams[receiver.number] = receiver
 
     def detach(self, number: int) -> None:
@@ -347,7 +351,7 @@ class AsyncConnection:
 
     def _flush(self) -> None:
         if self.lost is None and self._connection.backlogged:
-            self._connection._flush()  # noqa: SLF001 - the class may be that of 0.12.0
+            self._connection.flush()
             self._write_when_possible()
 
     def _write_when_possible(self) -> None:
@@ -434,6 +438,7 @@ class AsyncConnectionPool:
         self.pid = os.getpid()
         self._process = this_process()
         self.closed = False
+        self.resume_queues = ResumeQueues()
         self.on_lost: Callable[[], None] = lambda: None
         self.on_new_loop: Callable[[], None] = lambda: None
         self._quality: ContextVar[Quality | None] = ContextVar("quality", default=None)

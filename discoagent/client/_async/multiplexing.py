@@ -297,8 +297,7 @@ class Multiplexer:
         if self._stream is not None and self._stream.connection is connection:
             return self._stream
         await connection.greeting(pool.timeout)
-        # An application of 0.12.0 that imports `PresenceApp` after an upgrade has the old class.
-        if "multiplex" not in connection.offers or not hasattr(connection, "attach"):
+        if "multiplex" not in connection.offers:
             return None
         stream = MultiplexedStream(connection, self._kind)
         try:

@@ -87,22 +87,24 @@ class ResumeQueue:
                 turn.set_result(None)
 
 
-# Not in the pool: after an upgrade, its loaded class may be that of 0.12.0.
-_queues = WeakValueDictionary[Hashable, ResumeQueue]()
+class ResumeQueues:
+    """The queues of one client. Each lasts while a watch uses it."""
 
+    def __init__(self) -> None:
+        self._queues = WeakValueDictionary[Hashable, ResumeQueue]()
 
-def queue_for(pool: Hashable, progress: Progress[Any]) -> ResumeQueue:
-    """Return a client's queue for such watches in the running loop. It lasts while it is used.
+    def queue_for(self, progress: Progress[Any]) -> ResumeQueue:
+        """Return the queue for such watches in the running loop.
 
-    Each datacenter has its own, because it may be unreachable. So have listeners, which must resume
-    before the agent drops their messages. Services and logouts must not wait behind many topics.
-    """
-    # `begin` would change the state, and the loaded class may be that of 0.12.0.
-    asked = progress._call(None).arguments if isinstance(progress, WatchProgress) else {}  # noqa: SLF001
-    dc, services, topics = map(asked.get, ("dc", "services", "topics"))
-    kind = progress.noun, repr(dc), services is None, topics == [LOGOUT_TOPIC]
-    key = pool, asyncio.get_running_loop(), kind
-    if (queue := _queues.get(key)) is None:
-        turn_seconds = None if dc is None else REMOTE_TURN_SECONDS
-        queue = _queues[key] = ResumeQueue(progress.noun, turn_seconds)
-    return queue
+        Each datacenter has its own, because it may be unreachable. So have listeners, which must
+        resume before the agent drops their messages. Services and logouts must not wait behind many
+        topics.
+        """
+        asked = progress.arguments if isinstance(progress, WatchProgress) else {}
+        dc, services, topics = map(asked.get, ("dc", "services", "topics"))
+        kind = progress.noun, repr(dc), services is None, topics == [LOGOUT_TOPIC]
+        key = asyncio.get_running_loop(), kind
+        if (queue := self._queues.get(key)) is None:
+            turn_seconds = None if dc is None else REMOTE_TURN_SECONDS
+            queue = self._queues[key] = ResumeQueue(progress.noun, turn_seconds)
+        return queue

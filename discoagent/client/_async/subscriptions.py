@@ -1,9 +1,4 @@
-"""A topic's watch or listener within a multiplexed stream, and its handover to an ordinary one.
-
-It uses private members of `ListenProgress`, because a blocking client of 0.12.0 may have loaded it.
-"""
-
-# ruff: noqa: SLF001
+"""A topic's watch or listener within a multiplexed stream, and its handover to an ordinary one."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -164,21 +159,17 @@ class ListenSubscription(Subscription):
 
     def _resume(self, lost: MultiplexedStream) -> None:
         paused_by = None if self.topic in lost.unpaused else lost.paused_by
-        if (progress := self._progress) is not None:
-            paused_by = paused_by or progress._paused_by
-            progress._paused_by, progress._consumed = None, 0
+        own_pause = None if self._progress is None else self._progress.end_stream()
         self.number = 0
         self._reader.take_link(up=False)
-        self.multiplexer.add(self, ("resume", paused_by))
+        self.multiplexer.add(self, ("resume", paused_by or own_pause))
 
     def _make_listener(self) -> AsyncListener:
         listener = self.multiplexer.disco.listen(self.topic, on_link=self._reader.take_link)
         if self.position is not None:
             progress = watches.take_over(listener, None)
             assert isinstance(progress, ListenProgress)
-            progress._paused_by = self.position[1]
-            if self._progress is not None:
-                progress._latest = self._progress._latest
+            progress.continue_from(self.position[1], self._progress)
         return listener
 
 

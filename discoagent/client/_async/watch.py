@@ -8,7 +8,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
-from discoagent.client._async.resuming import ResumeQueue, Turn, queue_for
+from discoagent.client._async.resuming import ResumeQueue, Turn
 from discoagent.client.rows import Rows
 from discoagent.client.session import Reply
 from discoagent.client.view import Progress, WatchProgress
@@ -175,7 +175,7 @@ class AsyncWatchBase(AsyncClosing, AsyncIterator[E], Generic[E]):
     @property
     def _queue(self) -> ResumeQueue:
         if self._last_queue is None or self._last_queue.loop is not asyncio.get_running_loop():
-            self._last_queue = queue_for(self._pool, self._progress)
+            self._last_queue = self._pool.resume_queues.queue_for(self._progress)
         return self._last_queue
 
     async def _open(self) -> None:

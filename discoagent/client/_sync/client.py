@@ -329,11 +329,10 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
             if disco.presence("room:1", key="alice"):
                 print("alice is there")
         """
-        from discoagent.client import lookups
         from discoagent.model.presence import by_key
 
         if topic is not None:
-            return by_key(self._pool.ask(lookups.metas(topic, key, dc)))
+            return by_key(self._pool.ask(calls.presence(topic, key, dc=dc)))
         if key is not None:
             raise InvalidRequest("key: needs a topic", field="key")
         return self._pool.ask(calls.topics(dc=dc))
@@ -355,9 +354,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         Example:
             online = sum(it["keys"] for it in disco.topics("room:1"))
         """
-        from discoagent.client import lookups
-
-        return self._pool.ask(lookups.topics(topics, dc))
+        return self._pool.ask(calls.topics(topics, dc=dc))
 
     def tracked(
         self, topic: str, *, key: str | None = None, dc: str | None = None
@@ -379,10 +376,9 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         Example:
             print([(it.key, it.node) for it in disco.tracked("room:1")])
         """
-        from discoagent.client import lookups
         from discoagent.model.presence import in_order
 
-        return in_order(self._pool.ask(lookups.metas(topic, key, dc)))
+        return in_order(self._pool.ask(calls.presence(topic, key, dc=dc)))
 
     def wait(
         self,
@@ -416,8 +412,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         Example:
             db, *_ = disco.wait("db", timeout="30s")
         """
-        from discoagent.client.choice import WatchedInstances, enough
-        from discoagent.client.wanted import wanted_text
+        from discoagent.client.choice import WatchedInstances, enough, wanted_text
 
         seconds = None if timeout is None else calls.timeout_seconds(timeout)
         met, wanted = enough(count, gone=gone), wanted_text(count, gone=gone)

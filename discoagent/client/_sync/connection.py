@@ -184,9 +184,9 @@ class Connection:
             raise TimeoutExpired(f"the agent on {self.path} takes no more requests")
         self._unsent += framed(frame)
         if not self.corked:
-            self._flush()
+            self.flush()
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         """Send queued requests as far as the kernel has room, once the handshake is complete."""
         if self._ended or not self._reader.ready:
             return
@@ -225,7 +225,7 @@ class Connection:
             reply = None if frame is None else self.session.receive(frame)
             self._ended = False
             if self._unsent:
-                self._flush()
+                self.flush()
             if frame is None or reply is not None:
                 return reply
         return None
@@ -322,7 +322,7 @@ class Connection:
         """Give `late` all outcomes of an interrupted pipeline, because its caller gets none."""
         for number, place in places.items():
             # Later changes wait for overdue answers, so skip one that has already been read.
-            if number in self.session._open:  # noqa: SLF001 - `Session` may be that of 0.12.0
+            if self.session.is_open(number):
                 self.overdue[number] = partial(late, place)
         for place, outcome in enumerate(outcomes):
             if outcome is not PENDING and outcome.error is None:
