@@ -19,7 +19,7 @@ from typing import Any
 from discoagent.adapters.refusals import Refusals
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
-from discoagent.client.keys import LOGOUT_TOPIC
+from discoagent.client.watching.keys import LOGOUT_TOPIC
 from discoagent.errors import DiscoError, InvalidRequest, Refused, shorten
 from discoagent.phoenix import frames
 from discoagent.phoenix.disconnect import disconnect

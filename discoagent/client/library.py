@@ -6,6 +6,7 @@ The client's methods import these modules locally, because quick commands must n
 # ruff: noqa: F401
 
 from discoagent import syscalls
-from discoagent.client import keys, listening, prometheus
+from discoagent.client import prometheus
 from discoagent.client._sync import client, handles, polling, resolver, watch
+from discoagent.client.watching import keys, listening
 from discoagent.model import datacenter, filters

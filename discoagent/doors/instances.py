@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from itertools import islice
 from typing import cast
 
-from discoagent.client.rows import RowKey, Rows
+from discoagent.client.watching.rows import RowKey, Rows
 from discoagent.model.instance import OVERLAID_STATES, Instance, InstanceState, packed_state
 from discoagent.model.rows import BODY, NAME, NODE, OVERLAY, Row, with_overlay
 

@@ -10,9 +10,9 @@ from discoagent.aio import AsyncDisco
 from discoagent.api import rules
 from discoagent.client._async.connection import AsyncConnectionPool
 from discoagent.client._sync.connection import Connection, ConnectionPool
-from discoagent.client.keys import LOGOUT_TOPIC
 from discoagent.client.session import Call
 from discoagent.client.specs import MetaSpec
+from discoagent.client.watching.keys import LOGOUT_TOPIC
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from discoagent.phoenix import hub
 from discoagent.phoenix.logouts import LOGOUT_LEASE_SECONDS, socket_key

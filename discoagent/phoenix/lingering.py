@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from weakref import WeakValueDictionary
 
-from discoagent.client.grace import GracePeriods
+from discoagent.client.watching.grace import GracePeriods
 from discoagent.phoenix.state import EncodedMeta
 
 EXPIRIES_PER_PASS = 200  # then the sockets can drain their outboxes

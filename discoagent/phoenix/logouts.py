@@ -15,7 +15,7 @@ from time import monotonic
 
 from discoagent.aio import AsyncDisco
 from discoagent.api import rules
-from discoagent.client.keys import LOGOUT_TOPIC
+from discoagent.client.watching.keys import LOGOUT_TOPIC
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.phoenix.faults import Faults
 from discoagent.phoenix.shared import CLOSED, RETRY_SECONDS

@@ -299,7 +299,11 @@ def test_a_query_loads_no_more_than_it_needs() -> None:
     unwanted = {
         *("asyncio", "ctypes", "subprocess", "logging.handlers", "discoagent.wire", "tempfile"),
         *("discoagent.model.filters", "discoagent.client.choice", "click.shell_completion"),
-        *("discoagent.cli.child", "discoagent.client.listening", "discoagent.model.message"),
+        *(
+            "discoagent.cli.child",
+            "discoagent.client.watching.listening",
+            "discoagent.model.message",
+        ),
     }
     assert all(map(find_spec, unwanted)), "a module has moved"
     assert not loaded & unwanted
@@ -312,7 +316,7 @@ def test_the_help_loads_nothing_for_messages() -> None:
 
     assert "discoagent.cli.views" in loaded
     of_cli = ("cli.commands.broadcast.handler", "cli.commands.broadcast.payload")
-    for name in (*of_cli, "client.listening", "model.message"):
+    for name in (*of_cli, "client.watching.listening", "model.message"):
         assert find_spec(f"discoagent.{name}"), "it has moved"
         assert f"discoagent.{name}" not in loaded
 

@@ -100,11 +100,11 @@ with Disco(sys.argv[1], timeout=30) as disco, disco.register("ends", id="a") as 
 
 def test_a_fork_while_other_threads_hold_locks_and_wait_for_answers(agent: AgentProcess) -> None:
     program = """
-from discoagent.client import registrations
+from discoagent.client.registration import succession
 disco = Disco(sys.argv[1], timeout=30)
 disco.register("locks", id="parent")
 locks = [disco._pool._lock, disco._requests.keeper._lock, disco._state.making]
-locks.append(registrations._newest_lock)
+locks.append(succession._newest_lock)
 holding, forked = threading.Event(), threading.Event()
 
 def hold():

@@ -7,7 +7,7 @@ from itertools import islice
 
 from discoagent.api.token import Vector, write
 from discoagent.client import Disco
-from discoagent.client.view import WatchView
+from discoagent.client.watching.view import WatchView
 from discoagent.model.presence import TopicEvent
 from tests.client.specimens import CAUGHT_UP, SYNCED, added, meta_row, reset
 from tests.waiting import DEADLINE

@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 
 from discoagent import Disco
-from discoagent.client import meta_ids
+from discoagent.client.registration import meta_ids
 from tests.waiting import DEADLINE
 
 

@@ -8,7 +8,7 @@ from discoagent.aio import AsyncDisco
 from discoagent.api.protocol import Status
 from discoagent.client import calls
 from discoagent.client.session import PART_BYTES, PackedBatch, Session
-from discoagent.client.view import ROOM_BATCHES, Progress
+from discoagent.client.watching.view import ROOM_BATCHES, Progress
 from discoagent.errors import DiscoError
 from tests.client.specimens import SYNCED, added, row
 from tests.client.stub import Stub, friendly

@@ -2,14 +2,14 @@
 
 import pytest
 
-from discoagent.client.registrations import (
+from discoagent.client.registration.held import HeldRegistration
+from discoagent.client.registration.schedule import (
     BUSY_RETRY_SECONDS,
     PENDING_CALLS_MAX,
-    HeldRegistration,
     HeldRegistrations,
     PendingCall,
-    supersede,
 )
+from discoagent.client.registration.succession import supersede
 from discoagent.client.session import CallOutcome
 from discoagent.client.specs import MetaSpec, Spec
 from discoagent.errors import AgentUnavailable, Conflict, DiscoError, NoInstance

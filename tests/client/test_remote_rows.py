@@ -7,8 +7,8 @@ import msgpack
 
 from discoagent.client.answers import Listing
 from discoagent.client.choice import in_order
-from discoagent.client.rows import Rows
-from discoagent.client.view import WatchView
+from discoagent.client.watching.rows import Rows
+from discoagent.client.watching.view import WatchView
 from discoagent.model.instance import Instance, Member, ServiceEvent
 from tests.client.specimens import SYNCED, added, row
 

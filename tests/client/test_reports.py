@@ -7,7 +7,7 @@ import pytest
 
 from discoagent import AgentUnavailable, NoInstance, Refused
 from discoagent.client import Spec, reports
-from discoagent.client.registrations import HeldRegistrations
+from discoagent.client.registration.schedule import HeldRegistrations
 from tests.agent.harness import start_agent
 from tests.client.stub import GREETING, Stub, friendly
 from tests.waiting import DEADLINE, wait_until

@@ -10,7 +10,7 @@ from discoagent.api.protocol import Status
 from discoagent.client._async import resuming
 from discoagent.client._async.connection import AsyncConnection
 from discoagent.client._sync.connection import RETRY_SECONDS
-from discoagent.client.keys import LOGOUT_TOPIC
+from discoagent.client.watching.keys import LOGOUT_TOPIC
 from discoagent.errors import AgentUnavailable, Refused, TimeoutExpired
 from tests.agent.harness import Cluster
 from tests.agent.sites import Sites

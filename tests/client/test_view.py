@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from discoagent.client.view import MISSING_SECONDS_MAX, WatchView
+from discoagent.client.watching.view import MISSING_SECONDS_MAX, WatchView
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, ServiceEvent
 from tests.client.specimens import CAUGHT_UP, SYNCED, added, removed, reset, row, updated

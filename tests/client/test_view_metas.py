@@ -2,7 +2,7 @@
 
 import pytest
 
-from discoagent.client.view import WatchView
+from discoagent.client.watching.view import WatchView
 from discoagent.model.presence import AnyEvent, PresenceEvent, TopicEvent, event_of
 from tests.client.specimens import CAUGHT_UP, SYNCED, T0, added, removed, updated
 from tests.client.specimens import meta_row as meta

@@ -6,7 +6,7 @@ import pytest
 
 from discoagent.api.token import Giver, Vector, read, write
 from discoagent.client.calls import Since
-from discoagent.client.view import WatchView
+from discoagent.client.watching.view import WatchView
 from discoagent.model.instance import Event, ServiceEvent
 from tests.client.specimens import CAUGHT_UP, SYNCED, added, removed, reset, row, updated
 

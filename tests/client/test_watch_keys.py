@@ -15,7 +15,7 @@ from discoagent.adapters.phoenix import disconnect
 from discoagent.aio import AsyncDisco
 from discoagent.client._async import watch as async_watch
 from discoagent.client._sync import watch as sync_watch
-from discoagent.client.keys import LOGOUT_TOPIC
+from discoagent.client.watching.keys import LOGOUT_TOPIC
 from tests.adapters.presence_app import agent, disco  # noqa: F401
 from tests.agent.harness import Cluster
 from tests.waiting import DEADLINE, wait_until

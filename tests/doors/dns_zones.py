@@ -6,7 +6,7 @@ import dns.name
 import dns.rcode
 import dns.rdatatype
 
-from discoagent.client.rows import key_of
+from discoagent.client.watching.rows import key_of
 from discoagent.doors.dns.aliases import Resolved
 from discoagent.doors.dns.question import EDNS_BYTES, UDP_BYTES
 from discoagent.doors.dns.responder import Responder

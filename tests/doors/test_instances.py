@@ -5,7 +5,7 @@ import weakref
 
 import pytest
 
-from discoagent.client.rows import key_of
+from discoagent.client.watching.rows import key_of
 from discoagent.doors import instances as module
 from discoagent.doors.instances import Instances
 from discoagent.model.instance import Body, Instance, Lifetime, Owner, pack_owner

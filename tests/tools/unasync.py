@@ -15,6 +15,7 @@ from pathlib import Path
 CLIENT = Path(__file__).resolve().parents[2] / "discoagent" / "client"
 SOURCES = (
     "broadcasting.py",
+    "changes.py",
     "client.py",
     "handles.py",
     "operating.py",

@@ -12,8 +12,8 @@ from typing import Any
 from discoagent.client._async.handles import AsyncTrack
 from discoagent.client._async.registering import AsyncRegistrationMethods
 from discoagent.client._async.watch import AsyncWatchBase
-from discoagent.client.meta_ids import new_meta_id
-from discoagent.client.registrations import ENDS
+from discoagent.client.registration.held import ENDS
+from discoagent.client.registration.meta_ids import new_meta_id
 from discoagent.client.specs import MetaSpec
 from discoagent.errors import DiscoError, NoInstance
 

@@ -82,7 +82,7 @@ class AsyncBroadcastMethods:
                 print((await messages.poll(5)).event)
         """
         from discoagent.client._async.watch import AsyncListener
-        from discoagent.client.listening import ListenProgress
+        from discoagent.client.watching.listening import ListenProgress
 
         state = self._state
         state.pool.check()

@@ -606,7 +606,7 @@ class AsyncDisco(
                 print(event.kind, event.key)
         """
         from discoagent.client._async.watch import AsyncKeyWatch
-        from discoagent.client.keys import KeyProgress
+        from discoagent.client.watching.keys import KeyProgress
 
         self._pool.check()
         seconds = calls.milliseconds(grace, "grace") / 1000
@@ -668,7 +668,7 @@ class AsyncDisco(
         *,
         dc: str | None,
     ) -> W:
-        from discoagent.client.view import WatchProgress
+        from discoagent.client.watching.view import WatchProgress
 
         self._pool.check()
         if dc is not None and from_token is not None:

@@ -13,11 +13,10 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from discoagent.client._async.connection import AsyncConnection, AsyncConnectionPool
 from discoagent.client._sync.connection import ConnectionPool, pause_before
-from discoagent.client._sync.keeper import POLL_SECONDS, Keeper, KeeperReports
-from discoagent.client.registrations import (
-    ENDS,
-    HeldKey,
-    HeldRegistration,
+from discoagent.client._sync.keeper import POLL_SECONDS, Keeper
+from discoagent.client.registration.failures import KeeperReports
+from discoagent.client.registration.held import ENDS, HeldKey, HeldRegistration
+from discoagent.client.registration.schedule import (
     HeldRegistrations,
     PendingCall,
     repetitions,

@@ -13,13 +13,10 @@ from discoagent.errors import DiscoError
 from discoagent.model.instance import NO_META, Instance, Json, Weights
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
-    from discoagent.client._async.handles import (
-        AsyncRegistration,
-        AsyncRegistrationRequests,
-        AsyncTrack,
-    )
+    from discoagent.client._async.changes import AsyncRegistrationRequests
+    from discoagent.client._async.handles import AsyncRegistration, AsyncTrack
     from discoagent.client._async.watch import AsyncWatchBase
-    from discoagent.client.registrations import HeldRegistration
+    from discoagent.client.registration.held import HeldRegistration
     from discoagent.client.specs import Spec
     from discoagent.model.check import Check
     from discoagent.model.presence import Tracked
@@ -59,7 +56,7 @@ class AsyncRegistrationMethods:
     @property
     def _requests(self) -> "AsyncRegistrationRequests":
         """The requests that make, change and end registrations; loaded with the first of them."""
-        from discoagent.client._async.handles import AsyncRegistrationRequests
+        from discoagent.client._async.changes import AsyncRegistrationRequests
 
         state = self._state
         with state.making:

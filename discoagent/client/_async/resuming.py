@@ -12,9 +12,9 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from discoagent.client._sync.connection import pause_before
-from discoagent.client.keys import LOGOUT_TOPIC
 from discoagent.client.reports import watch_outage
-from discoagent.client.view import Progress, WatchProgress
+from discoagent.client.watching.keys import LOGOUT_TOPIC
+from discoagent.client.watching.view import Progress, WatchProgress
 
 TURNS_MAX = 64  # unanswered requests of one queue
 REMOTE_TURN_SECONDS = 1.0  # an unreachable datacenter does not answer at all

@@ -10,9 +10,9 @@ from discoagent.client._async import watch as watches
 from discoagent.client._async.connection import Stream
 from discoagent.client._async.multiplexing import MultiplexedStream, Multiplexer, Subscription
 from discoagent.client._async.watch import AsyncListener, AsyncPresenceWatch
-from discoagent.client.listening import ListenProgress
 from discoagent.client.session import Call, PackedBatch, Reply
-from discoagent.client.view import WatchProgress
+from discoagent.client.watching.listening import ListenProgress
+from discoagent.client.watching.view import WatchProgress
 from discoagent.model.message import Message
 
 W_contra = TypeVar("W_contra", contravariant=True)

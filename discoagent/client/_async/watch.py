@@ -9,9 +9,9 @@ from typing import Any, Generic, Self, TypeVar
 from discoagent.client import calls
 from discoagent.client._async.connection import AsyncClosing, AsyncConnectionPool, Stream
 from discoagent.client._async.resuming import ResumeQueue, Turn
-from discoagent.client.rows import Rows
 from discoagent.client.session import Reply
-from discoagent.client.view import Progress, WatchProgress
+from discoagent.client.watching.rows import Rows
+from discoagent.client.watching.view import Progress, WatchProgress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
 from discoagent.model.keys import KeyEvent

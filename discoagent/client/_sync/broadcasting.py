@@ -81,7 +81,7 @@ class BroadcastMethods:
                 print(messages.poll(5).event)
         """
         from discoagent.client._sync.watch import Listener
-        from discoagent.client.listening import ListenProgress
+        from discoagent.client.watching.listening import ListenProgress
 
         state = self._state
         state.pool.check()

@@ -602,7 +602,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
                 print(event.kind, event.key)
         """
         from discoagent.client._sync.watch import KeyWatch
-        from discoagent.client.keys import KeyProgress
+        from discoagent.client.watching.keys import KeyProgress
 
         self._pool.check()
         seconds = calls.milliseconds(grace, "grace") / 1000
@@ -664,7 +664,7 @@ class Disco(RegistrationMethods, OperatorMethods, BroadcastMethods, Closing):
         *,
         dc: str | None,
     ) -> W:
-        from discoagent.client.view import WatchProgress
+        from discoagent.client.watching.view import WatchProgress
 
         self._pool.check()
         if dc is not None and from_token is not None:

@@ -13,13 +13,10 @@ from discoagent.errors import DiscoError
 from discoagent.model.instance import NO_META, Instance, Json, Weights
 
 if TYPE_CHECKING:  # loaded when used: `discoctl list` has no use for them
-    from discoagent.client._sync.handles import (
-        Registration,
-        RegistrationRequests,
-        Track,
-    )
+    from discoagent.client._sync.changes import RegistrationRequests
+    from discoagent.client._sync.handles import Registration, Track
     from discoagent.client._sync.watch import WatchBase
-    from discoagent.client.registrations import HeldRegistration
+    from discoagent.client.registration.held import HeldRegistration
     from discoagent.client.specs import Spec
     from discoagent.model.check import Check
     from discoagent.model.presence import Tracked
@@ -59,7 +56,7 @@ class RegistrationMethods:
     @property
     def _requests(self) -> "RegistrationRequests":
         """The requests that make, change and end registrations; loaded with the first of them."""
-        from discoagent.client._sync.handles import RegistrationRequests
+        from discoagent.client._sync.changes import RegistrationRequests
 
         state = self._state
         with state.making:

@@ -17,7 +17,7 @@ from discoagent.client._sync.connection import (
 )
 from discoagent.client.reports import watch_outage
 from discoagent.client.session import Reply
-from discoagent.client.view import Progress
+from discoagent.client.watching.view import Progress
 from discoagent.errors import AgentUnavailable, DiscoError, TimeoutExpired
 from discoagent.model.instance import Event, ServiceEvent
 from discoagent.model.keys import KeyEvent

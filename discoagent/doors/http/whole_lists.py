@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from discoagent.client.rows import key_of
+from discoagent.client.watching.rows import key_of
 from discoagent.doors.follower import Follower
 from discoagent.doors.http.answers import array, in_turns
 from discoagent.model.instance import Instance

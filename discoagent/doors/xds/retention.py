@@ -11,8 +11,8 @@ import time
 from contextlib import suppress
 from math import inf
 
-from discoagent.client.rows import RowKey, key_of
-from discoagent.client.view import MISSING_SECONDS_MAX
+from discoagent.client.watching.rows import RowKey, key_of
+from discoagent.client.watching.view import MISSING_SECONDS_MAX
 from discoagent.core.entry import CauseWord
 from discoagent.doors.follower import Follower
 from discoagent.doors.xds import reports

@@ -12,7 +12,7 @@ import re
 import pytest
 
 from discoagent import aio, client
-from discoagent.client import registrations
+from discoagent.client.registration import succession
 from tests.agent import preloaded
 from tests.client.cuts import trials
 from tests.client.cuts.cases import all_cases
@@ -59,7 +59,7 @@ def batches(names, param, label):
 
 @pytest.fixture(autouse=True)
 def quick_restarts(monkeypatch):
-    monkeypatch.setattr(registrations, "LATE_SECONDS", 0.1)
+    monkeypatch.setattr(succession, "LATE_SECONDS", 0.1)
     monkeypatch.setattr(preloaded, "in_use", True)  # also in the soak: nothing is measured
 
 

@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 
-from discoagent.client import registrations
+from discoagent.client.registration import schedule
 from tests.agent import preloaded
 from tests.client.cuts import sequences
 from tests.soak import in_soak
@@ -20,14 +20,14 @@ SPIN_LOOKUPS = 2_000  # in one second; a whole round of steps needs a few hundre
 
 @pytest.fixture(autouse=True)
 def quick_renewals(monkeypatch):
-    monkeypatch.setattr(registrations, "RENEWALS_PER_TTL", sequences.TTL / RENEWAL_SECONDS)
+    monkeypatch.setattr(schedule, "RENEWALS_PER_TTL", sequences.TTL / RENEWAL_SECONDS)
     monkeypatch.setattr(preloaded, "in_use", True)
 
 
 @pytest.fixture(autouse=True)
 def no_keeper_spins_or_crashes(monkeypatch, caplog):
     """Crash a keeper that spins, because no test could stop it."""
-    lookups, next_renewal = Counter(), registrations.HeldRegistrations.next_renewal
+    lookups, next_renewal = Counter(), schedule.HeldRegistrations.next_renewal
 
     def counted(schedule):
         key = schedule, int(time.monotonic())
@@ -35,7 +35,7 @@ def no_keeper_spins_or_crashes(monkeypatch, caplog):
         assert lookups[key] < SPIN_LOOKUPS, "the keeper spins"
         return next_renewal(schedule)
 
-    monkeypatch.setattr(registrations.HeldRegistrations, "next_renewal", counted)
+    monkeypatch.setattr(schedule.HeldRegistrations, "next_renewal", counted)
     yield
     assert [it.exc_info[1] for it in caplog.get_records("call") if it.exc_info] == []
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 from time import time
 
 from discoagent.api import check_rules, extras, rules
-from discoagent.client.meta_ids import new_meta_id
-from discoagent.client.registrations import HeldRegistration
+from discoagent.client.registration.held import HeldRegistration
+from discoagent.client.registration.meta_ids import new_meta_id
 from discoagent.client.session import Call
 from discoagent.client.specs import LifetimeSpec, MetaSpec, Spec
 from discoagent.errors import DiscoError

@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from discoagent.client.calls import Since
-from discoagent.client.grace import GracePeriods
 from discoagent.client.session import Call
-from discoagent.client.view import WatchProgress
+from discoagent.client.watching.grace import GracePeriods
+from discoagent.client.watching.view import WatchProgress
 from discoagent.model.keys import KeyEvent
 from discoagent.model.presence import TopicEvent
 

@@ -24,8 +24,8 @@ import msgpack
 from discoagent.api.protocol import WATCH_CREDIT, Status
 from discoagent.api.token import doubted
 from discoagent.client.calls import Since
-from discoagent.client.rows import RowKey, Rows, key_of
 from discoagent.client.session import Call, Reply, protocol_error
+from discoagent.client.watching.rows import RowKey, Rows, key_of
 from discoagent.model.instance import BODY_UPDATED_MS, datacenter_of, packed_ref
 from discoagent.model.presence import META_BODY_UPDATED_MS
 from discoagent.model.rows import (

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from discoagent.client.session import Call, protocol_error
-from discoagent.client.view import Progress
+from discoagent.client.watching.view import Progress
 from discoagent.model.instance import rfc3339
 from discoagent.model.message import Message
 

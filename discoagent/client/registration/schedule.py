@@ -8,274 +8,29 @@ drafts of `drafts.py` when an agent answers.
 """
 
 import heapq
-import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import count, islice
-from typing import Any, TypeVar
-from weakref import WeakValueDictionary
+from typing import Any
 
 from discoagent.api.rules import target
-from discoagent.client.overlaps import Overlaps
+from discoagent.client.registration.held import (
+    ENDS,
+    HeldKey,
+    HeldRegistration,
+)
+from discoagent.client.registration.succession import endangered, supersede
 from discoagent.client.session import Call, CallOutcome
-from discoagent.client.specs import LifetimeSpec, Spec
-from discoagent.core.limits import OWNER_IDENTITY_BYTES
-from discoagent.errors import AgentUnavailable, DiscoError, NoInstance
-from discoagent.model.instance import Body
-from discoagent.model.rows import BODY, ID, NAME, NODE, OWNER, Row, is_meta
-from discoagent.portability import after_fork_in_child
-
-T = TypeVar("T")
+from discoagent.client.specs import Spec
+from discoagent.errors import DiscoError, NoInstance
+from discoagent.model.rows import Row
 
 RENEWALS_PER_TTL = 3
 PENDING_CALLS_MAX = 1_000
 HEAP_SLACK = 64
 BUSY_RETRY_SECONDS = 0.1
-LATE_SECONDS = 1.0  # for which an instance that came too late stays: its caller may try again
-RENEWING = frozenset({"renew", "retrack"})  # operations that renew a lease
-
-HeldKey = tuple[str, ...]  # an instance: service, id; a meta: "presence", topic, id
-
-
-def key_of(row: Row) -> HeldKey:
-    """Return the name of a row among all that its node holds."""
-    return ("presence", row[NAME], row[ID]) if is_meta(row) else (row[NAME], row[ID])
-
-
-def _owner_of(row: Row) -> bytes:
-    return bytes(row[OWNER][:OWNER_IDENTITY_BYTES])
-
-
-@dataclass(slots=True, eq=False, weakref_slot=True)
-class HeldRegistration:
-    """One registration of this process: an instance or a meta.
-
-    `incarnation`: of the agent that has confirmed it. `renewed` and `due`: the times of the last
-    and the next renewal of its lease (monotonic seconds). `busy`: a call for it is under way.
-    `closing`: the application has closed it. `ended`: the reason why the agent does not have it any
-    more. `successor`: a later registration of the same id by this process. `replaced`: that one
-    has another owner, so the handle does not follow to it. `deregistered`: the application has
-    ended it by its name, which also ends a shared one.
-
-    It is a draft until it is `made`. `sent`: an agent may have got the call that makes the draft.
-    `hold`: it stays held when it is made.
-
-    `repeats`: the instance was there before, and may have another holder. `orphaned`: its caller
-    got no handle. `end_at`: the earliest time for the call that ends it.
-    """
-
-    spec: LifetimeSpec
-    row: Row
-    incarnation: int
-    renewed: float
-    due: float | None = None
-    busy: bool = False
-    closing: bool = False
-    lapsed: bool = False
-    deregistered: bool = False
-    ended: DiscoError | None = None
-    successor: "HeldRegistration | None" = None
-    replaced: bool = False
-    made: bool = True
-    sent: bool = False
-    hold: bool = True
-    repeats: bool = False
-    orphaned: bool = False
-    end_at: float = 0.0
-
-    @property
-    def key(self) -> HeldKey:
-        """Its name among the registrations of its node."""
-        return key_of(self.row)
-
-    @property
-    def name(self) -> str:
-        """Its name for users: `SERVICE/INSTANCE@NODE`."""
-        return self.spec.name_of(self.row)
-
-    @property
-    def over(self) -> bool:
-        """True if it has ended or has a successor."""
-        return self.ended is not None or self.successor is not None
-
-    def has_lapsed(self, now: float) -> bool:
-        """Return whether its lease has expired, counted from the last renewal."""
-        ttl_ms = self.spec.ttl_ms
-        return ttl_ms is not None and now - self.renewed > ttl_ms / 1000
-
-    def newest(self) -> "HeldRegistration":
-        """Return the last registration of this id."""
-        held = self
-        while held.successor is not None:
-            held = held.successor
-        return held
-
-    def current(self) -> "HeldRegistration":
-        """Return what its handle changes: the last registration by the same owner."""
-        held = self
-        while held.successor is not None and not held.replaced:
-            held = held.successor
-        return held
-
-    def pass_on(self, successor: "HeldRegistration") -> None:
-        """Give it a successor. If that is of another owner, an exclusive registration has ended."""
-        if self.spec.is_exclusive and self.spec.process != successor.spec.process:
-            self.replaced = True
-            if _is_open(self):
-                self.ended = NoInstance(f"{self.name} now belongs to another owner", field="id")
-        self.successor = successor  # last: handles read it without a lock
-
-    def of_handle(self) -> "HeldRegistration":
-        """Return what its handle ends: itself, or the last successor if none has a handle."""
-        held = self
-        while _is_open(held) and held.successor is not None and held.successor.orphaned:
-            held = held.successor
-        return held
-
-    def confirmed_row(self) -> Row:
-        """Return the agent's last answer. Raises if there is none."""
-        if not self.made:
-            raise self.ended or self.unmade()
-        return self.row
-
-    def unmade(self) -> AgentUnavailable:
-        """Return the error for what a draft cannot do."""
-        return AgentUnavailable(f"{self.name} is not registered: no agent has answered for it")
-
-    def check(self) -> None:
-        """Raise an error if it cannot be changed any more."""
-        if self.ended is not None:
-            raise self.ended
-        if self.closing:
-            raise NoInstance(f"{self.name} was closed")
-
-    def change(self, call: Call[Row], row: Row, asked: float) -> None:
-        """Apply a change that the agent has confirmed; the call was sent at `asked`."""
-        if self.spec.is_exclusive and _owner_of(row) != _owner_of(self.row):
-            return  # it was a change of its successor
-        self.row, self.spec = row, self.spec.changed(call)
-        if call.operation in RENEWING:
-            self.renewed = asked
-
-    def as_owner(self, call: Call[T]) -> Call[T]:
-        """Return a call for this registration, which the agent refuses if it has been replaced."""
-        if not self.spec.is_exclusive:
-            return call
-        return call._replace(if_offered={"owner": _owner_of(self.row)})
-
-    def end_call(self, cause: str | None = None) -> Call[Row]:
-        """Return the call that ends it."""
-        return self.as_owner(self.spec.end_call(self.row, cause))
-
-    def restore_call(self) -> Call[Row]:
-        """Return the call that registers it again with a restarted agent."""
-        return self.spec.restore_call(self.row, lapsed=self.lapsed)
-
-    def begin_end(self) -> bool:
-        """Announce the call that ends it, while it is `busy`; False: that call must not be made."""
-        ENDS.begin(self)  # first: a new registration either sees this, or has made it `over`
-        if self.over or not (self.spec.ends_with_handle or self.deregistered):
-            ENDS.finish(self)
-            return False
-        return True
-
-
-# Over all clients of this process: the newest registration of an id, which alone may end it. Agents
-# in two containers can have the same path, so the key includes the node.
-_newest: WeakValueDictionary[tuple[str, str, HeldKey], HeldRegistration] = WeakValueDictionary()
-_newest_lock = threading.Lock()
-ENDS = Overlaps[HeldRegistration]()
-"""The registrations of all clients whose deregistration is under way."""
-
-
-def _forget_parent() -> None:
-    global _newest_lock  # noqa: PLW0603 - another thread of the parent may have held it
-    _newest_lock = threading.Lock()
-    _newest.clear()
-
-
-after_fork_in_child(_forget_parent)
-
-
-def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
-    """Make each of these the successor of an earlier registration of its id on this agent."""
-    with _newest_lock:
-        for held in made:
-            place = (path, held.row[NODE], held.key)
-            former = _newest.get(place)
-            if former is not None and former is not held:
-                former.pass_on(held)
-                held.repeats = _has_other_user(former, held)
-            _newest[place] = held
-
-
-def _is_open(held: HeldRegistration) -> bool:
-    return not held.closing and held.ended is None
-
-
-def _has_other_user(former: HeldRegistration, held: HeldRegistration) -> bool:
-    """Return whether the instance of `held` must stay if that registration is undone."""
-    if _is_open(former):
-        return held.repeats or former.hold
-    return held.repeats and not _was_to_end(former, held.row)
-
-
-def _was_to_end(former: HeldRegistration, row: Row) -> bool:
-    """Return whether this row is the one that `former` was about to remove."""
-    if not (former.closing and (former.spec.ends_with_handle or former.deregistered)):
-        return False
-    if _owner_of(row) != _owner_of(former.row):
-        return False
-    return is_meta(row) or Body.unpack(row[BODY]).ref == Body.unpack(former.row[BODY]).ref
-
-
-def answered(
-    specs: Sequence[LifetimeSpec],
-    incarnation: int,
-    asked: float,
-    place: int,
-    outcome: CallOutcome,
-    *,
-    hold: bool,
-) -> HeldRegistration:
-    """Return the registration that the `call_or_error` of one of these has made."""
-    row, adopted = outcome.value
-    return HeldRegistration(specs[place], row, incarnation, asked, hold=hold, repeats=adopted)
-
-
-def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
-    """Return whether to end a registration that was answered after its timeout; if so, close it.
-
-    Each call adds a meta, but an instance may be wanted by others: by a handle of this process,
-    or because it was there before, or is meant to outlast its client.
-    """
-    if isinstance(held.spec, Spec):
-        if not (held.hold and held.spec.ends_with_client):
-            return False
-        held.end_at = now + LATE_SECONDS
-    with _newest_lock:
-        place = (path, held.row[NODE], held.key)
-        former = _newest.get(place)
-        if held.repeats if former is None else _is_open(former) or _has_other_user(former, held):
-            return False
-        if former is not None:
-            former.pass_on(held)
-        _newest[place], held.closing = held, True
-    held.renewed = now  # its lease has only just begun
-    return True
-
-
-def endangered(
-    made: Iterable[HeldRegistration], ends: Iterable[HeldRegistration]
-) -> dict[HeldRegistration, HeldRegistration]:
-    """Return the `ends` that have a successor among `made`, each with that successor.
-
-    To the agent both are one instance of one process. If it got the end last, it has removed it.
-    """
-    new = set(made)
-    return {former: newest for former in ends if (newest := former.newest()) in new}
 
 
 class Purpose(Enum):

@@ -1,0 +1,1 @@
+"""The state of registrations, which both clients share. See `../README.md`."""
