@@ -8,7 +8,7 @@
 
 A method that asks the agent raises a `DiscoError` (see `errors.py`): AgentUnavailable at once if no
 agent listens, TimeoutExpired if one listens and does not answer. `discoagent.aio` has the same for
-asyncio. What both share is pure and stands here; `_async` and `_sync` add tasks and threads.
+asyncio. `README.md` in this folder explains the source.
 
 The first use of a name below loads the whole blocking library (PEP 562).
 """

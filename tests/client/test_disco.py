@@ -313,9 +313,9 @@ def test_a_client_that_ends_takes_its_own_registrations_along(
 
 def test_a_short_lease_is_renewed_before_a_long_one_that_came_first(disco: Disco) -> None:
     with disco.register("long", ttl="1h"), disco.register("short", ttl="1s") as short:
-        registered = short._held.renewed
+        registered = short._held.renewed_at
 
-        wait_until(lambda: short._held.renewed > registered)
+        wait_until(lambda: short._held.renewed_at > registered)
 
 
 def test_a_lease_renews_itself_and_one_that_is_not_held_lapses(disco: Disco) -> None:

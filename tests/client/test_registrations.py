@@ -2,7 +2,8 @@
 
 import pytest
 
-from discoagent.client.registration.held import HeldRegistration
+from discoagent.client.registration.attempt import Attempt
+from discoagent.client.registration.held import HeldRegistration, Stage
 from discoagent.client.registration.schedule import (
     BUSY_RETRY_SECONDS,
     PENDING_CALLS_MAX,
@@ -126,6 +127,25 @@ def test_a_superseded_lease_leaves_the_schedule(registrations):
 
     assert summary(registrations.pending_calls(FIRST, 3.0)) == [("renew", "other")]
     assert registrations.next_renewal() == 6.0
+
+
+@pytest.mark.parametrize("stage", Stage)
+def test_only_a_draft_becomes_sent(stage):
+    it = HeldRegistration(Spec("web"), row(), FIRST, 0.0, stage)
+
+    it.mark_sent()
+
+    assert it.stage is (Stage.SENT if stage is Stage.DRAFT else stage)
+
+
+def test_a_lease_begins_with_its_late_answer():
+    """Otherwise it would count as expired, and never be ended."""
+    attempt = Attempt([Spec("web", ttl="9s")], "late.sock", FIRST, hold=True)
+
+    late = attempt.read_late(0, CallOutcome((row(), False)), now=60.0)
+
+    assert late.closing
+    assert not late.has_lapsed(68.0)
 
 
 def test_a_busy_one_is_looked_at_again(registrations: HeldRegistrations) -> None:

@@ -1,11 +1,12 @@
-"""Each field of a peer is assigned in one module."""
+"""Each field of a peer, and of a client's registration, is assigned only by its owner."""
 
 import ast
 from collections import defaultdict
 from dataclasses import fields
 
+from discoagent.client.registration.held import HeldRegistration
 from discoagent.core.peer import DigestComparison, Liveness, Peer, PortEvidence
-from tests.house.project import python_files, tree
+from tests.house.project import module_name, python_files, tree
 
 OWNERS = {
     Peer: "membership",
@@ -22,6 +23,13 @@ OTHER_OWNERS = {
 }
 OWNER_OF = {it.name: owner for record, owner in OWNERS.items() for it in fields(record)}
 OWNER_OF |= OTHER_OWNERS
+REGISTRATION_OWNERS = {
+    "registration.held": "stage spec row incarnation renewed_at closing deregistered ended",
+    "registration.succession": "successor replaced existed_before orphaned end_at",
+    "registration.schedule": "renew_at busy",
+    "_async.keeper": "busy",
+    "_sync.keeper": "busy",
+}
 
 
 def assignments(node, within=()):
@@ -57,3 +65,15 @@ def test_only_its_owner_assigns_a_field():
 
     set_once = {"replica", "node", "liveness", "port", "digests"}  # for a peer, or an incarnation
     assert writers == {name: {owner} for name, owner in OWNER_OF.items() if name not in set_once}
+
+
+def test_only_its_owner_assigns_a_field_of_a_registration():
+    names, assigned = {it.name for it in fields(HeldRegistration)}, defaultdict(set)
+    for path in python_files("discoagent/client", "discoagent/cli", "discoagent/phoenix"):
+        for target, within in assignments(tree(path)):
+            of_other_class = ast.unparse(target.value) == "self" and within[0] != "HeldRegistration"
+            if target.attr in names and not of_other_class:
+                assigned[module_name(path).removeprefix("discoagent.client.")].add(target.attr)
+
+    assert assigned == {owner: set(it.split()) for owner, it in REGISTRATION_OWNERS.items()}
+    assert names.difference(*assigned.values()) == {"hold"}  # constant

@@ -28,6 +28,7 @@ RULES = [
     (re.compile(pattern, re.MULTILINE), replacement)
     for pattern, replacement in (
         (r"^ *@uncancelled\n", ""),  # nothing cancels a thread
+        (r"^    async def track_or_draft\(.*\n(?: {8}.*\n|\n)+", ""),  # only asyncio servers use it
         (r", uncancelled\b", ""),
         (r"\basync (def|for|with)\b", r"\1"),
         (r"(?<![\w)\]])\(await ([\w.]+\((?:[^()]|\([^()]*\))*\))\)", r"\1"),  # (await f()).x

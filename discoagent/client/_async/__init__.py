@@ -1,7 +1,6 @@
 """The client for asyncio, whose public names are in `discoagent.aio`.
 
-`client.py`, `handles.py`, `operating.py` and `registering.py` are also the source of their twins in
-`discoagent.client._sync`.
+Many modules are also the source of their twins in `discoagent.client._sync`. See `../README.md`.
 """
 
 from discoagent.system.releases import warn_if_mixed

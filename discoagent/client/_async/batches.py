@@ -12,8 +12,8 @@ from typing import Any
 from discoagent.client._async.handles import AsyncTrack
 from discoagent.client._async.registering import AsyncRegistrationMethods
 from discoagent.client._async.watch import AsyncWatchBase
-from discoagent.client.registration.held import ENDS
 from discoagent.client.registration.meta_ids import new_meta_id
+from discoagent.client.registration.succession import ENDS, begin_end
 from discoagent.client.specs import MetaSpec
 from discoagent.errors import DiscoError, NoInstance
 
@@ -35,8 +35,8 @@ async def track_or_draft(
     disco: AsyncRegistrationMethods, topic: str, key: str, meta: Mapping[str, Any]
 ) -> AsyncTrack:
     """Track a meta. If the agent does not answer, the keeper retries with the same id."""
-    requests, spec = disco._requests, MetaSpec(topic, key, meta, id=new_meta_id())
-    (made,) = await requests.keeper.finish(lambda: requests._register_or_draft([spec], hold=True))
+    requests = disco._requests
+    (made,) = await requests.track_or_draft(MetaSpec(topic, key, meta, id=new_meta_id()))
     if isinstance(made, DiscoError):
         raise made
     return AsyncTrack(requests, made)
@@ -44,7 +44,7 @@ async def track_or_draft(
 
 def is_draft(track: AsyncTrack) -> bool:
     """Return whether a meta waits for the agent. Reading `ref` would unpack and keep its row."""
-    return not track._held.made
+    return track._held.is_draft
 
 
 async def close_tracks(
@@ -67,9 +67,9 @@ async def _remove(disco: AsyncRegistrationMethods, tracks: Collection[AsyncTrack
     async with AsyncExitStack() as reservations:
         batch = []
         for held in (it._held for it in tracks):
-            if held.made and not (held.busy or held.closing):
+            if not (held.is_draft or held.busy or held.closing):
                 await reservations.enter_async_context(keeper.calling_for(held))
-                if held.begin_end():
+                if begin_end(held):
                     reservations.callback(ENDS.finish, held)
                     batch.append(held)
         outcomes, _ = await connection.exchange((it.end_call() for it in batch), pool.timeout)

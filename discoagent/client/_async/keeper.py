@@ -15,13 +15,14 @@ from discoagent.client._async.connection import AsyncConnection, AsyncConnection
 from discoagent.client._sync.connection import ConnectionPool, pause_before
 from discoagent.client._sync.keeper import POLL_SECONDS, Keeper
 from discoagent.client.registration.failures import KeeperReports
-from discoagent.client.registration.held import ENDS, HeldKey, HeldRegistration
+from discoagent.client.registration.held import HeldKey, HeldRegistration
 from discoagent.client.registration.schedule import (
     HeldRegistrations,
     PendingCall,
     repetitions,
     supersede_by_drafts,
 )
+from discoagent.client.registration.succession import ENDS
 from discoagent.client.session import Call
 from discoagent.errors import DiscoError, TimeoutExpired
 
@@ -119,7 +120,7 @@ class AsyncKeeper:
     async def finish(self, change: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Complete a change even if the caller is cancelled.
 
-        Registrations that it has made are ended in this case, because their handles are lost.
+        If it then returns a list, the records in it are abandoned, because they get no handles.
         """
         self._pool.check()
         task = asyncio.get_running_loop().create_task(change())
@@ -139,7 +140,7 @@ class AsyncKeeper:
                     self.abandon(held)
 
     def abandon(self, held: HeldRegistration) -> None:
-        """End a registration whose caller gets no handle, unless it repeats an earlier one."""
+        """End a registration whose caller gets no handle, unless the instance existed before."""
         self._held.abandon(held)
         self._start()
 
@@ -170,7 +171,7 @@ class AsyncKeeper:
 
     def drop(self, held: HeldRegistration) -> None:
         """Stop holding a registration that has ended."""
-        held.closing = True
+        held.mark_closing()
         self.release(held)
 
     def release(self, held: HeldRegistration) -> None:

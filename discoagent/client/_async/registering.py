@@ -170,7 +170,7 @@ class AsyncRegistrationMethods:
         if isinstance(made, DiscoError):
             raise made
         registered = AsyncRegistration(requests, made)
-        if seen is not None and made.made:
+        if seen is not None and not made.is_draft:
             registered.seen = await requests.keeper.ask_for(made, seen)
         return registered
 

@@ -1,9 +1,12 @@
 # Made from _async/changes.py by tests/tools/unasync.py.
-"""The requests that make, change and end registrations."""
+"""Sends the application's requests that create, change and end registrations.
 
-from collections.abc import Callable, Sequence
+The keeper sends all later requests: renewals, restorations and retries. See `../README.md`.
+"""
+
+from collections.abc import Sequence
 from contextlib import nullcontext, suppress
-from dataclasses import replace
+from enum import Enum
 from functools import partial
 from time import monotonic
 from typing import Any
@@ -11,96 +14,101 @@ from typing import Any
 from discoagent.client import calls
 from discoagent.client._sync.connection import ConnectionPool
 from discoagent.client._sync.keeper import Keeper
-from discoagent.client.registration.attempt import answered
+from discoagent.client.registration.attempt import Attempt
 from discoagent.client.registration.drafts import amend, draft_or_error
-from discoagent.client.registration.held import ENDS, HeldRegistration, key_of
+from discoagent.client.registration.held import HeldRegistration, key_of
 from discoagent.client.registration.meta_ids import with_meta_id
-from discoagent.client.registration.succession import claim_late, endangered, supersede
+from discoagent.client.registration.succession import (
+    ENDS,
+    begin_end,
+    endangered,
+    supersede,
+)
 from discoagent.client.session import Call, CallOutcome
-from discoagent.client.specs import LifetimeSpec, MetaSpec, call_or_error
+from discoagent.client.specs import LifetimeSpec, call_or_error
 from discoagent.errors import AgentUnavailable, DiscoError, NoInstance, TimeoutExpired
 from discoagent.model.rows import Row
 
+Results = list[HeldRegistration | DiscoError]
 
-def _has_meta_id(spec: LifetimeSpec) -> bool:
-    return isinstance(spec, MetaSpec) and spec.id is not None
+
+class Undo(Enum):
+    """Whether to end a registration that the agent executes after its caller has given up."""
+
+    ALWAYS = "the caller gets an error, and no handle"
+    NEVER = "the caller gets a draft, which the keeper retries"
+    IF_CLOSED = "the caller gets a draft, unless closing the client interrupts the call"
+
+
+def _is_unanswered(result: HeldRegistration | DiscoError, broken: DiscoError | None) -> bool:
+    return result is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)
 
 
 class RegistrationRequests:
-    """The requests of one client that make, change and end registrations.
-
-    `keeper` maintains those that the client holds, for example after a restart of the agent.
-    """
+    """The registration requests of one client. Its handles and its own methods call these."""
 
     def __init__(self, pool: ConnectionPool) -> None:
         self.keeper = Keeper(pool)
         self._pool = pool
 
-    def register(
-        self, specs: Sequence[LifetimeSpec], *, hold: bool
-    ) -> list[HeldRegistration | DiscoError]:
-        """Register these; return each, or its error, in the same order."""
+    def register(self, specs: Sequence[LifetimeSpec], *, hold: bool) -> Results:
+        """Register instances or metas, and return a record or an error for each, in order.
+
+        Raises if the agent answers none of them, unless the client has `require=False`.
+        """
         self._pool.check()
         with self.keeper.standing_by() if hold or not self._pool.require else nullcontext():
             if not self._pool.require:
                 return self._register_or_draft(specs, hold=hold)
-            results, broken = self._register(specs, hold=hold)
+            results, broken = self._send(specs, hold=hold, undo=Undo.ALWAYS)
         if broken is not None and results and results[0] is broken:
             raise broken
         return results
 
-    def _register_or_draft(
-        self, specs: Sequence[LifetimeSpec], *, hold: bool
-    ) -> list[HeldRegistration | DiscoError]:
-        """Register these; those that get no answer are left to the keeper as drafts."""
-        # A draft validates at once, but costs a presence server a tenth of a join. So a meta whose
-        # caller has chosen its id gets one only if the agent does not answer.
-        early = [None if _has_meta_id(it) else draft_or_error(it, hold=hold) for it in specs]
-        # A draft of the same id would overwrite it later, so such a one goes the same way.
+    def _register_or_draft(self, specs: Sequence[LifetimeSpec], *, hold: bool) -> Results:
+        """Register for `require=False`: a request without an answer becomes a draft, not an error.
+
+        The drafts are built first, so that invalid input fails even without an agent.
+        """
+        results = [draft_or_error(it, hold=hold) for it in specs]
+        # The keeper may be sending an earlier draft of the id, so the new one must follow it.
         direct = {
-            index: specs[index] if it is None else it.spec
-            for index, it in enumerate(early)
-            if it is None
-            or (isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key))
+            index: it
+            for index, it in enumerate(results)
+            if isinstance(it, HeldRegistration) and not self.keeper.has_draft(it.key)
         }
-        sent = set()
         with suppress(AgentUnavailable, TimeoutExpired):
-            made, broken = self._register(list(direct.values()), hold=hold)
-            for index, result in zip(direct, made, strict=True):
-                sent.add(index)
-                if not (result is broken and isinstance(broken, AgentUnavailable | TimeoutExpired)):
-                    early[index] = result
-        results = [it or draft_or_error(specs[index], hold=hold) for index, it in enumerate(early)]
-        drafts = []
-        for index, result in enumerate(results):
-            if isinstance(result, HeldRegistration) and not result.made:
-                result.sent = index in sent
-                drafts.append(result)
-        if drafts:
+            validated = [it.spec for it in direct.values()]
+            answers, broken = self._send(validated, hold=hold, undo=Undo.NEVER)
+            for (index, draft), answer in zip(direct.items(), answers, strict=True):
+                if _is_unanswered(answer, broken):
+                    draft.mark_sent()
+                else:
+                    results[index] = answer
+        if drafts := [it for it in results if isinstance(it, HeldRegistration) and it.is_draft]:
             self.keeper.hold(drafts)
         return results
 
-    def _register(
-        self, specs: Sequence[LifetimeSpec], *, hold: bool
-    ) -> tuple[list[HeldRegistration | DiscoError], DiscoError | None]:
-        """Return each registration or its error, and the error of those without an answer.
+    def _send(
+        self, specs: Sequence[LifetimeSpec], *, hold: bool, undo: Undo
+    ) -> tuple[Results, DiscoError | None]:
+        """Send registrations in one pipeline; with `hold`, give the confirmed ones to the keeper.
 
-        A caller that gives the id of a meta must leave it as a draft if it gets no answer.
+        Returns the results, and the error that interrupted the pipeline, if any. That error is also
+        the result of each unanswered request. Raises if the agent is unreachable from the start.
         """
-        drafted = any(map(_has_meta_id, specs))
         specs = [with_meta_id(it) for it in specs]
         timeout = self._pool.timeout
         with ENDS.observe() as ends:
             with self._pool.connection() as connection:
-                asked = monotonic()
+                sent_at = monotonic()
                 incarnation = connection.greeting(timeout).incarnation
-                read = partial(answered, specs, incarnation, asked, hold=hold)
-                end_late = partial(
-                    self._end_late, connection.real_path, specs, read, drafted=drafted
-                )
-                late = end_late if self._pool.require else None  # else it is left as a draft
+                attempt = Attempt(specs, connection.real_path, incarnation, hold=hold)
+                late = None if undo is Undo.NEVER else partial(self._undo_late, attempt, undo)
                 outcomes, broken = connection.exchange(map(call_or_error, specs), timeout, late)
-            results = [it.error or read(place, it) for place, it in enumerate(outcomes)]
+            results = [
+                it.error or attempt.read(index, it, sent_at) for index, it in enumerate(outcomes)
+            ]
             made = [it for it in results if isinstance(it, HeldRegistration)]
             supersede(connection.real_path, made)
         if ends and (raced := endangered(made, ends.copy())):
@@ -117,43 +125,22 @@ class RegistrationRequests:
             self.keeper.hold(made)
         return results, broken
 
-    def _end_late(
-        self,
-        path: str,
-        specs: Sequence[LifetimeSpec],
-        read: Callable[[int, CallOutcome], HeldRegistration],
-        place: int,
-        outcome: CallOutcome,
-        *,
-        drafted: bool,
-    ) -> None:
-        """End what the agent has registered without an answer in time: it has no handle."""
-        if drafted and not self._pool.closed:  # a call that `close` interrupts leaves no draft
+    def _undo_late(self, attempt: Attempt, undo: Undo, index: int, outcome: CallOutcome) -> None:
+        """Handle an outcome that arrives after a timeout or an interrupt, in any thread."""
+        if undo is Undo.IF_CLOSED and not self._pool.closed:
             return
-        if outcome.error is None:
-            if claim_late(path, held := read(place, outcome), monotonic()):
-                self.keeper.end_late(held)
-        elif isinstance(outcome.error, AgentUnavailable):
-            self._end_unanswered(specs[place])
-
-    def _end_unanswered(self, spec: LifetimeSpec) -> None:
-        """Remove a meta that a crashed agent may have stored, and the next one would restore.
-
-        An instance stays: only the answer tells whether it was there before.
-        """
-        if isinstance(spec, MetaSpec) and self._pool.ours:
-            held = draft_or_error(replace(spec, meta={}), hold=True)
-            if isinstance(held, HeldRegistration):
-                held.made, held.renewed = True, monotonic()  # its id suffices to end it
-                self.keeper.end_late(held)
+        if outcome.error is not None and not self._pool.ours:  # a fork has inherited the connection
+            return
+        if (held := attempt.read_late(index, outcome, monotonic())) is not None:
+            self.keeper.end_late(held)
 
     def _repeat(self, made: Sequence[HeldRegistration]) -> dict[object, DiscoError]:
-        """Register again what a late deregistration may have removed; return the failures."""
+        """Repeat registrations that a predecessor's end may have removed; return the failures."""
         timeout = self._pool.timeout
         requests = (it.spec.restore_call(it.row, lapsed=True) for it in made)
         try:
             with self._pool.connection() as connection:
-                asked = monotonic()
+                sent_at = monotonic()
                 incarnation = connection.greeting(timeout).incarnation
                 outcomes, _ = connection.exchange(requests, timeout)
         except DiscoError as error:
@@ -161,13 +148,13 @@ class RegistrationRequests:
         failed: dict[object, DiscoError] = {}
         for held, outcome in zip(made, outcomes, strict=True):
             if outcome.error is None:
-                held.row, held.incarnation, held.renewed = outcome.value, incarnation, asked
+                held.confirm(outcome.value, incarnation, sent_at)
             else:
                 failed[held] = outcome.error
         return failed
 
     def change(self, held: HeldRegistration, call: Call[Row]) -> None:
-        """Change a registration for its handle."""
+        """Send a handle's change once no other request is in flight. A draft changes locally."""
         self._pool.check()
         held.check()
         self._change(held, call)
@@ -175,14 +162,14 @@ class RegistrationRequests:
     def _change(self, held: HeldRegistration, call: Call[Row]) -> None:
         with self.keeper.calling_for(held):
             held.check()  # it may have been closed or refused while this call waited
-            if not held.made:
+            if held.is_draft:
                 amend(held, call)
                 return
             try:
                 self._ask_change(held, call)
             except NoInstance as error:
                 if held.spec.is_exclusive and not held.closing:
-                    held.ended = error
+                    held.mark_lost(error)
                     self.keeper.release(held)
                 raise
 
@@ -191,14 +178,14 @@ class RegistrationRequests:
         with self._pool.connection() as connection:
             incarnation = connection.greeting(timeout).incarnation
             if held.incarnation != incarnation:  # a restarted agent must know it first
-                held.row = connection.ask(held.restore_call(), timeout).result()
-                held.incarnation, held.lapsed = incarnation, False
-            asked = monotonic()
+                row = connection.ask(held.restore_call(), timeout).result()
+                held.confirm(row, incarnation, held.renewed_at)
+            sent_at = monotonic()
             row = connection.ask(held.as_owner(call), timeout).result()
-            held.change(call, row, asked)
+            held.change(call, row, sent_at)
 
     def drain(self, held: HeldRegistration) -> None:
-        """Drain an instance that has been made, unless it has been replaced."""
+        """Drain a confirmed instance. Raises NoInstance if another owner has taken it over."""
         self._ask_as_owner(held.as_owner(calls.drain(held.name)))
 
     def _ask_as_owner(self, call: Call[Any]) -> None:
@@ -209,26 +196,26 @@ class RegistrationRequests:
             connection.ask(call, timeout).result()
 
     def end(self, held: HeldRegistration, cause: str | None = None) -> None:
-        """End a registration for its handle: now, or when the agent is back."""
+        """Close a handle. If the agent does not answer, the keeper retries for a held record."""
         if held.closing or self._pool.closed or not self._pool.ours:
             return
         if held.over:
             self.keeper.release(held)  # its successor may be of another client
             return
         self._pool.check()
-        if not held.made:
+        if held.is_draft:
             self.keeper.end_later(held)
-        if held.made and not held.closing:  # the keeper may have made it just now
+        if not held.is_draft and not held.closing:  # the keeper may have registered it just now
             self._end(held, cause)
 
     def _end(self, held: HeldRegistration, cause: str | None) -> None:
         later = False
         try:
             with self.keeper.calling_for(held):
-                if held.begin_end():
+                if begin_end(held):
                     with suppress(NoInstance):
                         self._ask_as_owner(held.end_call(cause))
-                held.closing = True  # before a waiting change gets its turn
+                held.mark_closing()  # before a waiting change gets its turn
         except (AgentUnavailable, TimeoutExpired):
             if later := self.keeper.end_later(held):
                 return
@@ -243,26 +230,26 @@ class RegistrationRequests:
         self.keeper.drop(held)
 
     def change_by_name(self, call: Call[Row]) -> Row:
-        """Change a registration by its name, and update it if this client holds it."""
-        asked = monotonic()
+        """Change a registration by its name, and update its record if this client holds one."""
+        sent_at = monotonic()
         row = self._pool.ask(call)
         held = self.keeper.find(key_of(row))
         if held is not None:
-            held.change(call, row, asked)
+            held.change(call, row, sent_at)
         return row
 
     def end_by_name(self, call: Call[Row], instance: str | None = None) -> Row:
         """End a registration by its name.
 
-        If the agent is away, and this client holds the `instance` of that name, it is ended when
-        the agent is back.
+        Raises if the agent does not answer. The keeper then retries if it holds an `instance` of
+        that name.
         """
         try:
             row = self._pool.ask(call)
         except (AgentUnavailable, TimeoutExpired):
             held = None if instance is None else self.keeper.instance(instance)
             if held is not None:
-                held.deregistered = True
+                held.mark_deregistered()
                 self.keeper.end_later(held)
             raise
         held = self.keeper.find(key_of(row))

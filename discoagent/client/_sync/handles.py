@@ -213,7 +213,7 @@ class Track(Closing):
     @property
     def meta(self) -> Json:
         """The meta as `presence` shows it, with its ref once an agent has confirmed it."""
-        if not self._held.made:
+        if self._held.is_draft:
             return dict(self._tracked(self._held.row).meta)
         return self.tracked.shown
 

@@ -14,13 +14,14 @@ from typing import TypeVar
 from discoagent.client._sync.connection import Connection, ConnectionPool, Waker, pause_before
 from discoagent.client._sync.threads import wait_until_asleep
 from discoagent.client.registration.failures import KeeperReports
-from discoagent.client.registration.held import ENDS, HeldKey, HeldRegistration
+from discoagent.client.registration.held import HeldKey, HeldRegistration
 from discoagent.client.registration.schedule import (
     HeldRegistrations,
     PendingCall,
     repetitions,
     supersede_by_drafts,
 )
+from discoagent.client.registration.succession import ENDS
 from discoagent.client.session import Call
 from discoagent.client.shortages import NoThreadError, report_left, start_thread
 from discoagent.errors import DiscoError, TimeoutExpired
@@ -85,7 +86,7 @@ class Keeper:
             if not self._closed and self._serving and due in (None, self._planned):
                 return  # the thread has nothing to do earlier than it has planned
             self._start()
-        if all(held.made for held in registrations):  # the agent answers, and would wake the thread
+        if not any(it.is_draft for it in registrations):  # the agent answers, and wakes the thread
             wait_until_asleep(self._thread, self._pool.timeout, lambda: self._resting)
         else:
             self._settle()
@@ -168,7 +169,7 @@ class Keeper:
 
     def drop(self, held: HeldRegistration) -> None:
         """Stop holding a registration that has ended."""
-        held.closing = True
+        held.mark_closing()
         self.release(held)
 
     def release(self, held: HeldRegistration) -> None:
@@ -201,7 +202,7 @@ class Keeper:
         return True
 
     def abandon(self, held: HeldRegistration) -> None:
-        """End a registration whose caller gets no handle, unless it repeats an earlier one."""
+        """End a registration whose caller gets no handle, unless the instance existed before."""
         with self._lock:
             self._held.abandon(held)
             self._start()

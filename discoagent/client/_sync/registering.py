@@ -170,7 +170,7 @@ class RegistrationMethods:
         if isinstance(made, DiscoError):
             raise made
         registered = Registration(requests, made)
-        if seen is not None and made.made:
+        if seen is not None and not made.is_draft:
             registered.seen = requests.keeper.ask_for(made, seen)
         return registered
 

@@ -1,4 +1,4 @@
-"""Registrations that no agent has confirmed yet, for clients with `require=False`.
+"""Registrations that no agent has confirmed yet, for `require=False` and presence servers.
 
 A draft is validated as the agent would, so that bad input raises at once. Its row is provisional:
 it has no node and no ref.
@@ -10,7 +10,7 @@ from dataclasses import replace
 from time import time
 
 from discoagent.api import check_rules, extras, rules
-from discoagent.client.registration.held import HeldRegistration
+from discoagent.client.registration.held import NO_INCARNATION, HeldRegistration, Stage
 from discoagent.client.registration.meta_ids import new_meta_id
 from discoagent.client.session import Call
 from discoagent.client.specs import LifetimeSpec, MetaSpec, Spec
@@ -23,12 +23,12 @@ NO_REF = (0, 0)
 
 
 def draft_or_error(spec: LifetimeSpec, *, hold: bool) -> HeldRegistration | DiscoError:
-    """Return the registration that is to be made, or the error if `spec` is invalid."""
+    """Return a draft, or the error if `spec` is invalid."""
     try:
         spec, row = _drafted(spec)
     except DiscoError as error:
         return error
-    return HeldRegistration(spec, row, 0, 0.0, made=False, hold=hold)
+    return HeldRegistration(spec, row, NO_INCARNATION, 0.0, Stage.DRAFT, hold=hold)
 
 
 def amend(held: HeldRegistration, call: Call[Row]) -> None:
@@ -51,12 +51,12 @@ def amend(held: HeldRegistration, call: Call[Row]) -> None:
         if "weight" in said:
             spec = replace(spec, weights=extras.with_passing(spec.weights, said["weight"]))
     else:
-        raise held.unmade()
-    held.spec, held.row = _drafted(spec)
+        raise held.draft_error()
+    held.redraft(*_drafted(spec))
 
 
 def _as_sent(value: object) -> object:
-    """Return a value with plain texts and integers in place of subclasses, as the agent gets it."""
+    """Return a value with plain `str` and `int` instead of subclasses, as the agent gets it."""
     if isinstance(value, dict):
         return {key: _as_sent(it) for key, it in value.items()}
     if isinstance(value, list | tuple):
@@ -67,7 +67,7 @@ def _as_sent(value: object) -> object:
 
 
 def _drafted(spec: LifetimeSpec) -> tuple[LifetimeSpec, Row]:
-    """Return a copy that later changes of the caller's values do not reach, and its row."""
+    """Return a validated copy that shares no mutable value with the caller, and its row."""
     said = spec.register_call().arguments
     kind, pid, ttl_ms = rules.lifetime(said["lifetime"], "lifetime")
     lifetime = Lifetime.unpacked([kind, ttl_ms or pid or os.getpid()])

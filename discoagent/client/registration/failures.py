@@ -27,7 +27,7 @@ class KeeperReports:
             self._failures.report((held.name, what), f"{held.name} {what}: {error}{more}")
 
     def add_crash(self, bug: BaseException) -> None:
-        """Log that the keeper has ended."""
+        """Log that the keeper has crashed."""
         text = "registrations are no longer renewed or restored, because of an internal error"
         self._failures.report(None, text, "restart this program", bug=bug)
 
@@ -38,7 +38,7 @@ def _failure(call: PendingCall, error: DiscoError) -> str | None:
     if has_exited and call.purpose is Purpose.RESTORE and call.held.spec.wrapper is not None:
         return None  # the wrapper sees its child's exit itself
     if call.held.ended is not None:
-        return "is no longer registered" if call.held.made else "was not registered"
+        return "was not registered" if call.held.is_draft else "is no longer registered"
     if call.purpose is Purpose.RENEW:
         if isinstance(error, NoInstance):
             return "was renewed too late for its ttl, and is registered again"

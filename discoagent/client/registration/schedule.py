@@ -1,10 +1,14 @@
-"""The registrations that a client makes and holds, and the calls that they need. Pure.
+"""Decides which requests a keeper must send for the records of its client. No I/O and no clock.
 
-After each restart of the agent the client registers an instance again, with its previous `ref` and
-times, so that the agent adopts it without an event. It renews a lease after a third of its time. It
-repeats the deregistration of a closed instance until an agent has confirmed it; otherwise an
-instance that was closed while the agent was away would come back with the agent. It makes the
-drafts of `drafts.py` when an agent answers.
+The keeper calls `pending_calls`, sends the requests, and passes their outcomes to `settle`:
+
+- END: a closed record is deregistered. This is retried until an agent answers, because a restarted
+  agent would bring the instance back from its stored state.
+- RENEW: a lease is renewed after a third of its ttl.
+- RESTORE: after a restart of the agent, each record is registered again with its former ref and
+  times, so that watchers get no event. A lease is not renewed until then. A `LAPSED` record is
+  registered as a new instance instead. If the agent refuses, the record is lost.
+- MAKE: a draft is registered.
 """
 
 import heapq
@@ -16,12 +20,16 @@ from itertools import count, islice
 from typing import Any
 
 from discoagent.api.rules import target
-from discoagent.client.registration.held import (
+from discoagent.client.registration.held import HeldKey, HeldRegistration, Stage
+from discoagent.client.registration.succession import (
     ENDS,
-    HeldKey,
-    HeldRegistration,
+    abandon,
+    begin_end,
+    cancel_delay,
+    endangered,
+    pass_on,
+    supersede,
 )
-from discoagent.client.registration.succession import endangered, supersede
 from discoagent.client.session import Call, CallOutcome
 from discoagent.client.specs import Spec
 from discoagent.errors import DiscoError, NoInstance
@@ -54,9 +62,9 @@ class PendingCall:
 def supersede_by_drafts(
     path: str, settled: Sequence[PendingCall], ends: set[HeldRegistration]
 ) -> dict[HeldRegistration, HeldRegistration]:
-    """Call `supersede` for the drafts that these calls have made; return those `endangered`."""
+    """Make the drafts that were just confirmed the newest records; return `endangered` of them."""
     drafts = (it.held for it in settled if it.purpose is Purpose.MAKE)
-    made = [held for held in drafts if held.made and not held.over]
+    made = [held for held in drafts if not held.is_draft and not held.over]
     if not made:
         return {}
     supersede(path, made)
@@ -64,10 +72,11 @@ def supersede_by_drafts(
 
 
 def repetitions(raced: Iterable[HeldRegistration]) -> list[PendingCall]:
-    """Return the calls that register `endangered` drafts again; each is `busy` from now on."""
+    """Return the requests that repeat endangered drafts, and mark their records as `busy`."""
     wanted = [it for it in dict.fromkeys(raced) if not it.closing]
     for held in wanted:
-        held.busy, held.lapsed, held.incarnation = True, True, 0
+        held.busy = True
+        held.mark_lapsed()
     return [PendingCall(it, Purpose.RESTORE, it.restore_call()) for it in wanted]
 
 
@@ -81,7 +90,7 @@ class HeldRegistrations:
         self._leases: list[tuple[float, int, HeldRegistration]] = []  # a heap by time of renewal
         self._sequence = count()
         self._incarnation: int | None = None  # of the agent that is connected
-        self._unconfirmed: deque[HeldRegistration] = deque()  # by that incarnation
+        self._unconfirmed: deque[HeldRegistration] = deque()  # to be restored with that incarnation
 
     @property
     def idle(self) -> bool:
@@ -90,7 +99,7 @@ class HeldRegistrations:
 
     def pause(self, now: float) -> float | None:
         """Return the seconds until the next call; None: no call is planned."""
-        if self._unconfirmed or self._closing or self._drafts:  # another call for one is under way
+        if self._unconfirmed or self._closing or self._drafts:  # another call for one is in flight
             return BUSY_RETRY_SECONDS
         due = self.next_renewal()
         return None if due is None else due - now
@@ -104,11 +113,11 @@ class HeldRegistrations:
         return key in self._drafts
 
     def holds(self, held: HeldRegistration) -> bool:
-        """Return whether it is held, or waits for the agent."""
+        """Return whether this record is held, or is a waiting draft."""
         return self._holds(held) or self._drafts.get(held.key) is held
 
     def instance(self, name: str) -> HeldRegistration | None:
-        """Return the held instance with this name, or this part of it; None if not exactly one."""
+        """Return the instance that a full or partial name matches; None unless it is unique."""
         service, instance, _ = target(name, "id")
         found = [
             held
@@ -119,10 +128,11 @@ class HeldRegistrations:
 
     def add(self, held: HeldRegistration) -> None:
         """Hold a registration that the agent has just confirmed, or a draft."""
-        if not held.made:
+        if held.is_draft:
             if (former := self._drafts.get(held.key)) is not None:
-                former.pass_on(held)
-                held.sent = held.sent or former.sent
+                pass_on(former, held)
+                if former.stage is Stage.SENT:
+                    held.mark_sent()
             self._drafts[held.key] = held
             return
         if held.successor is not None:  # another thread has overtaken this one
@@ -133,7 +143,7 @@ class HeldRegistrations:
         self._plan_renewal(held)
 
     def remove(self, held: HeldRegistration) -> None:
-        """Stop holding it."""
+        """Forget a record without ending it."""
         for table in (self._held, self._closing, self._drafts):
             if table.get(held.key) is held:
                 del table[held.key]
@@ -142,35 +152,26 @@ class HeldRegistrations:
         return self._held.get(held.key) is held
 
     def close(self, held: HeldRegistration) -> None:
-        """Stop holding it, and deregister it with the next pending calls.
+        """Stop holding a record, and schedule its end.
 
-        A draft that an agent may have got is made first: only the answer tells whether it is ours.
+        A draft that was sent is registered first: only the answer tells whether the id is ours.
         """
-        held.closing = True
-        if held.made:
+        held.mark_closing()
+        if not held.is_draft:
             self.remove(held)
             self._closing[held.key] = held
-        elif not held.sent:
+        elif held.stage is Stage.DRAFT:
             self.remove(held)
 
     def abandon(self, held: HeldRegistration) -> None:
-        """Close a registration whose caller gets no handle, unless it repeats an earlier one."""
-        held.orphaned = True
-        if held.repeats or (not held.made and held.key in self._held):
-            return
-        self.close(held)
-        later = held.successor
-        while later is not None and later.orphaned and later.repeats:  # these stayed only for it
-            later.repeats = False
-            self.close(later)
-            later = later.successor
-        if later is not None:
-            later.repeats = False
+        """Close a registration whose caller gets no handle, unless it existed before."""
+        updates_held_instance = held.is_draft and held.key in self._held
+        abandon(held, self.close, is_needed=updates_held_instance)
 
     def close_all(self) -> None:
         """Close the registrations that end with their client, and stop holding all."""
         for held in self._closing.values():
-            held.end_at = 0.0
+            cancel_delay(held)
         for held in [*self._held.values(), *self._drafts.values()]:
             if held.closing or (held.hold and held.spec.ends_with_client):
                 self.close(held)
@@ -187,21 +188,26 @@ class HeldRegistrations:
         return None
 
     def pending_calls(self, incarnation: int, now: float) -> list[PendingCall]:
-        """Return the next calls to this incarnation of the agent; each is `busy` from now on.
+        """Return the requests that are due, and mark their records as `busy`.
 
-        There may be more: ask again when these are done. The number is limited, so that leases do
-        not wait for the calls of thousands of other registrations.
+        A new `incarnation` means that the agent has restarted. Call this until it returns nothing:
+        a batch is limited, so that renewals do not wait behind thousands of other requests.
         """
         if self._incarnation != incarnation:
             self._incarnation = incarnation
             self._unconfirmed = deque(self._held.values())
-        found = [*self._ends(now), *self._renewals(now), *self._restorations(), *self._makings()]
+        found = [
+            *self._ends(now),
+            *self._renewals(now),
+            *self._restorations(),
+            *self._draft_calls(),
+        ]
         for pending in found:
             pending.held.busy = True
         return found
 
     def forget(self, now: float) -> None:
-        """Drop closed registrations that have expired, or were registered again."""
+        """Drop closed registrations that have expired, or are lost or superseded."""
         for held in list(self._closing.values()):
             if not held.busy and (held.over or held.has_lapsed(now)):
                 ENDS.finish(held)
@@ -213,7 +219,7 @@ class HeldRegistrations:
         found = []
         for held in list(islice(waiting, PENDING_CALLS_MAX)):
             held.busy = True
-            if held.begin_end():
+            if begin_end(held):
                 found.append(PendingCall(held, Purpose.END, held.end_call()))
             else:
                 held.busy = False
@@ -234,14 +240,14 @@ class HeldRegistrations:
                 found.append(PendingCall(held, Purpose.RESTORE, held.restore_call()))
         return found
 
-    def _makings(self) -> list[PendingCall]:
+    def _draft_calls(self) -> list[PendingCall]:
         drafts = list(
             islice((it for it in self._drafts.values() if not it.busy), PENDING_CALLS_MAX)
         )
         for held in drafts:
-            if held.sent:
-                held.spec = held.spec.retried()
-            held.sent = True
+            if held.stage is Stage.SENT:
+                held.redraft(held.spec.retried(), held.row)
+            held.mark_sent()
         return [PendingCall(held, Purpose.MAKE, held.spec.register_call()) for held in drafts]
 
     def _renewals(self, now: float) -> list[PendingCall]:
@@ -256,24 +262,24 @@ class HeldRegistrations:
     def _plan_renewal(self, held: HeldRegistration, after: float | None = None) -> None:
         ttl_ms = held.spec.ttl_ms
         if ttl_ms is not None and not held.over:
-            start = held.renewed if after is None else after
-            held.due = start + ttl_ms / 1000 / RENEWALS_PER_TTL
-            heapq.heappush(self._leases, (held.due, next(self._sequence), held))
+            start = held.renewed_at if after is None else after
+            held.renew_at = start + ttl_ms / 1000 / RENEWALS_PER_TTL
+            heapq.heappush(self._leases, (held.renew_at, next(self._sequence), held))
             if len(self._leases) > 2 * len(self._held) + HEAP_SLACK:  # most have been closed
                 self._leases = [it for it in self._leases if self._is_planned(it[0], it[2])]
                 heapq.heapify(self._leases)
 
     def _is_planned(self, due: float, held: HeldRegistration) -> bool:
-        return held.due == due and self._holds(held)
+        return held.renew_at == due and self._holds(held)
 
     def settle(
         self,
         calls: Sequence[PendingCall],
         outcomes: Iterable[CallOutcome],
         broken: DiscoError | None,
-        asked: float,
+        sent_at: float,
     ) -> None:
-        """Process the outcomes of calls that were sent at `asked`.
+        """Process the outcomes of calls that were sent at `sent_at`.
 
         `broken` is the outcome of the calls without an answer, which will be repeated.
         """
@@ -282,11 +288,13 @@ class HeldRegistrations:
             if broken is not None and error is broken:
                 unanswered.append(pending)
                 continue
-            self.done(pending, row, error, asked)
+            self.done(pending, row, error, sent_at)
         self.undone(unanswered)
 
-    def done(self, pending: PendingCall, row: Any, error: DiscoError | None, asked: float) -> None:
-        """Process the outcome of a call that was sent at `asked`: the row, or the error.
+    def done(
+        self, pending: PendingCall, row: Any, error: DiscoError | None, sent_at: float
+    ) -> None:
+        """Process the outcome of a call that was sent at `sent_at`: the row, or the error.
 
         If the registration is lost, `held.ended` has the reason afterwards.
         """
@@ -297,53 +305,52 @@ class HeldRegistrations:
                 ENDS.finish(held)
                 self.remove(held)
             case Purpose.MAKE:
-                self._made(held, row, error, asked)
+                self._settle_draft(held, row, error, sent_at)
             case Purpose.RENEW if isinstance(error, NoInstance):
-                self._unknown_lease(held, error, asked)
+                self._unknown_lease(held, error, sent_at)
             case _ if error is None:
                 assert self._incarnation is not None
-                held.row, held.renewed, held.lapsed = row, asked, False
-                held.incarnation = self._incarnation
+                held.confirm(row, self._incarnation, sent_at)
                 self._plan_renewal(held)
             case Purpose.RENEW:
                 pass  # it is renewed again when it is due
             case _:
-                held.ended = error
+                held.mark_lost(error)
                 self.remove(held)
 
-    def _made(
-        self, held: HeldRegistration, row: Row, error: DiscoError | None, asked: float
+    def _settle_draft(
+        self, held: HeldRegistration, row: Row, error: DiscoError | None, sent_at: float
     ) -> None:
         if error is not None and isinstance(held.spec, Spec) and (other := held.spec.after(error)):
-            held.spec = other
+            held.redraft(other, held.row)
             return
         wanted = self.holds(held)
         self.remove(held)
         if error is not None:
-            held.ended = None if held.closing else error
+            if not held.closing:
+                held.mark_lost(error)
             return
         assert self._incarnation is not None
-        held.row, held.renewed, held.incarnation = row, asked, self._incarnation
-        held.made = True  # last: handles read it without a lock
+        held.confirm(row, self._incarnation, sent_at)
         if wanted and held.closing:
             self.close(held)
         elif wanted and held.hold:
             self.add(held)
 
-    def _unknown_lease(self, held: HeldRegistration, error: NoInstance, asked: float) -> None:
+    def _unknown_lease(self, held: HeldRegistration, error: NoInstance, sent_at: float) -> None:
         """Register a lease again if it expired, for example because this process was suspended.
 
         Otherwise it was deregistered by another process, and is lost.
         """
-        if held.has_lapsed(asked):
-            held.lapsed, held.incarnation = True, 0
+        if held.has_lapsed(sent_at):
+            held.mark_lapsed()
             self._unconfirmed.append(held)
         else:
-            held.ended = error
+            held.mark_lost(error)
             self.remove(held)
 
     def undone(self, unanswered: Iterable[PendingCall]) -> None:
-        """Plan calls again that have no outcome, because the agent went away."""
+        """Reschedule requests that got no answer."""
         for pending in unanswered:
             self._incarnation = None
             pending.held.busy = False

@@ -1,19 +1,27 @@
-"""Several registrations of one id."""
+"""Decides which record may end an instance if a process registers one id several times.
+
+The agent sees one instance, however many calls and clients have registered it. So the records of an
+id form a chain by `successor`, across all clients of the process, and only the last may end it.
+"""
 
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from weakref import WeakValueDictionary
 
-from discoagent.client.registration.held import HeldKey, HeldRegistration, _is_open, _owner_of
+from discoagent.client.registration.held import HeldKey, HeldRegistration, owner_of
+from discoagent.client.registration.overlaps import Overlaps
 from discoagent.client.specs import Spec
+from discoagent.errors import NoInstance
 from discoagent.model.instance import Body
 from discoagent.model.rows import BODY, NODE, Row, is_meta
 from discoagent.portability import after_fork_in_child
 
-LATE_SECONDS = 1.0  # for which an instance that came too late stays: its caller may try again
+LATE_SECONDS = 1.0  # an instance stays so long after a late answer, because its caller may retry
 
-# Over all clients of this process: the newest registration of an id, which alone may end it. Agents
-# in two containers can have the same path, so the key includes the node.
+ENDS = Overlaps[HeldRegistration]()
+"""The records of all clients whose end is in flight."""
+
+# By socket path, node and key: agents in two containers can have the same path.
 _newest: WeakValueDictionary[tuple[str, str, HeldKey], HeldRegistration] = WeakValueDictionary()
 _newest_lock = threading.Lock()
 
@@ -27,62 +35,111 @@ def _forget_parent() -> None:
 after_fork_in_child(_forget_parent)
 
 
-def supersede(path: str, made: Iterable[HeldRegistration]) -> None:
-    """Make each of these the successor of an earlier registration of its id on this agent."""
+def supersede(path: str, confirmed: Iterable[HeldRegistration]) -> None:
+    """Make each record the newest of its id on the agent with this socket path."""
     with _newest_lock:
-        for held in made:
-            place = (path, held.row[NODE], held.key)
-            former = _newest.get(place)
+        for held in confirmed:
+            key = (path, held.row[NODE], held.key)
+            former = _newest.get(key)
             if former is not None and former is not held:
-                former.pass_on(held)
-                held.repeats = _has_other_user(former, held)
-            _newest[place] = held
+                pass_on(former, held)
+                held.existed_before = _has_other_user(former, held)
+            _newest[key] = held
+
+
+def pass_on(former: HeldRegistration, successor: HeldRegistration) -> None:
+    """Link two records. One that is bound to a process is lost if the owner changes."""
+    if former.spec.is_exclusive and former.spec.process != successor.spec.process:
+        former.replaced = True
+        if former.is_open:
+            former.mark_lost(NoInstance(f"{former.name} now belongs to another owner", field="id"))
+    former.successor = successor  # last: handles read it without a lock
 
 
 def _has_other_user(former: HeldRegistration, held: HeldRegistration) -> bool:
-    """Return whether the instance of `held` must stay if that registration is undone."""
-    if _is_open(former):
-        return held.repeats or former.hold
-    return held.repeats and not _was_to_end(former, held.row)
+    """Return whether the instance must stay if the call of `held` is undone."""
+    if former.is_open:
+        return held.existed_before or former.hold  # the keeper may not have restored it yet
+    return held.existed_before and not _was_about_to_end(former, held.row)
 
 
-def _was_to_end(former: HeldRegistration, row: Row) -> bool:
-    """Return whether this row is the one that `former` was about to remove."""
-    if not (former.closing and (former.spec.ends_with_handle or former.deregistered)):
-        return False
-    if _owner_of(row) != _owner_of(former.row):
+def _was_about_to_end(former: HeldRegistration, row: Row) -> bool:
+    """Return whether this row is the one that the pending end of `former` would have removed."""
+    if not (former.closing and _close_removes(former)) or owner_of(row) != owner_of(former.row):
         return False
     return is_meta(row) or Body.unpack(row[BODY]).ref == Body.unpack(former.row[BODY]).ref
 
 
-def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
-    """Return whether to end a registration that was answered after its timeout; if so, close it.
+def _close_removes(held: HeldRegistration) -> bool:
+    return held.spec.ends_with_handle or held.deregistered
 
-    Each call adds a meta, but an instance may be wanted by others: by a handle of this process,
-    or because it was there before, or is meant to outlast its client.
+
+def abandon(
+    held: HeldRegistration, close: Callable[[HeldRegistration], None], *, is_needed: bool
+) -> None:
+    """Undo a registration whose caller gets no handle, unless the instance existed before.
+
+    `close` schedules the end of a record. `is_needed` keeps the instance in any case.
+    """
+    held.orphaned = True
+    if held.existed_before or is_needed:
+        return
+    close(held)
+    # Cancelled calls complete in any order. Later ones may have stayed only because of this one.
+    later = held.successor
+    while later is not None and later.orphaned and later.existed_before:
+        later.existed_before = False
+        close(later)
+        later = later.successor
+    if later is not None:
+        later.existed_before = False
+
+
+def claim_late(path: str, held: HeldRegistration, now: float) -> bool:
+    """Return whether to undo a registration that was answered after its caller gave up.
+
+    If so, the record becomes the newest and is marked as closing; the caller must schedule its end.
+    A meta is always undone, because each call adds one. An instance stays if it has an open handle,
+    existed before, or is meant to outlast its client.
     """
     if isinstance(held.spec, Spec):
         if not (held.hold and held.spec.ends_with_client):
             return False
         held.end_at = now + LATE_SECONDS
     with _newest_lock:
-        place = (path, held.row[NODE], held.key)
-        former = _newest.get(place)
-        if held.repeats if former is None else _is_open(former) or _has_other_user(former, held):
+        key = (path, held.row[NODE], held.key)
+        if (former := _newest.get(key)) is not None:
+            if former.is_open or _has_other_user(former, held):
+                return False
+            pass_on(former, held)
+        elif held.existed_before:
             return False
-        if former is not None:
-            former.pass_on(held)
-        _newest[place], held.closing = held, True
-    held.renewed = now  # its lease has only just begun
+        _newest[key] = held
+        held.mark_closing()
+    return True
+
+
+def cancel_delay(held: HeldRegistration) -> None:
+    """Let the end of a late registration be sent at once, because its client is closing."""
+    held.end_at = 0.0
+
+
+def begin_end(held: HeldRegistration) -> bool:
+    """Return whether the end of a `busy` record may be sent. If so, call `ENDS.finish` after it."""
+    ENDS.begin(held)  # first: a new registration either sees this, or has made the record `over`
+    if held.over or not _close_removes(held):
+        ENDS.finish(held)
+        return False
     return True
 
 
 def endangered(
-    made: Iterable[HeldRegistration], ends: Iterable[HeldRegistration]
+    confirmed: Iterable[HeldRegistration], ends: Iterable[HeldRegistration]
 ) -> dict[HeldRegistration, HeldRegistration]:
-    """Return the `ends` that have a successor among `made`, each with that successor.
+    """Map each of the `ends` that has a successor among `confirmed` to that successor.
 
-    To the agent both are one instance of one process. If it got the end last, it has removed it.
+    If the agent executed the end last, it has removed the new instance. So the caller must wait for
+    these ends, and then register their successors again.
     """
-    new = set(made)
+    new = set(confirmed)
     return {former: newest for former in ends if (newest := former.newest()) in new}

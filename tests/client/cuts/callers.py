@@ -12,6 +12,7 @@ from functools import partial
 
 from discoagent import AgentUnavailable, Disco, DiscoError
 from discoagent.aio import AsyncDisco
+from discoagent.client.registration.held import Stage
 from tests.client.blocking import Loop
 from tests.loop_time import skip
 from tests.waiting import DEADLINE
@@ -171,7 +172,7 @@ def late_readers():
 
 def is_being_repeated(handle):
     """Return whether the keeper is sending a draft again. It may not hold that one any more."""
-    return handle._held.lapsed and handle._held.busy
+    return handle._held.stage is Stage.LAPSED and handle._held.busy
 
 
 def _has_no_calls(registrations, incarnation):
