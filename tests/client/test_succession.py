@@ -4,14 +4,24 @@ import asyncio
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack
 
 import pytest
 
 from discoagent.aio import AsyncDisco
+from tests.client.cuts.callers import CALLERS
 from tests.client.relay import Relay
 from tests.waiting import DEADLINE, wait_until
 
 LATE = 0.05  # seconds; enough for a `register` that does not wait for the deregistration
+
+
+async def cancel(disco, call):
+    """Cancel a call that has begun, and wait until the client has completed it."""
+    task = asyncio.Task(call)
+    await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.gather(task, *disco._requests.keeper._changes, return_exceptions=True)
 
 
 @pytest.mark.parametrize("hold", [True, False])
@@ -101,10 +111,54 @@ async def test_a_cancelled_register_leaves_what_a_closed_handle_has_not_ended(ag
             if static:
                 other.register(lifetime, id="x", lifetime=["static"])
 
-            call = asyncio.Task(disco.register(lifetime, id="x", port=5, static=static, hold=False))
-            await asyncio.sleep(0)
-            call.cancel()
-            await asyncio.gather(call, *disco._requests.keeper._changes, return_exceptions=True)
+            await cancel(disco, disco.register(lifetime, id="x", port=5, static=static, hold=False))
             await closed.close()
 
         assert [it.port for it in other.list() if it.service == lifetime] == [5]
+
+
+@pytest.mark.parametrize("kind", CALLERS)
+@pytest.mark.parametrize("newer_is_draft", [True, False])
+def test_a_late_draft_leaves_the_newer_registration(agent, path, kind, newer_is_draft):
+    with ExitStack() as stack, agent.raw() as raw:
+        older = CALLERS[kind](f"{path}2", stack, require=False)  # another name of the same socket
+        newer = CALLERS[kind](path, stack, require=False)
+        os.symlink(path, f"{path}2")
+        for caller in (older, newer):
+            stack.callback(caller.run, caller.disco.close)
+        older.is_keeper_late = True
+        older.run(lambda: older.disco.register("late", id="x", port=1))
+        if not newer_is_draft:
+            os.symlink(agent.socket, path)
+        handle = newer.run(lambda: newer.disco.register("late", id="x", port=2))
+        if newer_is_draft:
+            os.symlink(agent.socket, path)
+        wait_until(lambda: "@" in handle.name)
+
+        older.is_keeper_late = False
+        wait_until(lambda: older.is_settled(raw.ask("hello")["incarnation"]))
+        older.run(older.disco.close)
+
+        assert [it.port for it in raw.list("late")] == [2]
+
+
+async def test_a_cancelled_draft_leaves_the_instance_of_an_earlier_one(agent, path):
+    async with AsyncDisco(path, timeout=DEADLINE, require=False) as disco:
+        handle = await disco.register("kept", id="x")
+        repetition = await disco.register("kept", id="x")
+        disco._requests.keeper.abandon(repetition._held)  # an eager task would finish uncancelled
+        os.symlink(agent.socket, path)
+
+        assert await disco.wait("kept")
+        await handle.close()
+        assert await disco.list("kept") == []
+
+
+def test_a_draft_that_is_never_sent_leaves_that_of_another_client(agent, path, connect):
+    with connect(path, timeout=DEADLINE, require=False) as older:
+        older.register("unsent", id="x", port=1, shared=True)
+        with connect(path, require=False) as newer:
+            newer.register("unsent", id="x", port=2, shared=True)
+        os.symlink(agent.socket, path)
+
+        assert [it.port for it in older.wait("unsent", timeout=DEADLINE)] == [1]

@@ -76,4 +76,4 @@ def test_only_its_owner_assigns_a_field_of_a_registration():
                 assigned[module_name(path).removeprefix("discoagent.client.")].add(target.attr)
 
     assert assigned == {owner: set(it.split()) for owner, it in REGISTRATION_OWNERS.items()}
-    assert names.difference(*assigned.values()) == {"hold"}  # constant
+    assert names.difference(*assigned.values()) == {"hold", "serial"}  # constant

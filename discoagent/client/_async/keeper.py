@@ -250,8 +250,10 @@ class AsyncKeeper:
 
     async def _serve(self, connection: AsyncConnection) -> None:
         """Make the calls that are due. Raises if the agent went away."""
-        incarnation = (await connection.greeting(self._pool.timeout)).incarnation
-        while pending := self._held.pending_calls(incarnation, time.monotonic()):
+        agent = await connection.greeting(self._pool.timeout)
+        while pending := self._held.pending_calls(
+            agent.incarnation, time.monotonic(), connection.real_path, agent.node
+        ):
             await self._call(connection, pending)
         self._move()  # closed registrations may have expired without a call
 

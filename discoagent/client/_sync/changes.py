@@ -33,7 +33,7 @@ Results = list[HeldRegistration | DiscoError]
 
 
 class Undo(Enum):
-    """Whether to end a registration that the agent executes after its caller has given up."""
+    """When a late answer goes to `Attempt.read_late`, which decides whether to undo it."""
 
     ALWAYS = "the caller gets an error, and no handle"
     NEVER = "the caller gets a draft, which the keeper retries"

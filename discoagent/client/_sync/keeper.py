@@ -324,8 +324,7 @@ class Keeper:
 
     def _serve(self, connection: Connection) -> None:
         """Make the calls that are due, then wait for more. Raises if the agent went away."""
-        incarnation = connection.greeting(self._pool.timeout).incarnation
-        while pending := self._pending_calls(incarnation):
+        while pending := self._pending_calls(connection):
             self._call(connection, pending)
         with self._lock:
             now, self._serving = time.monotonic(), True
@@ -345,9 +344,10 @@ class Keeper:
         wait(seconds)
         self._resting = False
 
-    def _pending_calls(self, incarnation: int) -> list[PendingCall]:
+    def _pending_calls(self, connection: Connection) -> list[PendingCall]:
+        agent, path = connection.greeting(self._pool.timeout), connection.real_path
         with self._lock:
-            return self._held.pending_calls(incarnation, time.monotonic())
+            return self._held.pending_calls(agent.incarnation, time.monotonic(), path, agent.node)
 
     def _call(self, connection: Connection, pending: list[PendingCall]) -> None:
         asked, self._asking = time.monotonic(), True

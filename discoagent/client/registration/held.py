@@ -4,8 +4,9 @@ Each field is assigned only in the module that its group names. `tests/house/tes
 enforces this. All times are monotonic seconds.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
+from itertools import count
 from typing import TypeVar
 
 from discoagent.client.session import Call
@@ -66,7 +67,9 @@ class HeldRegistration:
     deregistered: bool = False  # closed by `Disco.deregister`, which also ends a shared instance
     ended: DiscoError | None = None  # why it was lost without being closed; a handle's `lost`
 
-    hold: bool = True  # the argument of `register`: the keeper renews and restores it; constant
+    # Constant.
+    hold: bool = True  # the argument of `register`: the keeper renews and restores it
+    serial: int = field(default_factory=count().__next__)  # a later call's record has a higher one
 
     # Assigned in `succession`.
     successor: "HeldRegistration | None" = None  # the next record of this id in this process

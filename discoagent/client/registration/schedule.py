@@ -27,8 +27,9 @@ from discoagent.client.registration.succession import (
     begin_end,
     cancel_delay,
     endangered,
-    pass_on,
+    replace_draft,
     supersede,
+    yield_to_later_call,
 )
 from discoagent.client.session import Call, CallOutcome
 from discoagent.client.specs import Spec
@@ -67,7 +68,7 @@ def supersede_by_drafts(
     made = [held for held in drafts if not held.is_draft and not held.over]
     if not made:
         return {}
-    supersede(path, made)
+    supersede(path, made, were_drafts=True)
     return endangered(made, ends - {it.held for it in settled})  # one pipeline keeps its order
 
 
@@ -130,9 +131,7 @@ class HeldRegistrations:
         """Hold a registration that the agent has just confirmed, or a draft."""
         if held.is_draft:
             if (former := self._drafts.get(held.key)) is not None:
-                pass_on(former, held)
-                if former.stage is Stage.SENT:
-                    held.mark_sent()
+                replace_draft(former, held)
             self._drafts[held.key] = held
             return
         if held.successor is not None:  # another thread has overtaken this one
@@ -187,11 +186,14 @@ class HeldRegistrations:
             heapq.heappop(self._leases)
         return None
 
-    def pending_calls(self, incarnation: int, now: float) -> list[PendingCall]:
+    def pending_calls(
+        self, incarnation: int, now: float, path: str = "", node: str = ""
+    ) -> list[PendingCall]:
         """Return the requests that are due, and mark their records as `busy`.
 
-        A new `incarnation` means that the agent has restarted. Call this until it returns nothing:
-        a batch is limited, so that renewals do not wait behind thousands of other requests.
+        A new `incarnation` means that the agent has restarted; `path` and `node` identify the
+        agent. A batch is limited, so that renewals do not wait behind thousands of other requests.
+        So repeat this until it returns nothing, and again after `pause`.
         """
         if self._incarnation != incarnation:
             self._incarnation = incarnation
@@ -200,7 +202,7 @@ class HeldRegistrations:
             *self._ends(now),
             *self._renewals(now),
             *self._restorations(),
-            *self._draft_calls(),
+            *self._draft_calls(path, node),
         ]
         for pending in found:
             pending.held.busy = True
@@ -240,15 +242,18 @@ class HeldRegistrations:
                 found.append(PendingCall(held, Purpose.RESTORE, held.restore_call()))
         return found
 
-    def _draft_calls(self) -> list[PendingCall]:
-        drafts = list(
-            islice((it for it in self._drafts.values() if not it.busy), PENDING_CALLS_MAX)
-        )
-        for held in drafts:
+    def _draft_calls(self, path: str, node: str) -> list[PendingCall]:
+        waiting = (it for it in self._drafts.values() if not it.busy)
+        found = []
+        for held in list(islice(waiting, PENDING_CALLS_MAX)):
+            if yield_to_later_call(path, node, held):
+                self.remove(held)
+                continue
             if held.stage is Stage.SENT:
                 held.redraft(held.spec.retried(), held.row)
             held.mark_sent()
-        return [PendingCall(held, Purpose.MAKE, held.spec.register_call()) for held in drafts]
+            found.append(PendingCall(held, Purpose.MAKE, held.spec.register_call()))
+        return found
 
     def _renewals(self, now: float) -> list[PendingCall]:
         found = []

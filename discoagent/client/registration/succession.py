@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Iterable
 from weakref import WeakValueDictionary
 
-from discoagent.client.registration.held import HeldKey, HeldRegistration, owner_of
+from discoagent.client.registration.held import HeldKey, HeldRegistration, Stage, owner_of
 from discoagent.client.registration.overlaps import Overlaps
 from discoagent.client.specs import Spec
 from discoagent.errors import NoInstance
@@ -35,16 +35,47 @@ def _forget_parent() -> None:
 after_fork_in_child(_forget_parent)
 
 
-def supersede(path: str, confirmed: Iterable[HeldRegistration]) -> None:
-    """Make each record the newest of its id on the agent with this socket path."""
+def supersede(
+    path: str, confirmed: Iterable[HeldRegistration], *, were_drafts: bool = False
+) -> None:
+    """Make each record the newest of its id on the agent with this socket path.
+
+    A draft yields instead if a later call was confirmed while its request was in flight.
+    """
     with _newest_lock:
         for held in confirmed:
             key = (path, held.row[NODE], held.key)
             former = _newest.get(key)
+            if were_drafts and _yield_to(former, held):
+                continue
             if former is not None and former is not held:
                 pass_on(former, held)
                 held.existed_before = _has_other_user(former, held)
             _newest[key] = held
+
+
+def yield_to_later_call(path: str, node: str, draft: HeldRegistration) -> bool:
+    """Supersede a draft if another client has registered its id since; return whether it has.
+
+    Otherwise the keeper that reconnects last would own the instance, and not the newest call.
+    """
+    with _newest_lock:
+        return _yield_to(_newest.get((path, node, draft.key)), draft)
+
+
+def _yield_to(newest: HeldRegistration | None, draft: HeldRegistration) -> bool:
+    if newest is None or not newest.is_open or newest.serial <= draft.serial:
+        return False
+    replace_draft(draft, newest)
+    return True
+
+
+def replace_draft(draft: HeldRegistration, successor: HeldRegistration) -> None:
+    """Let a later record stand for a draft, also if the later call is cancelled."""
+    successor.existed_before |= draft.is_open
+    if draft.stage is Stage.SENT:
+        successor.mark_sent()
+    pass_on(draft, successor)
 
 
 def pass_on(former: HeldRegistration, successor: HeldRegistration) -> None:

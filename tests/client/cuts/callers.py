@@ -50,6 +50,11 @@ class Caller:
 
         setattr(self._keeper, reconnecting, reconnect_unless_late)
 
+    @property
+    def may_send_drafts(self):
+        """True while a keeper's thread believes that it is connected. A task checks that first."""
+        return getattr(self._keeper, "_serving", False)
+
     def run(self, call):
         return self.start(call).result(DEADLINE)
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 CANCELLED_REPLACEMENT = "a cancelled `register` replaces another owner"
 CANCELLED_SHARED = "a cancelled `register` is shared"
 CANCELLED_AFTER_LOSS = "a cancelled `register` follows a removal that the holder has not seen"
-COMPETING_DRAFTS = "a draft competes with another client's draft, or its other kind of owner"
+COMPETING_OWNERS = "a draft races with another client's request for a different owner"
 LOST_STATE = "the agent loses its state after a change that the holder has not seen"
 
 
@@ -53,7 +53,7 @@ class Slot:
     closers: list = field(default_factory=list)  # the claims whose handles end `newest`
     is_disturbed: bool = False  # it was changed behind the back of `newest`
     is_forgotten: bool = False  # the agent has lost its state since `newest`
-    drafts: dict = field(default_factory=dict)  # by caller
+    drafts: dict = field(default_factory=dict)  # by caller, the newest last
     exemption: str | None = None
 
     @property
@@ -146,10 +146,10 @@ class Slot:
             return
         owners = {former_owner, *(it.owner for it in drafts)} - {None}
         callers = {it.caller for it in (*drafts, self.newest) if it}
-        if len(drafts) > 1 or (len(owners) > 1 and len(callers) > 1):
-            self.exemption = COMPETING_DRAFTS
-        elif not (self.exemption or self.conflicts(drafts[0])):
-            # Another client may restore its registration last, with the former values.
+        if len(owners) > 1 and len(callers) > 1:
+            self.exemption = COMPETING_OWNERS
+        elif not (self.exemption or self.conflicts(drafts[-1])):
+            # Another client's draft or restoration may arrive last, with its own values.
             restored = self.ports if self.is_forgotten and len(callers) > 1 else set()
-            self.register(drafts[0])
-            self.ports |= restored
+            self.register(drafts[-1])
+            self.ports |= restored | {it.port for it in drafts}

@@ -100,6 +100,7 @@ class Sequence:
     def work_offline(self):
         self._note("the agent goes away")
         self._relay.close()
+        wait_until(lambda: not any(it.may_send_drafts for it in self._callers))
         self._former_owners = {it: it.owner for it in self._slots}
         steps = {
             self._register: 4,
@@ -293,6 +294,7 @@ class Sequence:
             return
         self._claims.append((slot, claim))
         if self._is_offline:
+            slot.drafts.pop(claim.caller, None)
             slot.drafts[claim.caller] = claim
         else:
             assert slot.exemption or not slot.conflicts(claim)
