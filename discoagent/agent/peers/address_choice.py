@@ -1,6 +1,7 @@
 """Which address a node advertises. Pure: `own_address` collects the facts, and keeps the result.
 
-`_RULES` has the order, which the manual states in agent-reference.md#addresses.
+`_RULES` has the order. They are applied at the start, when the agent finds hosts or meets its first
+peer, when a peer cannot reach it, and when the host loses the address.
 """
 
 from collections import Counter

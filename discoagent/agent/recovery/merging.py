@@ -3,6 +3,9 @@
 The next incarnation begins with both. Only explicit requests of the interim win over the stored
 state. Reading a service file is no such request, and neither is a client's repetition of its
 registration: the next incarnation gets these again, and judges them by the stored state.
+
+An instance that was registered and has ended in the interim stays ended, even if its id is stored.
+A drain of the node, or a change of its maintenance or checks, also applies to what was stored.
 """
 
 from collections.abc import Sequence

@@ -10,6 +10,9 @@ state that never had a fact does not affect it.
 `updated_ms` cannot order the changes, because a check result or a new address also advances it.
 Instead, a state that begins to be used records a *version* of each fact: a digest and a logical
 time. A fact that no longer matches its digest has changed since.
+
+So a request that only repeats an outdated copy is not a change, and the merge undoes it. And a
+deregistration also ends the other name's copy, even one that was registered again with a new port.
 """
 
 from collections.abc import Iterable
