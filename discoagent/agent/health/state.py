@@ -12,7 +12,8 @@ Otherwise a nearly full disk would keep its host out of service.
 
 A pending check that still fails after `GRACE` gets the reason of that failure, so a service that
 starts in time causes no further event. That time doubles with each new reason, so one that varies
-causes only a few.
+causes only a few. `GRACE` begins again when the agent restarts, or when the check, address or port
+changes; only a different reason then causes an event.
 
 A `ttl` check never flaps. Its interval is a deadline, which does not say when the next report could
 end a hold, so after its first pass each report counts at once, as in Consul.
