@@ -38,7 +38,7 @@ def disconnect(disco: "AsyncDisco | Disco", socket_id: object) -> Coroutine[Any,
 
     Raises:
         InvalidRequest: the id is None, True, False or not a valid key.
-        Refused: this user may not track on the topic `phoenix:disconnect`.
+        Refused: this user may not use the agent's socket. `[policy]` does not apply to presence.
         AgentUnavailable: the agent was absent or stalled for 10 s, regardless of the client's
             `timeout` and `require`.
     """
