@@ -1,5 +1,15 @@
 """Load balancing and outlier ejection for calls by name. Pure: time and randomness are arguments.
 
+Two instances are drawn by weight. The second is taken only if the first is slow or busy beside it,
+and never if it is slow itself, it refuses, or its last call has failed. An instance is
+
+- slow, if each of its last TIMES_KEPT calls took over SLOW_FACTOR times as long as any of the
+  other's, and as the other's `waiting_seconds`, plus SLOW_MARGIN_SECONDS;
+- busy, if it has at least BUSY_CALLS_MIN calls in flight, and for its weight over BUSY_FACTOR times
+  as many as the other would have with this call;
+- refusing, if one of its last TIMES_KEPT statuses is 300 or more, and is over STATUS_FACTOR times
+  as frequent among its last STATUSES_KEPT as among the other's.
+
 Threads share a balancer without a lock, which a fork could leave locked. A race can at worst
 miscount a failure, or send a second probe.
 """
