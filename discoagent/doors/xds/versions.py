@@ -2,12 +2,14 @@
 
 A client that reconnects tells its last version, but not its endpoints. So the version lists digests
 of the names that have endpoints on other nodes. A new door whose agent lacks its peers does not
-empty those lists. If two digests collide, one list too many waits for the peers.
+empty those lists. If two digests collide, one list too many waits for the peers: the chance is
+1 in _DIGESTS for each remote name of the client.
 
 Envoy stores the version once for each cluster, and most services of a large fleet are remote. Then
 the version lists the other names instead, by checksums, because a collision would empty a list.
 That form takes a name that was never sent for a remote one. So it is only for a client that asks
 for all clusters, and thus learns its names from the door; gRPC adds names while it is disconnected.
+Such an Envoy still waits for the empty list of a cluster that it got just before the restart.
 """
 
 from collections.abc import Iterable
