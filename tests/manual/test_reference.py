@@ -51,9 +51,9 @@ LIMITS = {
     "messages that wait for all listeners; one user may have half of what the others leave": (
         "QUEUES_BYTES"
     ),
-    "unread messages with which a listener can go on over a restart": "REST_BYTES",
+    "unread messages with which a listener can resume after a restart": "REST_BYTES",
     "the same for all listeners; those with the fewest come first": "RESTS_BYTES",
-    "time after a start in which a listener can go on": "STAND_IN_LIFE",
+    "time after a start in which a listener can resume": "STAND_IN_LIFE",
     "forgotten senders whose return is still reported": "broadcast/FORGOTTEN_MAX",
     "a file": "system/BYTES_MAX",
     "TOML: parts of a dotted key, and levels of brackets": "system/DEPTH_MAX",
@@ -80,24 +80,14 @@ LIMITS = {
     "characters of a `ttl` note": "api/NOTE_MAX",
     "nodes": "core/NODES_MAX",
     "entries of a node": "ENTRIES_PER_NODE_MAX",
-    "latest changes that an agent keeps of one node": "RING_STEPS_MIN",
-    "the encoded size of one node's kept changes": "RING_BYTES_MAX",
-    "latest changes that an agent keeps of all other nodes together": "PEER_RINGS_STEPS_MAX",
-    "the estimated memory of these changes": "PEER_RINGS_BYTES_MAX",
     "labels of a node": "LABELS_MAX",
     "a label's value": "config/LABEL_VALUE_BYTES_MAX",
     "connections from one address; each peer needs two": "PEER_CONNECTIONS_PER_ADDRESS_MAX",
     "a message between agents": "core/MESSAGE_BYTES_MAX",
     "patterns of `export`, or of `export_topics`": "config/PATTERNS_MAX",
-    "messages a second on one connection; each KiB counts as one more message": (
-        "mesh/FRAMES_PER_SECOND"
-    ),
-    "data of one connection that the gateway has not read": "mesh/BACKLOG_BYTES_MAX",
-    "unread data of all incoming connections; also of all outgoing ones": "BACKLOGS_BYTES_MAX",
-    "answers that other datacenters have not read": "UNREAD_TELLS_BYTES_MAX",
-    "strangers at a gateway": "mesh/STRANGERS_MAX",
-    "strangers from one host": "STRANGERS_PER_HOST_MAX",
-    "connections from one host that are no longer strangers": "ASKERS_PER_HOST_MAX",
+    "incoming connections that have not yet sent a valid message": "mesh/STRANGERS_MAX",
+    "such connections from one host": "STRANGERS_PER_HOST_MAX",
+    "other connections from one host": "ASKERS_PER_HOST_MAX",
     "time without a valid message; then the connection is closed": "mesh/SILENT_ASKER_SECONDS",
     "keys in a key file": "model/KEYS_MAX",
     "installed cluster keys": "KEYS_INSTALLED_MAX",
@@ -131,9 +121,6 @@ LIMITS = {
     "credit of a new watch, in batches": "WATCH_CREDIT",
     "credit of a watch": "WATCH_CREDIT_MAX",
     "events of a watch that wait for credit; beyond that it gets a `reset`": "WATCH_PENDING_MAX",
-    "time between two lines about the same thing": "system/REPEAT_SECONDS",
-    "lines of one kind in a burst": "system/LINES_AT_ONCE",
-    "time between further lines of that kind": "system/SECONDS_A_LINE",
     "findings of one kind that `doctor` shows; one more line counts the rest": "system/SHOWN_MAX",
     "a frame of a client": "phoenix/FRAME_BYTES_MAX",
     "nesting of a frame": "phoenix/FRAME_DEPTH_MAX",
@@ -160,12 +147,11 @@ LIMITS = {
     "HTTP: a request body": "doors/http/BODY_BYTES_MAX",
     "HTTP: RE2 instructions for the patterns of a `?filter=`": "PATTERN_SIZE_MAX",
     "HTTP: the token": "TOKEN_BYTES_MAX",
-    "HTTP: TLS handshakes under way": "TLS_HANDSHAKES_MAX",
+    "HTTP: TLS handshakes in progress": "TLS_HANDSHAKES_MAX",
     "HTTP: time for a TLS handshake": "TLS_HANDSHAKE_SECONDS",
     "HTTP: established TLS connections": "TLS_CONNECTIONS_MAX",
     "HTTP: all unread answers": "doors/http/UNREAD_BYTES_MAX",
     "HTTP: kept JSON of the lists of all instances": "LISTS_BYTES_MAX",
-    "HTTP: time for which that JSON is kept after the last request for its list": "LISTS_SECONDS",
     "HTTP: time for a client to read 64 KiB, while the door is short of memory for answers": (
         "doors/http/READ_SECONDS"
     ),
@@ -208,21 +194,16 @@ LIMITS = {
     "xDS: streams": "doors/xds/STREAMS_MAX",
     "xDS: streams of one connection": "doors/xds/CONNECTION_STREAMS_MAX",
     "xDS: a connection without a stream": "doors/xds/IDLE_SECONDS",
-    "xDS: the names of all streams": "doors/xds/ALL_NAMES_BYTES_MAX",
-    "xDS: what each label of a name counts there, plus the name's length": (
-        "doors/xds/LABEL_BYTES"
-    ),
+    "xDS: the estimated memory of the names of all streams": "doors/xds/ALL_NAMES_BYTES_MAX",
     "xDS: all unfinished requests": "doors/xds/UNFINISHED_BYTES_MAX",
     "xDS: all unread responses; further ones wait": "doors/xds/UNSENT_BYTES_MAX",
     "xDS: time for a client to read while others wait; then it is disconnected": (
         "doors/xds/UNREAD_SECONDS"
     ),
-    "xDS: cached endpoints": "doors/xds/CACHED_BYTES_MAX",
 }
 # Numbers within sentences.
 SENTENCES = [
     ("limits", r"or after (\S+ s) without", "ALONE_AFTER"),
-    ("limits", r"waits (\d+) more round trips", "WELCOME_ROUND_TRIPS"),
     ("limits", r"at most (\S+ s) in all", "ALONE_AFTER_MAX"),
     ("agent-reference", r"keeps it for (\S+ s) more", "agent/peers/LOSS_SECONDS"),
     ("limits", r"has at least (\d+) peers", "PEERS_MIN"),

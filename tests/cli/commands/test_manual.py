@@ -188,6 +188,23 @@ def test_the_name_of_a_command_leads_to_its_help(ask: Ask) -> None:
     assert "--help" not in ask("manual", "firewall").err
 
 
+@pytest.mark.parametrize(
+    ("question", "answer"),
+    [
+        ("new hostname", "agent-reference#hostname-and-node-name-changes"),
+        ("changed IP address", "agent-reference#changing-the-ip-address"),
+        ("precedence", "agent-reference#precedence-of-configuration-settings"),
+        ("reload", "agent-reference#reloading-configuration-settings"),
+        ("flapping", "runbooks#a-node-is-flapping"),
+        ("bootstrap", "operating#bootstrap-and-start-order"),
+        ("start order", "operating#bootstrap-and-start-order"),
+        ("another machine", "operating#run-discoctl-from-another-machine"),
+    ],
+)
+def test_a_common_question_is_answered_in_the_first_results(ask, question, answer):
+    assert answer in offered(ask, *question.split())[:3]
+
+
 def test_matches_in_the_text_follow_those_in_headings(ask: Ask) -> None:
     found = offered(ask, "bundle")
 
