@@ -80,6 +80,8 @@ LIMITS = {
     "characters of a `ttl` note": "api/NOTE_MAX",
     "nodes": "core/NODES_MAX",
     "entries of a node": "ENTRIES_PER_NODE_MAX",
+    "latest changes that an agent keeps of one node": "RING_STEPS_MIN",
+    "latest changes that an agent keeps of all other nodes together": "PEER_RINGS_STEPS_MAX",
     "labels of a node": "LABELS_MAX",
     "a label's value": "config/LABEL_VALUE_BYTES_MAX",
     "connections from one address; each peer needs two": "PEER_CONNECTIONS_PER_ADDRESS_MAX",
@@ -88,6 +90,9 @@ LIMITS = {
     "incoming connections that have not yet sent a valid message": "mesh/STRANGERS_MAX",
     "such connections from one host": "STRANGERS_PER_HOST_MAX",
     "other connections from one host": "ASKERS_PER_HOST_MAX",
+    "messages a second on one connection; each KiB counts as one more message": (
+        "mesh/FRAMES_PER_SECOND"
+    ),
     "time without a valid message; then the connection is closed": "mesh/SILENT_ASKER_SECONDS",
     "keys in a key file": "model/KEYS_MAX",
     "installed cluster keys": "KEYS_INSTALLED_MAX",
