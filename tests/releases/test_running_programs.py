@@ -519,7 +519,8 @@ async def test_new_workers_of_an_old_gunicorn_master_warn_until_its_restart(site
     (site.directory / "hooks.py").write_text(GUNICORN_CONFIG)
     (site.directory / "shop.py").write_text(GUNICORN_APP)
     address = SimpleNamespace(port=free_port())
-    argv = [sys.executable, "-m", "gunicorn", "--no-control-socket", "--chdir", site.directory]
+    # gunicorn imports from the directory in which it starts, even with `--chdir`.
+    argv = ["env", "-C", site.directory, sys.executable, "-m", "gunicorn", "--no-control-socket"]
     argv += ["-c", site.directory / "hooks.py", "-e", f"DISCO_SOCKET={host.socket}"]
     argv += ["-k", "uvicorn.workers.UvicornWorker", "-b", f"127.0.0.1:{address.port}", "shop:app"]
 
