@@ -11,7 +11,7 @@ import pytest
 from discoagent.aio import AsyncDisco
 from tests.client.cuts.callers import CALLERS
 from tests.client.relay import Relay
-from tests.waiting import DEADLINE, wait_until
+from tests.waiting import DEADLINE, until, wait_until
 
 LATE = 0.05  # seconds; enough for a `register` that does not wait for the deregistration
 
@@ -149,7 +149,8 @@ async def test_a_cancelled_draft_leaves_the_instance_of_an_earlier_one(agent, pa
         disco._requests.keeper.abandon(repetition._held)  # an eager task would finish uncancelled
         os.symlink(agent.socket, path)
 
-        assert await disco.wait("kept")
+        await until(lambda: "@" in handle.name)  # a watch may show it before the answer arrives
+        assert await disco.list("kept")
         await handle.close()
         assert await disco.list("kept") == []
 
