@@ -20,6 +20,7 @@ from time import monotonic
 
 import zmq
 
+from discoagent.core.dialler import DIAL_TIMEOUT
 from discoagent.core.digest import hashed
 from discoagent.core.effects import DialOutcome
 from discoagent.core.entry import ReplicaId
@@ -326,9 +327,14 @@ class Transport:
     async def dial(self, endpoint: str, seconds: float = CONNECT_TIMEOUT) -> DialOutcome:
         """Find out why an endpoint is silent, and let its link act on that."""
         link = self._links.get(endpoint)
+        loop = asyncio.get_running_loop()
+        began_at = loop.time()
         if link is not None and (outcome := await link.known_outcome()):
             return outcome
-        outcome = await dial(endpoint, seconds)
+        # After DIAL_TIMEOUT the core dials again, and dates the failure too late. So subtract the
+        # wait for an acknowledgement, and as much again for late timers.
+        left = max(DIAL_TIMEOUT - 2 * (loop.time() - began_at), CONNECT_TIMEOUT)
+        outcome = await dial(endpoint, min(seconds, left))
         if link is not None and link is self._links.get(endpoint):
             link.dialled(outcome)
         return outcome

@@ -7,7 +7,9 @@ from dataclasses import replace
 import pytest
 import zmq
 
+from discoagent.core.dialler import DIAL_TIMEOUT
 from discoagent.core.effects import DialOutcome
+from discoagent.core.timing import LONG_CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint
 from discoagent.mesh import links
 from discoagent.mesh.lag import LagGauge
@@ -65,7 +67,8 @@ async def test_a_hello_wakes_a_link_that_was_never_connected():
 
 
 async def test_a_slow_handshake_with_a_live_host_is_neither_dialled_nor_begun_again(monkeypatch):
-    async def dial(_endpoint, _seconds):
+    async def dial(_endpoint, seconds):
+        assert links.ACK_SECONDS + seconds < DIAL_TIMEOUT  # the probe before it counts too
         return DialOutcome.SILENT
 
     monkeypatch.setattr("discoagent.mesh.transport.dial", dial)
@@ -89,7 +92,7 @@ async def test_a_slow_handshake_with_a_live_host_is_neither_dialled_nor_begun_ag
                     assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == PROBE_AFTER
 
                 monkeypatch.setattr(links.TcpConnection, "acknowledged_within", lambda *_: False)
-                assert await a.transport.dial(endpoint) is DialOutcome.SILENT
+                assert await a.transport.dial(endpoint, LONG_CONNECT_TIMEOUT) is DialOutcome.SILENT
     finally:
         slow.close()
 
