@@ -163,13 +163,13 @@ class ProgramHost:
             )
 
     @contextmanager
-    def running(self, *argv: str) -> Iterator[None]:
+    def running(self, *argv: str, stop_signal: int = signal.SIGTERM) -> Iterator[None]:
         """Run a program until the block ends."""
         process = self.start(*argv)
         try:
             yield
         finally:
-            process.terminate()
+            process.send_signal(stop_signal)
             process.wait(DEADLINE)
 
     def restart_agent(self) -> None:

@@ -1,6 +1,7 @@
 """The real Consul confirms what the tests of definition files and of filters expect."""
 
 import json
+import signal
 from contextlib import contextmanager, suppress
 from urllib.parse import quote
 
@@ -31,7 +32,10 @@ def consul(files, service, instances):
     with (
         scratch_directory() as directory,
         ProgramHost(directory) as host,
-        host.running("env", "CHECKPOINT_DISABLE=1", "consul", "agent", *flags),
+        # Just after its start, Consul can catch a SIGTERM and keep running.
+        host.running(
+            "env", "CHECKPOINT_DISABLE=1", "consul", "agent", *flags, stop_signal=signal.SIGKILL
+        ),
     ):
         wait_until(lambda: host.inside(listed) == instances)
         yield host
