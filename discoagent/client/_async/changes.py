@@ -71,7 +71,7 @@ class AsyncRegistrationRequests:
         The drafts are built first, so that invalid input fails even without an agent.
         """
         results = [draft_or_error(it, hold=hold) for it in specs]
-        # The keeper may be sending an earlier draft of the id, so the new one must follow it.
+        # An id with a waiting draft goes through the keeper, so that its requests stay in order.
         direct = {
             index: it
             for index, it in enumerate(results)

@@ -12,7 +12,7 @@ from discoagent.client.registration.held import HeldKey, HeldRegistration, Stage
 from discoagent.client.registration.overlaps import Overlaps
 from discoagent.client.specs import Spec
 from discoagent.errors import NoInstance
-from discoagent.model.instance import Body
+from discoagent.model.instance import packed_ref
 from discoagent.model.rows import BODY, NODE, Row, is_meta
 from discoagent.portability import after_fork_in_child
 
@@ -98,7 +98,7 @@ def _was_about_to_end(former: HeldRegistration, row: Row) -> bool:
     """Return whether this row is the one that the pending end of `former` would have removed."""
     if not (former.closing and _close_removes(former)) or owner_of(row) != owner_of(former.row):
         return False
-    return is_meta(row) or Body.unpack(row[BODY]).ref == Body.unpack(former.row[BODY]).ref
+    return is_meta(row) or packed_ref(row[BODY]) == packed_ref(former.row[BODY])
 
 
 def _close_removes(held: HeldRegistration) -> bool:
