@@ -102,12 +102,16 @@ def test_one_process_registers_both_servers(agent, connect, server):
         assert successor.update(tag="new").tags == ("new",)
 
 
-def test_a_lease_is_changed_by_its_name(agent, server):
+def test_a_replaced_lease_updates_its_successor_but_does_not_close_it(agent, server):
     with Disco(agent.socket, timeout=DEADLINE) as disco:
         handle = disco.register("lease", id="x", ttl="1h")
         take_over(agent, "lease", lifetime=["process", server()])
 
-        assert handle.update(tag="old").lifetime.kind == "process"
+        successor = handle.update(tag="old")
+        assert successor.lifetime.kind == "process"
+
+        handle.close()
+        assert disco.list("lease") == [successor]
 
 
 def test_after_a_restart_of_the_agent(cluster, connect, server):
