@@ -35,10 +35,10 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
 
 @subcommand(
     "render",
-    example="discoctl render upstream.j2 /etc/nginx/conf.d/web.conf "
+    example="discoctl render upstream.j2 /etc/nginx/conf.d/web.conf --keep-lost "
     "--exec 'nginx -t && nginx -s reload'\n"
-    "discoctl render haproxy.j2 /etc/haproxy/haproxy.cfg --check 'haproxy -c -f {}' "
-    "--exec 'systemctl reload haproxy'\n"
+    "discoctl render haproxy.j2 /etc/haproxy/haproxy.cfg --keep-lost "
+    "--check 'haproxy -c -f {}' --exec 'systemctl reload haproxy'\n"
     "discoctl render hosts.j2 - --once",
     exits={
         0: "--once: OUT is up to date",
@@ -89,6 +89,12 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
     "does not pass while the agent is alone.  [default: 5s]",
 )
 @click.option(
+    "--keep-lost",
+    is_flag=True,
+    help="While the agent has lost most peers, a service that their loss has emptied keeps its "
+    "instances in OUT. For templates without a fallback.",
+)
+@click.option(
     "--mode",
     metavar="MODE",
     callback=_octal,
@@ -121,6 +127,8 @@ def render(
     unreachable. If it is unreachable from the start, OUT stays as it is for the agent's
     remote.hide_after (60 s), and is then written without them; with --once it is not written.
     """
+    if how["keep_lost"] and not how["allow_empty"]:
+        usage("--keep-lost cannot be combined with --allow-empty 0, which keeps no instances")
     if problem := missing("jinja2"):
         usage(problem)
     from discoagent.cli import absent_agent

@@ -1,9 +1,11 @@
 """The grace period of `--allow-empty`, which each service in a rendered file has for itself."""
 
+from collections.abc import Mapping
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from discoagent.model.instance import Instance
+from discoagent.model.instance import Event, Instance
+from discoagent.model.peer_counts import PeerCounts
 
 
 class Snapshot(NamedTuple):
@@ -18,15 +20,37 @@ class GracePeriods:
 
     `last` has the services with instances in the file. `deadlines` has those that the current
     attempt has found empty; a deadline is infinite while the agent cannot know the service.
+
+    `lost` serves `--keep-lost`. It has the instances that each service's latest events have removed
+    by `node-down`. An empty service keeps these without a deadline; `last` may have only one of
+    them, because peers go down one by one. Call `take_status` between an event and a use of `lost`.
     """
 
-    def __init__(self, seconds: float) -> None:
+    def __init__(self, seconds: float, *, keep_lost: bool = False) -> None:
         self.last: dict[str, Snapshot] = {}
         self.deadlines: dict[str, float] = {}
+        self.lost: dict[str, list[Instance]] = {}
         self.alone = self.state_unread = False  # from the agent's status
         self._seconds = seconds
+        self._keep_lost = keep_lost
         self._previous: dict[str, float] = {}
         self._now = 0.0
+
+    def take_event(self, event: Event) -> None:
+        """Collect a removal by `node-down`; any other event clears its service's lost instances."""
+        instance = event.instance or event.before
+        if not self._keep_lost or instance is None:
+            return
+        if event.kind == "removed" and event.cause == "node-down":
+            self.lost.setdefault(instance.service, []).append(instance)
+        else:
+            self.lost.pop(instance.service, None)
+
+    def take_status(self, status: Mapping[str, Any]) -> None:
+        """Record the agent's status, and clear all lost instances unless most peers are lost."""
+        self.alone, self.state_unread = status["alone"], status["state_unread"]
+        if not PeerCounts.from_status(status).most_are_lost:
+            self.lost.clear()
 
     def begin_attempt(self, now: float) -> None:
         """Forget the deadlines of the services that were not empty in the previous attempt."""

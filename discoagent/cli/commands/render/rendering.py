@@ -17,6 +17,7 @@ from discoagent.cli.commands.render.shell import run_script
 from discoagent.cli.commands.render.template import NAMES_SECONDS, Template
 from discoagent.client.choice import WatchedInstances
 from discoagent.errors import AgentUnavailable, DatacenterUnreachable, DiscoError, TimeoutExpired
+from discoagent.model.instance import Event
 from discoagent.system.output_files import OutputFile
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ def attempts(
             event = watch.poll(longest if due is None else min(due - now, longest))
             if event is not None:
                 instances.apply(event)
+                rendering.take_event(event)
             elif not instances.synced:
                 yield None
             now = time.monotonic()
@@ -130,6 +132,7 @@ class Rendering:
         check: str | None,
         then: str | None,
         allow_empty: float,
+        keep_lost: bool,
     ) -> None:
         self.hindrance: str | None = "the agent has not sent all instances yet"
         self._disco = disco
@@ -139,10 +142,11 @@ class Rendering:
         self._reported = ""
         self._check = check
         self._then = then
-        self._grace = GracePeriods(allow_empty)
+        self._grace = GracePeriods(allow_empty, keep_lost=keep_lost)
         self._linked = True
         self._is_inherited = bool(target.read())  # from before this process: instances unknown
         self._reported_kept: set[tuple[str, bool]] = set()  # service, and whether without deadline
+        self._reported_lost: set[str] = set()
         self._known_empty: set[str] = set()  # the services that were reported to have no instances
         self._refused: bytes | None = None  # the text for which --check has last failed
         self._check_retry = RetrySchedule()
@@ -151,6 +155,10 @@ class Rendering:
     def take_link(self, up: bool) -> None:  # noqa: FBT001 - called by the client
         """Record that the agent went away or came back."""
         self._linked = up
+
+    def take_event(self, event: Event) -> None:
+        """Record an event of the own datacenter."""
+        self._grace.take_event(event)
 
     @property
     def uses_members(self) -> bool:
@@ -172,6 +180,8 @@ class Rendering:
             # No event announces a change of the agent's status, so poll for that.
             due = now + RETRY_SECONDS if deadline == inf else max(deadline, now + APART_SECONDS)
             again = min(due, again or due)
+        if self._grace.lost:  # also if none is kept yet, or a later loss would revive old instances
+            again = min(now + RETRY_SECONDS, again or inf)
         return code, again
 
     def _render(self, now: float) -> tuple[int | None, float | None]:
@@ -254,7 +264,7 @@ class Rendering:
             status = None
         if status is None:
             return "the agent is away"
-        self._grace.alone, self._grace.state_unread = status["alone"], status["state_unread"]
+        self._grace.take_status(status)
         if not status["ready"]:
             return "the agent is not ready yet"
         return "the agent is isolated from its peers" if status["isolated"] else None
@@ -288,6 +298,10 @@ class Rendering:
             self._say(f"{keeps}: {self._why_unknown(unknown)}")
         if empty := [name for name, is_unknown in new if not is_unknown]:
             self._say(f"{keeps} for now: no instances of {', '.join(empty)}")
+        if lost := sorted(self._template.kept_lost - self._reported_lost):
+            cause = "the agent has lost most of its peers"
+            self._say(f"{keeps}: {cause}, and may lack instances of {', '.join(lost)}")
+        self._reported_lost = self._template.kept_lost
 
     def _write(self, text: bytes) -> bool:
         """Write the file and run the command of --exec; return False if the check has failed."""

@@ -116,6 +116,7 @@ class Template:
         self.used: dict[str, int] = {}
         self._read: dict[str, Snapshot] = {}  # the services for which service() found instances
         self._kept: dict[str, list[Instance]] = {}  # the last instances of empty services
+        self._lost: dict[str, list[Instance]] = {}  # `grace.lost`, less what the template rejects
         self.used_services = False
         self._used_as: dict[tuple[str, str], str] = {}  # by datacenter and service
         self.used_members = False
@@ -145,7 +146,7 @@ class Template:
 
         Raises jinja2.TemplateError, and what an expression in the template raises.
         """
-        self._kept = {}
+        self._kept, self._lost = {}, dict(grace.lost)
         self._remote.start_over()
         try:
             text = self._render_until_stable(grace)
@@ -153,6 +154,11 @@ class Template:
             self._remote.check_outages()
         self._remote.end_unused()
         return text
+
+    @property
+    def kept_lost(self) -> set[str]:
+        """The empty services that have the instances of lost peers in the last text."""
+        return self._kept.keys() & self._lost.keys()
 
     def snapshots(self) -> dict[str, Snapshot]:
         """Return the services that have instances in the last text."""
@@ -187,13 +193,24 @@ class Template:
             template._module = None  # noqa: SLF001 - jinja2 has no public way
 
     def _keep_emptied(self, grace: GracePeriods) -> bool:
-        """Substitute the last instances of further empty services; return whether there are any."""
-        missing = grace.last.keys() - self.snapshots().keys() - self._kept.keys()
-        names = [it for it in missing if it in self.used and grace.protects(it)]
+        """Substitute instances for further empty services; return whether to render again."""
+
+        def is_protected(service: str) -> bool:
+            return service in self._lost or grace.protects(service)
+
+        found = self.snapshots().keys()
+        missing = (grace.last.keys() | self._lost.keys()) - found - self._kept.keys()
+        names = [it for it in missing if it in self.used and is_protected(it)]
         if not names and self.used_services:  # a loop over services() skips those that are gone
-            names = [it for it in missing if IN_DC not in it and grace.protects(it)]
-        self._kept.update((it, grace.last[it].instances) for it in names)
-        return bool(names)
+            names = [it for it in missing if IN_DC not in it and is_protected(it)]
+        self._kept.update((it, self._lost.get(it) or grace.last[it].instances) for it in names)
+        if names:
+            return True
+        # The usual grace period applies if no lost instance is selected, as after maintenance.
+        rejected = self.kept_lost - found
+        for service in rejected:
+            del self._kept[service], self._lost[service]
+        return bool(rejected)
 
     def fault(self, error: Exception) -> str:
         """Return the error of a template as one line with its place."""
