@@ -1,0 +1,149 @@
+"""The guide's proxies, while a firewall blocks the agents' ports but not those of the servers."""
+
+import re
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from socketserver import ThreadingTCPServer
+
+import pytest
+
+from discoagent import Disco
+from tests.doors.programs import AddressHandler, get
+from tests.lab.cluster import Cluster
+from tests.lab.hosts import SOCKET
+from tests.lab.installed import installed
+from tests.lab.waiting import DEADLINE, until, watched
+from tests.manual.documents import MANUAL
+from tests.soak import in_soak
+
+pytestmark = pytest.mark.lab
+
+PORTS = {"nginx": 8000, "haproxy": 8001}
+BEYOND_GRACE = 7.0  # the default of --allow-empty, and time for a reload
+FIREWALL = """
+table ip mistake {{
+    chain incoming {{
+        type filter hook input priority 0; ip saddr {{ {0} }} tcp dport 7800-7801 drop
+    }}
+    chain outgoing {{
+        type filter hook output priority 0; ip daddr {{ {0} }} tcp dport 7800-7801 drop
+    }}
+}}
+"""
+
+
+def guide_block(heading, language):
+    """Return the first block in a language below a heading of the guide."""
+    below = (MANUAL / "integrations.md").read_text(encoding="utf-8").split(f"\n## {heading}\n")[1]
+    return re.search(rf"(?ms)^```{language}\n(.*?)^```", below)[1]
+
+
+def by_command(host, template):
+    """Start `render` with the command in the template's first comment."""
+    command = "\n".join(re.findall(r"(?m)^#   (.*)", template))
+    name = re.match(r"discoctl render (\S+)", command)[1]
+    host.write(f"/srv/{name}", template)
+    host.check("systemd-run", "--working-directory=/srv", "sh", "-c", command)
+
+
+def by_unit(host, template):
+    """Start `render` as the shipped unit, with the guide's arguments."""
+    host.write("/etc/discoagent/render/web.j2", template)
+    host.write("/etc/discoagent/render/web.env", guide_block("As a configuration file", "ini"))
+    host.check("systemctl", "enable", "--now", "discoagent-render@web")
+
+
+def thread_in(lab, number):
+    return ThreadPoolExecutor(1, initializer=lab.enter, initargs=[number])
+
+
+@contextmanager
+def serving(lab, number):
+    """Run a web server on a host, which answers with its address."""
+    address = (lab.ipv4(number), 8080)
+    with (
+        thread_in(lab, number) as thread,
+        thread.submit(ThreadingTCPServer, address, AddressHandler).result() as server,
+    ):
+        server.daemon_threads = True  # haproxy keeps idle connections open
+        thread.submit(server.serve_forever, 0.05)
+        try:
+            yield f"{lab.ipv4(number)}:8080"
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def requesting(lab, port):
+    """Send requests to the proxy on host 1; yield the growing list of answers and errors."""
+    answers, ended = [], threading.Event()
+
+    def send():
+        while not ended.wait(0.01):
+            answers.append(get(port))
+
+    with thread_in(lab, 1) as thread:
+        sending = thread.submit(send)
+        try:
+            yield answers
+        finally:
+            ended.set()
+            sending.result(DEADLINE)
+
+
+def has_even_shares(answers, servers):
+    """Return whether each server gets about its share of the next requests."""
+    begin, count = len(answers), 20 * len(servers)
+    until(lambda: len(answers) >= begin + count, "further requests")
+    shares = Counter(answers[begin : begin + count])
+    return shares.keys() == servers and min(shares.values()) >= 10
+
+
+@pytest.mark.parametrize(
+    ("proxy", "start_render", "cut_off", "size"),
+    [
+        ("nginx", by_command, 1, 3),
+        in_soak("haproxy", by_command, 1, 5),  # the agent is isolated first
+        in_soak("nginx", by_unit, 2, 4),  # one peer stays alive
+    ],
+)
+def test_no_request_fails_while_the_agent_is_cut_off(proxy, start_render, cut_off, size):
+    """Host 1 has the proxy. The first `cut_off` hosts lose the others, which have the servers."""
+    with Cluster(size) as cluster, ExitStack() as stack:
+        lab = cluster.lab
+        near, far = lab.hosts[:cut_off], lab.hosts[cut_off:]
+        config = f'node = "h1"\nbind = "{cluster[1].endpoint}"\ninsecure = true\n'
+        host = stack.enter_context(installed(config=config, within=lab.command(1, [])))
+        host.check("systemctl", "start", "discoagent", proxy)
+        disco = stack.enter_context(Disco(str(host.path(SOCKET)), timeout=DEADLINE))
+        for peer in cluster.others(1):
+            peer.start(cluster.seeds)
+        nodes = {it.node for it in cluster.hosts}
+        until(lambda: all(it.knows(nodes) for it in cluster.others(1)), "the agents to meet")
+        servers = {stack.enter_context(serving(lab, it)) for it in far}
+        for number in far:
+            cluster[number].disco.register("web", port=8080, static=True)
+        start_render(host, guide_block(proxy, "jinja"))
+        answers = stack.enter_context(requesting(lab, PORTS[proxy]))
+        until(lambda: has_even_shares(answers, servers), "the proxy to use all servers")
+        answers.clear()
+
+        def failures():
+            return set(answers) - servers
+
+        for number in near:
+            lab.run(number, ["nft", "-f", "-"], FIREWALL.format(", ".join(map(lab.ipv4, far))))
+        until(lambda: not disco.list("web"), "the agent to give its peers up")
+        assert not watched(failures, BEYOND_GRACE)
+        assert has_even_shares(answers, servers)
+
+        for number in near:
+            lab.run(number, ["nft", "delete", "table", "ip", "mistake"])
+        until(lambda: len(disco.list("web")) == len(servers), "the peers to return")
+        until(lambda: has_even_shares(answers, servers), "the proxy to use all servers")
+        cluster[size].disco.deregister("web")
+        remaining = servers - {f"{lab.ipv4(size)}:8080"}
+        until(lambda: has_even_shares(answers, remaining), "the proxy to follow changes again")
+        assert not failures()
