@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
 from http.server import ThreadingHTTPServer
 
@@ -96,15 +96,35 @@ def by_dns(host, services="web", kind=A, *, places=(0,), truncated=False):
     return [tuple(it[begin + at * size :][:size] for at in places) for it in answers]
 
 
-def by_glibc(_):
-    if lacks := missing("dnsmasq", "getent"):
+@contextmanager
+def glibc_host(*programs):
+    if lacks := missing("getent", *programs):
         pytest.skip(f"missing: {lacks}")
     with scratch_directory() as directory, ProgramHost(directory) as host:
         host.bind("nameserver 127.0.0.1\n", "/etc/resolv.conf")
-        resolvers.register(host, "web", *ADDRESSES["web"])  # outside the host's subnet
-        with host.running(*resolvers.command(host, "dnsmasq")):
-            wait_until(partial(resolvers.looked_up, host, "web.service.consul"))
-            return host.lab.run(1, [sys.executable, "-c", GETADDRINFO]).split()
+        yield host
+
+
+def first_addresses(host, name_server):
+    with host.running(*name_server):
+        wait_until(partial(resolvers.looked_up, host, "web.service.consul"))
+        return host.lab.run(1, [sys.executable, "-c", GETADDRINFO]).split()
+
+
+def by_glibc_in_another_subnet(_):
+    with glibc_host("dnsmasq") as host:
+        resolvers.register(host, "web", *ADDRESSES["web"])
+        return first_addresses(host, resolvers.command(host, "dnsmasq"))
+
+
+def by_glibc_in_the_subnet(_):
+    """Without the limit, glibc always puts the address nearest to its own first."""
+    with glibc_host() as host:
+        resolvers.register(host, "web", *(host.lab.ipv4(12 * it) for it in range(1, 21)))
+        config = host.directory / "door.toml"
+        config.write_text('[dns]\nlisten = "127.0.0.1:53"\na_record_limit = 1\n')
+        door = [sys.executable, "-m", "discoagent.doors.dns", "--config", str(config)]
+        return first_addresses(host, door)
 
 
 def by_http(host):
@@ -139,7 +159,8 @@ def case(name, outcomes, draw, marks=(), **options):
         case("two names in turn", 20, by_dns, services="few web"),
         case("the second record", 20, by_dns, places=(1,)),
         case("the first two records", 4 * 3, by_dns, services="few", places=(0, 1)),
-        case("glibc behind dnsmasq", 20, by_glibc, pytest.mark.doors),
+        case("glibc behind dnsmasq", 20, by_glibc_in_another_subnet, pytest.mark.doors),
+        case("glibc with a_record_limit", 20, by_glibc_in_the_subnet, pytest.mark.doors),
         case("/v1/resolve", 4, by_http),
         *(case(way, SERVERS, partial(by_workers, way)) for way in WAYS),
     ],

@@ -63,6 +63,7 @@ PATTERNS_MAX = 1_000
 PATTERN_CHARACTERS_MAX = 1_024
 HISTORY_ROWS_MAX = 10_000_000
 HISTORY_DAYS_MAX = 3_650
+A_RECORD_LIMIT_MAX = 1_000  # so many A and AAAA records together fit into an answer by TCP
 LOG_FORMATS = ("text", "json", "journal")
 
 _DOMAIN_LABEL = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)", re.ASCII)
@@ -137,6 +138,7 @@ class DnsSettings:
     max_stale: float = MAX_STALE
     datacenter: str | None = None  # not a key: `http.datacenter`, if that is set
     node_targets: bool = False
+    a_record_limit: int = 0  # 0 means no limit
 
     def problems(self) -> Iterator[str]:
         """Yield a sentence for each combination of values that cannot be used."""
@@ -577,6 +579,7 @@ KEYS: Mapping[str, Key] = {
     "dns.max_stale": Key(_duration),
     "dns.allow": Key(_read(policy.networks), _listed),
     "dns.node_targets": Key(_flag, _worded),
+    "dns.a_record_limit": Key(_whole(0, A_RECORD_LIMIT_MAX)),
     "xds.listen": Key(_listen),
     "xds.allow": Key(_read(policy.networks), _listed),
     "xds.max_stale": Key(_duration),

@@ -12,7 +12,8 @@ REPLACEMENTS = {
     "watches": "run each handler with `discoctl watch` or `consul watch`, or for events with "
     "`discoctl listen`",
     "recursors": "let clients ask the host's resolver, and let that forward only Consul's domain",
-    "dns_config": "`ttl` in [dns] sets the TTLs; DNS also returns instances in the state warning, "
+    "dns_config": "`ttl` in [dns] sets the TTLs, and `a_record_limit` the number of addresses; "
+    "DNS also returns instances in the state warning, "
     "so in place of only_passing let the check fail",
     "node_meta": "put its entries into [labels]",
     "domain": _ADD_DOMAIN,

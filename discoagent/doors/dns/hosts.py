@@ -60,6 +60,11 @@ class Contents:
     def __iter__(self) -> Iterator[bytes]:
         return (self._data[begin:end] for begin, end in pairwise(self._bounds))
 
+    def sample(self, count: int) -> list[bytes]:
+        """Return `count` of them, chosen at random, without reading the others."""
+        data, bounds = self._data, self._bounds
+        return [data[bounds[at] : bounds[at + 1]] for at in random.sample(range(len(self)), count)]
+
     def shuffled(self, room: int, each: int) -> list[bytes]:
         """Return them in random order, as many as fill `room` bytes if each takes `each` more."""
         data, bounds, count = self._data, self._bounds, len(self)

@@ -125,17 +125,19 @@ class Responder:
         reverse: Reverse | None = None,
         incomplete: Callable[[Labels, Gap], None] = lambda *_: None,
         node_targets: bool = False,
+        a_record_limit: int = 0,
     ) -> None:
         """`ttl` in seconds; `serial`: the number of the last change, None while it is not known.
 
         `resolved` returns what is known about a name outside the domains. `incomplete` is called
-        with each name whose answer has a gap. `node_targets` is that setting.
+        with each name whose answer has a gap. `node_targets` and `a_record_limit` are settings.
         """
         self._resolved = resolved
         self._incomplete = incomplete
         self._zone = zone
         self._reverse = reverse or Reverse()
         self._ttl = ttl
+        self._a_record_limit = a_record_limit
         self._serial = serial
         self._cache = AnswerCache()
         self._targets = zone.node_targets() if node_targets else None
@@ -215,7 +217,15 @@ class Responder:
             hosts, own = self._elsewhere(names, domain, hosts, fetched, final=final)
         begin = _HEADER.size + len(question.wire)
         end = (TCP_BYTES if tcp else question.limit) - len(question.opt)
-        packer = Packer(domain, begin, end, ttl=self._ttl, truncates=not tcp, targets=self._targets)
+        packer = Packer(
+            domain,
+            begin,
+            end,
+            ttl=self._ttl,
+            truncates=not tcp,
+            targets=self._targets,
+            a_record_limit=self._a_record_limit,
+        )
         if hosts is not None and not self._add(packer, question, hosts, fetched, final=final):
             return None, Sections(Rcode.SERVFAIL)
         if tcp and not packer.complete:
@@ -319,6 +329,7 @@ class Packer:
         ttl: int,
         truncates: bool,
         targets: NodeTargets | None,
+        a_record_limit: int,
     ) -> None:
         """The records go from `begin` to `end` of the message. `targets`: of the own datacenter."""
         self._domain = domain
@@ -327,6 +338,8 @@ class Packer:
         self._end = end
         self._ttl = ttl
         self._truncates = truncates
+        self._a_record_limit = a_record_limit
+        self._is_limited = False  # `a_record_limit` has left out an address
         self._complete = True
         self._counts = [0, 0, 0]
         self._records: list[bytes] = []
@@ -335,7 +348,7 @@ class Packer:
 
     @property
     def complete(self) -> bool:
-        """True if no record of the answer was left out."""
+        """True if no record of the answer was left out for lack of room."""
         return self._complete
 
     def packed(self, rcode: int) -> Sections:
@@ -343,7 +356,9 @@ class Packer:
         flags = AA if self._complete or not self._truncates else AA | TC
         # A cached selection would always leave out the same instances.
         has_all = self._complete and self._counts[ADDITIONAL] == len(self._glue)
-        cacheable = has_all and (not self._glue or self._place <= POINTER_MAX)
+        cacheable = (
+            has_all and not self._is_limited and (not self._glue or self._place <= POINTER_MAX)
+        )
         glue = self._glue if cacheable else None
         return Sections(rcode, flags, tuple(self._counts), self._records, glue)
 
@@ -356,9 +371,9 @@ class Packer:
         elif wanted == RdataType.CNAME and hosts.alias is not None:
             self._add_answers(RdataType.CNAME, Contents([packed_name(hosts.alias)]))
         if wanted in (RdataType.A, RdataType.ANY):
-            self._add_answers(RdataType.A, hosts.ipv4)
+            self._add_addresses(RdataType.A, hosts.ipv4)
         if wanted in (RdataType.AAAA, RdataType.ANY):
-            self._add_answers(RdataType.AAAA, hosts.ipv6)
+            self._add_addresses(RdataType.AAAA, hosts.ipv6)
 
     def add_chain(
         self, wanted: int, chain: Sequence[str], addresses: Sequence[bytes], *, outside: bool
@@ -378,8 +393,8 @@ class Packer:
         for size, kind in _FAMILIES.items():
             if wanted in (kind, RdataType.ANY):
                 contents = Contents(it for it in addresses if len(it) == size)
-                selected = self._selected(contents, _ANSWER_HEAD.size)
-                self._complete &= len(selected) == len(contents)
+                selected, count = self._selected_addresses(contents)
+                self._complete &= len(selected) == count
                 for data in selected:
                     self._complete &= self._add(ANSWER, owner, kind, data, cached=not outside)
 
@@ -415,6 +430,10 @@ class Packer:
     def _add_answers(self, kind: int, contents: Contents) -> None:
         selected = self._selected(contents, _ANSWER_HEAD.size)
         self._complete &= self._add_all(ANSWER, self._answers(kind, selected)) == len(contents)
+
+    def _add_addresses(self, kind: int, addresses: Contents) -> None:
+        selected, count = self._selected_addresses(addresses)
+        self._complete &= self._add_all(ANSWER, self._answers(kind, selected)) == count
 
     def _add_services(self, hosts: Hosts) -> None:
         """Add SRV records, then the addresses of their targets as far as they fit."""
@@ -464,6 +483,15 @@ class Packer:
     def _selected(self, contents: Contents, head: int) -> list[bytes]:
         """Return contents of records in random order: all if they fit behind `head` bytes each."""
         return contents.shuffled(max(self._end - self._place, 0), head)
+
+    def _selected_addresses(self, addresses: Contents) -> tuple[list[bytes], int]:
+        """Return addresses of one family in random order, and how many a complete answer has."""
+        limit, count = self._a_record_limit, len(addresses)
+        if not 0 < limit < count:
+            return self._selected(addresses, _ANSWER_HEAD.size), count
+        self._is_limited = True
+        fitting_max = self._end // _ANSWER_HEAD.size  # bounds the work for a truncated answer
+        return addresses.sample(min(limit, fitting_max)), limit
 
     def _add_all(self, section: int, records: list[bytes]) -> int:
         """Add packed records until one does not fit; return their number."""

@@ -73,6 +73,7 @@ async def serve(follower: Follower, settings: DnsSettings) -> AsyncIterator[str]
         reverse=reverse,
         incomplete=reports.incomplete_answer,
         node_targets=settings.node_targets,
+        a_record_limit=settings.a_record_limit,
     )
     remote_names = RemoteNames(remotes, settings.domains, node_targets=settings.node_targets)
     waiting = Waiting(responder, resolver, remote_names)

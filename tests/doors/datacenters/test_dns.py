@@ -214,9 +214,9 @@ def test_dig(east, transport):
     assert dig("only.query.consul") == ["10.2.0.5"]
 
 
-def test_node_targets_are_those_of_the_datacenter_that_has_the_instance(east, tmp_path):
+def test_node_targets_and_the_record_limit_apply_to_another_datacenter(east, tmp_path):
     """The second instance has the address of a node in `east`, as if the networks overlapped."""
-    (tmp_path / "door.toml").write_text("dns.node_targets = true\n")
+    (tmp_path / "door.toml").write_text("dns.node_targets = true\ndns.a_record_limit = 1\n")
     overlapping = socket.inet_aton(HOSTS["east"]).hex()
     expected = ["SRV 1 1 1 a.node.west.consul.", f"SRV 1 1 2 {overlapping}.addr.west.consul."]
     with (
@@ -226,4 +226,6 @@ def test_node_targets_are_those_of_the_datacenter_that_has_the_instance(east, tm
     ):
         for name in ("placed.service.west", "placed.query"):
             assert summary(door.ready().ask(name, "SRV")) == ("NOERROR", expected)
+            answers = {tuple(door.addresses(name)) for _ in range(30)}
+            assert answers == {(HOSTS["east"],), (HOSTS["west"],)}
         assert door.addresses("a.node.west") == {HOSTS["west"]}
