@@ -56,11 +56,11 @@ def _row(figure: str, values: Sequence[float], unit: str, *goals: Goal) -> None:
 
 
 @contextmanager
-def running_door(socket: str, code: Code, name: str) -> Iterator[tuple[int, int]]:
+def running_door(socket: str, code: Code, name: str, *flags: str) -> Iterator[tuple[int, int]]:
     """Run a door; the value is its pid and its port."""
     argv = [
         *code.command(f"discoagent-{name}"),
-        *isolated("--socket", socket),
+        *isolated("--socket", socket, *flags),
         "--listen",
         "127.0.0.1:0",
     ]

@@ -145,8 +145,8 @@ TINY: dict[str, tuple[Callable[[], None], list[str]]] = {
         ["sN.service SRV", "all of these", "memory that the queries add"],
     ),
     "repeated_queries": (
-        partial(repeated_queries.main, names=2, queries=20, rounds=1),
-        ["A, 20 instances", "SRV, 20 instances", "truncated"],
+        partial(repeated_queries.main, names=2, crowd=30, queries=20, rounds=1),
+        ["A, 20 instances", "SRV, 20 instances", "truncated", "A, 3 of 30 instances"],
     ),
     "scale": (
         partial(
