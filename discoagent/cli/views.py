@@ -385,7 +385,7 @@ def check_line(it: JsonView) -> str:
     if "id" in it:
         line = f"[{it['id']}] {line}"
     if it.get("flapping"):
-        line += ", flapping" + (f" (penalty {it['penalty']:g})" if "penalty" in it else "")
+        line += ", flapping" + (f" (penalty {it['penalty']:g})" if it.get("penalty") else "")
     if it.get("ago_ms") is not None:
         line += f" ({span(it['ago_ms'])} ago, in {span(it['took_ms'])})"
     if it.get("failures", 0) > 1:

@@ -5,13 +5,14 @@ import socket
 
 import pytest
 
+from discoagent.client import Disco
 from discoagent.model.check import Check
 from tests.agent.harness import Cluster
 from tests.agent.health.test_reboot import Host
 from tests.releases.known import RELEASES, UP_TO_0_2
 from tests.releases.running import TODAY, Site
 from tests.soak import in_turn
-from tests.waiting import DEADLINE
+from tests.waiting import DEADLINE, wait_until
 
 pytestmark = pytest.mark.releases
 
@@ -76,3 +77,29 @@ def test_a_rollback_while_checks_are_pending_after_a_reboot(code_of):
         host.peer_sees(static="pending")
         host.exits_with(0)
         host.peer_sees(static="passing")
+
+
+def test_a_stored_hold_is_shown_by_later_peers_and_ends_after_the_upgrade(code_of):
+    holding = code_of(next(it for it in RELEASES if it.version == "0.14.0"))
+
+    def shown(host):
+        with Disco(host.socket) as disco:
+            checks = [check for it in disco.list("job", all=True) for check in it.checks]
+        return [(it["state"], it["flapping"]) for it in checks]
+
+    with Site() as site:
+        owner, *peers = site.cluster(holding, TODAY, holding)
+        script = site.directory / "alternate"
+        script.write_text('rm "$0.failed" || { touch "$0.failed"; exit 2; }')
+        check = Check.exec(["sh", str(script)], "100ms", fall=1)
+        owner.ask("register", service="job", lifetime=["static"], checks=[check.packed()])
+        wait_until(lambda: all(shown(it) == [("critical", True)] for it in peers))
+        assert "critical, flapping (penalty " in TODAY.discoctl(owner, "get", "job")
+
+        owner.stop()
+        owner.start(TODAY)
+        for code, state in ((0, "passing"), (2, "critical")) * 5:
+            script.write_text(f"exit {code}")
+            wait_until(lambda state=state: all(shown(it) == [(state, False)] for it in peers))
+        assert owner.ask("get", id="job")["checks"][0]["penalty"] == 0
+        assert [it.dropped() for it in peers] == [{}, {}]

@@ -485,7 +485,7 @@ class Checker:
         changed = self._record(one, outcome, took)
         # An earlier failure cannot be the reason, because the service may have started since.
         one.slot.extra_at = one.health.explain_at
-        if outcome.state != UNKNOWN and one.health.found in (PASSING, WARNING):
+        if outcome.state != UNKNOWN and one.health.state in (PASSING, WARNING):
             one.slot.keep_interval()
         if one.health.check.kind == PORT and outcome.state == PASSING:
             self._schedule.drop(one.slot)  # a process that listens once is not checked again
@@ -524,7 +524,7 @@ class Checker:
 
         It is not stored: while the agent was away, nobody could see or report a recovery.
         """
-        if one.health.found != CRITICAL:  # a flapping check is only shown as critical
+        if one.health.state != CRITICAL:
             one.critical_since = None
             self._deadlines.end(one)
             return
@@ -580,5 +580,5 @@ def _details(health: Health, now: float) -> dict[str, Any]:
         "ago_ms": None if health.at is None else round((now - health.at) * 1000),
         "took_ms": round(health.took * 1000, 1),
         "failures": health.failures,
-        "penalty": round(health.penalty(now), 2),
+        "penalty": 0.0,  # unused, but part of the public JSON
     }

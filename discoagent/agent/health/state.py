@@ -1,11 +1,10 @@
-"""The state of one check, computed from its outcomes, and flap detection. Pure; time is passed in.
+"""The state of one check, computed from its outcomes. Pure; time is passed in.
 
 `fall` worse outcomes in a row worsen the state, and `rise` better ones improve it. A check stays
 pending until it passes for the first time, because a warning would count as usable. One with an
-`initial` state is never pending, and its first outcome counts at once, as in Consul. Each change
-for the worse adds one to a *penalty*, which halves with time. Above `HOLD` the check is *flapping*:
-its state can get worse, but not better, until the penalty is below `RELEASE`. So a service that
-fails again and again causes a few events and then none.
+`initial` state is never pending, and its first outcome counts at once, as in Consul. Nothing else
+delays a change: instances often fail for a shared cause, so holding back unsteady checks would hide
+a whole service.
 
 A check that is pending only because of a reboot has passed before, so a warning also ends that.
 Otherwise a nearly full disk would keep its host out of service.
@@ -14,9 +13,6 @@ A pending check that still fails after `GRACE` gets the reason of that failure, 
 starts in time causes no further event. That time doubles with each new reason, so one that varies
 causes only a few. `GRACE` begins again when the agent restarts, or when the check, address or port
 changes; only a different reason then causes an event.
-
-A `ttl` check never flaps. Its interval is a deadline, which does not say when the next report could
-end a hold, so after its first pass each report counts at once, as in Consul.
 """
 
 import math
@@ -27,12 +23,7 @@ from typing import NamedTuple
 from discoagent.model.check import CRITICAL, NO_RESULT, PASSING, PENDING, RANK, REBOOTED, Check
 
 GRACE = 10.0  # seconds; after the same time the dashboard calls a pending service down
-HOLD = 3.5
-RELEASE = 1.5
 UNKNOWN = "unknown"  # of an outcome: the check could not be made, which changes no state
-PENALTY_MAX = 12.0  # it falls below `RELEASE` after at most three times `HALF_LIFE`
-HALF_LIFE = 60.0  # seconds; for a slow check, this number of intervals:
-HALF_LIFE_INTERVALS = 12
 # The agent lacks a file descriptor, a task or memory, which proves nothing about the service.
 LACKS = (EMFILE, ENFILE, EAGAIN, ENOMEM, ENOBUFS)
 OUTPUT_BYTES = 1_024
@@ -95,17 +86,16 @@ class CheckOutcome(NamedTuple):
 class Health:
     """The state of one check.
 
-    `state` is what users see, `found` the state without flap detection. `reason` explains `state`
-    since it last changed, and is empty if that is passing. `failures` counts the critical outcomes
-    in a row. A pending check is explained by its failures from `explain_at` on; that text
-    goes into `detail` if the reason must stay `REBOOTED`.
+    `reason` explains `state` since it last changed, and is empty if that is passing. `failures`
+    counts the critical outcomes in a row. A pending check is explained by its failures from
+    `explain_at` on; that text goes into `detail` if the reason must stay `REBOOTED`.
+
+    Only agents up to 0.14.0 set `flapping`. If one has stored it, the first outcome clears it.
     """
 
     __slots__ = (
         "_grace",
         "_is_initial",
-        "_penalty",
-        "_penalty_at",
         "_run",
         "_run_is_worse",
         "at",
@@ -114,7 +104,6 @@ class Health:
         "explain_at",
         "failures",
         "flapping",
-        "found",
         "output",
         "reason",
         "state",
@@ -132,7 +121,7 @@ class Health:
         detail: str = "",
     ) -> None:
         self.check = check
-        self.state = self.found = state
+        self.state = state
         self.flapping = flapping
         self.reason = reason
         self.detail = detail
@@ -144,11 +133,10 @@ class Health:
         self.at: float | None = None
         self.took = 0.0
         self.failures = 0
-        self._is_initial = state == check.initial or reason == REBOOTED  # no outcome has led to it
+        # True if no outcome has led to the state.
+        self._is_initial = (state == check.initial and not flapping) or reason == REBOOTED
         self._run = 0
         self._run_is_worse = False
-        self._penalty = HOLD if flapping else 0.0
-        self._penalty_at = now
 
     def take(self, outcome: CheckOutcome, now: float, took: float = 0.0) -> bool:
         """Process an outcome; return whether the entry of the check must be updated."""
@@ -157,35 +145,20 @@ class Health:
             return False
         self.failures = self.failures + 1 if outcome.state == CRITICAL else 0
         before = self.state
-        worse = self._find(outcome.state)
-        if self.found == PENDING:
+        self._count(outcome.state)
+        if self.state == PENDING:
             return now >= self.explain_at and self._explain_pending(outcome, now)
         self.detail, self.explain_at = "", math.inf
-        # Agents up to 0.4.0 have stored holds of `ttl` checks.
-        released = self.check.kind == "ttl" and self.flapping
-        self._detect_flapping(now, worse=worse)
-        if not self.flapping or RANK[self.found] > RANK[self.state]:
-            self.state = self.found
+        was_flapping, self.flapping = self.flapping, False
         confirmed = self.reason in (NO_RESULT, REBOOTED) and outcome.state == before
-        if self.state == before and not (confirmed or released):
-            return False
+        if self.state == before and not confirmed:
+            return was_flapping
         self.reason = "" if self.state == PASSING else self._explain(outcome)
         return True
 
     def end_grace(self) -> None:
         """Let the next outcome explain a pending check, even if it has a reason."""
         self.explain_at = -math.inf
-
-    def _detect_flapping(self, now: float, *, worse: bool) -> None:
-        if self.check.kind == "ttl":
-            self.flapping, self._penalty = False, 0.0
-        elif worse:
-            self._penalty = min(self.penalty(now) + 1, PENALTY_MAX)
-            self._penalty_at = now
-        if self._penalty and self.penalty(now) < RELEASE:
-            self.flapping = False
-        elif worse and self._penalty >= HOLD:
-            self.flapping = True
 
     def _explain_pending(self, outcome: CheckOutcome, now: float) -> bool:
         """Keep the reason of a failure; return whether it is new.
@@ -209,29 +182,18 @@ class Health:
         times = f" ({self.failures}x)" if self.failures > 1 else ""
         return f"{brief(outcome.reason)}{times}".lstrip()
 
-    def _find(self, outcome: str) -> bool:
-        """Count the outcomes in a row; return whether `found` has worsened."""
+    def _count(self, outcome: str) -> None:
+        """Count the outcomes in a row, and change the state when they reach `rise` or `fall`."""
         first, self._is_initial = self._is_initial, False
-        if self.found == PENDING:
+        if self.state == PENDING:
             if outcome == PASSING or (outcome != CRITICAL and self.reason == REBOOTED):
-                self.found = outcome
-            return False
-        if outcome == self.found:
+                self.state = outcome
+            return
+        if outcome == self.state:
             self._run = 0
-            return False
-        worse = RANK[outcome] > RANK[self.found]
+            return
+        worse = RANK[outcome] > RANK[self.state]
         self._run = self._run + 1 if worse is self._run_is_worse else 1
         self._run_is_worse = worse
-        if not first and self._run < (self.check.fall if worse else self.check.rise):
-            return False
-        self.found, self._run = outcome, 0
-        return worse
-
-    def penalty(self, now: float) -> float:
-        """Return the current penalty."""
-        return float(self._penalty * 0.5 ** ((now - self._penalty_at) / self.half_life))
-
-    @property
-    def half_life(self) -> float:
-        """The seconds in which the penalty halves."""
-        return max(HALF_LIFE, HALF_LIFE_INTERVALS * self.check.interval_ms / 1000)
+        if first or self._run >= (self.check.fall if worse else self.check.rise):
+            self.state, self._run = outcome, 0

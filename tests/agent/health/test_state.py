@@ -1,17 +1,10 @@
 """The state that follows from outcomes, on a virtual clock."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from discoagent.agent.health.state import (
-    HALF_LIFE,
-    OUTPUT_BYTES,
-    PENALTY_MAX,
-    REASON_BYTES,
-    CheckOutcome,
-    Health,
-)
+from discoagent.agent.health.state import OUTPUT_BYTES, REASON_BYTES, CheckOutcome, Health
 from discoagent.model.check import RANK, Check
 
 P, W, C = "passing", "warning", "critical"
@@ -20,22 +13,17 @@ P, W, C = "passing", "warning", "critical"
 class Clocked:
     """A check whose outcomes come at its interval."""
 
-    def __init__(self, *, rise: int = 1, fall: int = 1, interval: float = 1.0) -> None:
-        check = Check.tcp(interval=interval, rise=rise, fall=fall)
+    def __init__(self, *, rise: int = 1, fall: int = 1) -> None:
+        check = Check.tcp(interval=1, rise=rise, fall=fall)
         self.health = Health(check, "pending", flapping=False, now=0.0)
         self.now = 0.0
-        self.interval = interval
         self.changes = 0
-
-    def flaps(self) -> bool:
-        """Is it held back?"""
-        return self.health.flapping
 
     def take(self, *outcomes: str) -> str:
         """Take these in, one an interval; return the state."""
         for outcome in outcomes:
             before = self.health.state
-            self.now += self.interval
+            self.now += 1
             changed = self.health.take(CheckOutcome(outcome), self.now)
             assert changed is (before != self.health.state)
             self.changes += changed
@@ -92,60 +80,19 @@ def test_warning_is_between() -> None:
     assert clocked.take(C, C) == C
 
 
-def test_flapping_is_held_back() -> None:
-    """After four turns for the worse it stays there, until it has calmed down."""
-    clocked = Clocked()
-    clocked.take(P)
-    clocked.take(*[C, P] * 60)
+@pytest.mark.parametrize("initial", [None, C])
+@pytest.mark.parametrize("first", [P, C])
+def test_the_first_result_clears_a_stored_hold_and_rise_decides_the_state(first, initial):
+    check = Check.tcp(rise=3, initial=initial)
+    health = Health(check, C, flapping=True, now=0.0, reason="refused (2x)")
 
-    assert clocked.health.state == C
-    assert clocked.flaps()
-    assert clocked.changes == 8  # the first pass, then 4 down and 3 up
-    assert clocked.health.penalty(clocked.now) <= PENALTY_MAX
+    assert health.take(CheckOutcome(first, reason="other"), 1.0)
+    assert (health.state, health.reason, health.flapping) == (C, "refused (2x)", False)
 
-    clocked.take(*[P] * int(3 * HALF_LIFE))
-
-    assert clocked.health.state == P
-    assert not clocked.flaps()
-    assert clocked.changes == 9
-
-
-def test_a_slow_check_flaps_too() -> None:
-    """The penalty decays more slowly where outcomes are rare."""
-    clocked = Clocked(interval=60.0)
-    clocked.take(P, *[C, P] * 20)
-
-    assert clocked.flaps()
-    assert clocked.changes < 12
-
-
-def test_a_failure_now_and_then_is_no_flapping() -> None:
-    """One failure in a few minutes changes the state each time."""
-    clocked = Clocked()
-    clocked.take(P)
-    for _ in range(20):
-        clocked.take(C, *[P] * 200)
-
-    assert not clocked.flaps()
-    assert clocked.changes == 41
-
-
-def test_held_back_it_still_gets_worse() -> None:
-    """From warning to critical, and not back."""
-    clocked = Clocked()
-    clocked.take(P, *[W, P] * 10)
-    assert clocked.health.state == W
-
-    assert clocked.take(C, W, P) == C
-
-
-def test_flapping_outlives_a_restart() -> None:
-    """The state was stored, the penalty was not: it begins where it holds back."""
-    health = Health(Check.tcp(interval="1s"), C, flapping=True, now=5.0)
-
-    assert not health.take(CheckOutcome(P), 6.0)
-    assert health.flapping
-    assert health.take(CheckOutcome(P), 6.0 + 2 * HALF_LIFE)
+    for _ in range(1 if first == P else 2):
+        assert not health.take(CheckOutcome(P), 2.0)
+    assert health.take(CheckOutcome(P), 3.0)
+    assert (health.state, health.reason) == (P, "")
 
 
 def test_each_report_to_a_ttl_check_counts_at_once():
@@ -153,7 +100,7 @@ def test_each_report_to_a_ttl_check_counts_at_once():
 
     for state in (W, C, P) * 10:
         assert health.take(CheckOutcome(state), 1.0)
-        assert (health.state, health.flapping, health.penalty(1.0)) == (state, False, 0)
+        assert health.state == state
 
 
 @pytest.mark.parametrize("state", [P, W, C])
@@ -174,29 +121,29 @@ def test_output_is_cut_and_escaped() -> None:
 
 
 @given(
-    st.lists(st.tuples(st.sampled_from([P, W, C]), st.floats(0.1, 30.0)), max_size=300),
-    st.integers(1, 3),
-    st.integers(1, 3),
+    runs=st.lists(st.tuples(st.sampled_from([P, W, C]), st.integers(1, 5)), max_size=60),
+    interval=st.floats(0.1, 600.0),
+    rise=st.integers(1, 4),
+    fall=st.integers(1, 4),
 )
-def test_laws(outcomes: list[tuple[str, float]], rise: int, fall: int) -> None:
-    """In any history."""
-    health = Health(
-        Check.tcp(interval="1s", rise=rise, fall=fall), "pending", flapping=False, now=0
-    )
-    now = 0.0
-    passed = False
-    for outcome, gap in outcomes:
+@example(runs=[(P, 2), (C, 1)] * 10, interval=5.0, rise=1, fall=1)
+def test_only_rise_and_fall_delay_a_change(runs, interval, rise, fall):
+    check = Check.tcp(interval=interval, rise=rise, fall=fall)
+    health = Health(check, "pending", flapping=False, now=0)
+    history = []
+    for outcome in (state for state, times in runs for _ in range(times)):
         before = health.state
-        now += gap
-        health.take(CheckOutcome(outcome), now)
-        passed = passed or outcome == P
+        history.append(outcome)
+        health.take(CheckOutcome(outcome), len(history) * interval)
 
-        assert (health.state == "pending") is not passed
-        assert 0 <= health.penalty(now) <= PENALTY_MAX
-        if before != "pending" and RANK[health.state] > RANK[before]:
-            assert RANK[outcome] > RANK[before]
+        assert (health.state == "pending") is (P not in history)
+        if history[-rise:] == [P] * rise:
+            assert health.state == P
+        if before == "pending":
+            continue
+        if history[-fall:] == [C] * fall:
+            assert health.state == C
+        if RANK[health.state] > RANK[before]:
+            assert all(RANK[it] > RANK[before] for it in history[-fall:])
         if RANK[health.state] < RANK[before]:
-            assert not health.flapping
-            assert RANK[outcome] < RANK[before]
-        if not health.flapping:
-            assert health.state == health.found
+            assert all(RANK[it] < RANK[before] for it in history[-rise:])

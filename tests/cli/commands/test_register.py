@@ -284,23 +284,6 @@ def test_ttl(ask: Ask) -> None:
     assert ask("ttl", "well", "job").code == 2
 
 
-def test_flapping(ask: Ask, tmp_path: Path) -> None:
-    """A check that the agent runs is held and shown with its penalty; a `ttl` check is not."""
-    script = tmp_path / "flap"
-    script.write_text('rm "$0.failed" || { touch "$0.failed"; exit 2; }')
-    flaps = f"exec:sh {script},interval=100ms,fall=1"
-    ask("register", "job", "--static", "--check", flaps)
-    ask("register", "backup", "--static", "--check", "ttl:24h")
-    for word in ("pass", "warn", "fail") * 4:
-        ask("ttl", word, "backup")
-
-    assert ask("ttl", "pass", "backup", "-o", "json").json["state"] == "passing"
-    wait_until(lambda: "critical, flapping (penalty " in ask("get", "job").out)
-    (check,) = ask("get", "job", "-o", "json").json["checks"]
-    assert check["flapping"]
-    assert check["penalty"] > 3
-
-
 def test_maint(ask: Ask) -> None:
     """`maint` works for one instance and for all."""
     ask("register", "web", "--static", "--port", "1")

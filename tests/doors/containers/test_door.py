@@ -65,7 +65,8 @@ def test_states_show_without_any_event(host):
         ("paused", "starting", "critical"),
         ("running", "starting", "pending"),
         ("running", "healthy", "passing"),
-        *[("running", "unhealthy", "critical"), ("running", "healthy", "passing")] * 5,  # flapping
+        ("running", "unhealthy", "critical"),
+        ("running", "healthy", "passing"),
         ("stopping", "healthy", "critical"),
     ):
         host.engine.change("box", Status=status, Health={"Status": health})
