@@ -52,7 +52,11 @@ class IsolationGuard:
             and not peer.liveness.is_stopping
             and self._is_unreachable(peer, now)
         }
-        cut_off = len(present) >= PEERS_MIN and 2 * len(silent) > len(present)
+        cut_off = (
+            len(present) >= PEERS_MIN
+            and 2 * len(silent) > len(present)
+            and any(_may_be_out_of_reach(self._members.peers[node]) for node in silent)
+        )
         self._members.silent = (len(silent), len(present)) if cut_off else (0, 0)
         if cut_off:
             self._isolated_since = now if self._isolated_since is None else self._isolated_since
@@ -97,6 +101,14 @@ class IsolationGuard:
         timing = self._members.timing
         mute = peer.port.is_mute and peer.is_refusing  # such a port is dialled less often
         return _silence(peer, now) > (timing.down_after if mute else timing.suspect_after)
+
+
+def _may_be_out_of_reach(peer: Peer) -> bool:
+    """Return whether a silent peer's port has not refused, or has failed a dial since.
+
+    Ports that refuse are dialled rarely, so the age of a refusal alone shows no network fault.
+    """
+    return not peer.is_refusing or peer.port.unreachable_since > NEVER
 
 
 def _silence(peer: Peer, now: float) -> float:

@@ -2,9 +2,13 @@
 itself.
 """
 
+from collections import defaultdict
+from itertools import groupby
+from string import ascii_lowercase
+
 import pytest
 
-from discoagent.core.timing import Timing
+from discoagent.core.timing import TICK, Timing
 from discoagent.sim import Profile, World
 from tests.sim.worlds import three, told
 
@@ -86,18 +90,101 @@ def test_three_of_five_really_die() -> None:
         world.settle()
 
 
+FAULTS = {
+    "crash": World.crash,
+    "stop": World.stop,
+    "pause": lambda world, name: world.pause(name, 3_600),
+    "power-off": World.power_off,
+}
+
+
+def observed(world, name):
+    """Return what an agent tells its users, by subject."""
+    views = world.replica(name).members(world.hosts[name].clock())
+    states = {view.replica.node: view.state for view in views}
+    return {"isolated": isolated(world, name), "list": tuple(world.shown(name)), **states}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(
+    ("nodes", "survivors", "restart_grace", "seed"),
+    [
+        (5, 1, 15.0, 1),
+        (6, 2, 70.0, 2),
+        *(
+            pytest.param(*size, restart_grace, seed, marks=pytest.mark.soak)
+            for size in ((5, 1), (5, 2), (9, 3), (20, 1), (20, 6))
+            for restart_grace in (15.0, 120.0)
+            for seed in (3, 4, 5)
+        ),
+    ],
+)
+def test_a_steady_fault_gives_a_steady_state(fault, nodes, survivors, restart_grace, seed):
+    timing = Timing(restart_grace=restart_grace)
+    world = three(seed, Profile(timing=timing), names=ascii_lowercase[:nodes])
+    observers = world.names[:survivors]
+    for name in world.names[survivors:]:
+        FAULTS[fault](world, name)
+    world.run(timing.down_after)
+
+    samples = defaultdict(list)
+    for _ in range(int((restart_grace + GRACE) / TICK)):
+        for name in observers:
+            for subject, value in observed(world, name).items():
+                samples[name, subject].append(value)
+        world.run(TICK)
+
+    for key, values in samples.items():
+        phases = [value for value, _ in groupby(values)]
+        assert len(phases) == len(set(phases)), (key, phases)
+    for name in observers:
+        assert world.shown(name) == [f"web/{it}@{it}" for it in observers]
+        assert not isolated(world, name)
+        if fault != "pause":  # hung agents are silent until their first dials have ended
+            assert any(samples[name, "isolated"]) is (fault == "power-off")
+
+
 def test_refusals_are_no_silence() -> None:
-    """Four of five agents are killed. Their hosts still refuse connections, so the fifth is not
-    isolated.
-    """
+    """Of four peers, one is killed and two lose power: only half are silent."""
+    world = three(names="abcde")
+    world.crash("c")
+    for name in "de":
+        world.power_off(name)
+
+    world.run(5)
+
+    assert world.shown("a") == ["web/a@a", "web/b@b", "web/c@c"]
+
+
+@pytest.mark.parametrize(("killed", "cut_off"), [("de", "a"), ("cde", "a"), ("de", "ab")])
+@pytest.mark.parametrize("delay", [1.0, 2.5, 4.0])
+def test_survivors_that_are_cut_off_beside_killed_agents_remove_nothing(killed, cut_off, delay):
+    world = three(names="abcde")
+    for name in killed:
+        world.crash(name)
+    world.run(delay)
+
+    world.partition(set(cut_off), set("abcde") - set(cut_off))
+    world.run(8)
+    world.heal()
+    world.run(2.5)
+
+    assert lost(world, cut_off, "abcde") == set()
+
+
+def test_a_cut_while_all_peers_restart_removes_nothing():
     world = three(names="abcde")
     for name in "bcde":
         world.crash(name)
-    world.run(10)
+    world.run(2)
 
-    assert not isolated(world, "a")
-    world.run(world.profile.timing.restart_grace)
-    assert world.shown("a") == ["web/a@a"]
+    world.partition({"a"}, set("bcde"))
+    for name in "bcde":
+        world.start(name)
+    world.run(12)
+    world.settle()
+
+    assert lost(world, "a", "bcde") == set()
 
 
 def test_farewells_are_no_silence() -> None:

@@ -52,6 +52,22 @@ def refusals_are_silence(patch: pytest.MonkeyPatch) -> None:
     )
 
 
+@mutants.caught_by(
+    partial(test_guard.test_a_steady_fault_gives_a_steady_state, "crash", 5, 1, 15.0, 1)
+)
+def old_refusals_alone_isolate(patch: pytest.MonkeyPatch) -> None:
+    """An agent is isolated although no dial has failed."""
+    patch.setattr("discoagent.core.isolation._may_be_out_of_reach", lambda _: True)
+
+
+@mutants.caught_by(test_guard.test_a_cut_while_all_peers_restart_removes_nothing)
+def a_refusal_outweighs_later_failures(patch: pytest.MonkeyPatch) -> None:
+    """A host whose port has refused never counts as out of reach."""
+    patch.setattr(
+        "discoagent.core.isolation._may_be_out_of_reach", lambda peer: not peer.is_refusing
+    )
+
+
 @mutants.caught_by(test_guard.test_farewells_are_no_silence)
 def farewells_are_silence(patch: pytest.MonkeyPatch) -> None:
     """A node that announced its stop counts as silent."""

@@ -1,6 +1,6 @@
 """The follower's instances, and those that stay while the agent knows too little of other nodes.
 
-An agent that is alone or isolated loses the instances of other nodes, although clients may still
+An agent that lacks its peers loses the instances of other nodes, although clients may still
 reach them. So an instance whose removal the agent has only inferred is kept as a fallback, until a
 fresh status confirms that the agent has its peers. A removal that the instance's own node has
 announced applies at once.
@@ -18,10 +18,12 @@ from discoagent.doors.follower import Follower
 from discoagent.doors.xds import reports
 from discoagent.errors import DiscoError
 from discoagent.model.instance import Event, JsonView, row_of
+from discoagent.model.peer_counts import PeerCounts
 from discoagent.model.rows import NAME, Row
 
 LOOK_SECONDS = 0.5  # between two looks at the status
 CATCH_UP_SECONDS = MISSING_SECONDS_MAX  # the instances of peers arrive only after their greetings
+RESTARTING_PEERS_MIN = 4  # as for `isolated`: fewer peers may well have failed together
 
 _INFERRED = (None, CauseWord.UNKNOWN, CauseWord.NODE_DOWN)
 
@@ -101,10 +103,13 @@ class Retention:
 
     def _was_cut_off(self, status: JsonView) -> bool:
         """Record a status; return whether the agent lacks its peers, or did so a moment ago."""
-        now, members = time.monotonic(), status.get("members", {})
-        # An isolated agent finally sets its peers down, and then no longer calls itself isolated.
-        has_given_up = now < self._cut_off_until and "down" in members and members.get("alive") == 1
-        if status.get("alone") or status.get("isolated") or has_given_up:
+        now, peers = time.monotonic(), PeerCounts.from_status(status)
+        # Hosts that refuse, as behind a rejecting firewall, do not make the agent isolated.
+        are_restarting = peers.restarting >= RESTARTING_PEERS_MIN
+        # The agent finally sets its peers down, and then shows no other sign.
+        has_given_up = now < self._cut_off_until and peers.down > 0
+        lacks_peers = not peers.alive and (are_restarting or has_given_up)
+        if status.get("alone") or status.get("isolated") or lacks_peers:
             self._cut_off_until = now + CATCH_UP_SECONDS
         return now < self._cut_off_until
 

@@ -9,6 +9,7 @@ from discoagent.doors.xds.messages import CLUSTERS, ENDPOINTS
 from tests.agent.harness import Cluster
 from tests.doors.xds.ads import Ads
 from tests.doors.xds.door import XdsDoor
+from tests.soak import in_soak
 from tests.waiting import DEADLINE
 
 PATCHES = {"retention.CATCH_UP_SECONDS": 2}
@@ -19,6 +20,7 @@ QUICK = {
     "timing.restart_grace": "0s",
     "timing.settle_after": "200ms",
 }
+WITH_GRACE = QUICK | {"timing.restart_grace": "4s"}  # the door reads the status once a second
 
 
 def register(agent, service, port, **options):
@@ -55,15 +57,31 @@ def test_nothing_is_sent_before_the_first_data_or_after_max_stale(tmp_path):
         assert ads.receive().endpoints("web") == at_ports(1)
 
 
-def test_the_instances_of_a_dead_node_go():
-    with Cluster("a", "b", settings=QUICK) as cluster:
+def test_the_instances_of_dead_nodes_go_in_a_cluster_of_four():
+    with Cluster(*"abcd", settings=WITH_GRACE) as cluster:
         register(cluster["b"], "web", 1)
         with XdsDoor(cluster["a"].socket) as door, door.client() as ads:
             ads.subscribe(ENDPOINTS, "web")
             ads.until("web", at_ports(1))
-            cluster["b"].stop(signal.SIGKILL)
+            for node in "bcd":
+                cluster[node].signal(signal.SIGKILL)
             assert ads.receive().endpoints("web") == {}
             assert not [it for it in door.lines if "clients keep" in it]
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, in_soak(signal.SIGTERM)])
+def test_the_last_endpoints_stay_when_all_of_four_peers_have_ended(number):
+    with Cluster(*"abcde", settings=WITH_GRACE) as cluster:
+        register(cluster["b"], "web", 1)
+        with XdsDoor(cluster["a"].socket) as door, door.client() as ads:
+            ads.subscribe(ENDPOINTS, "web")
+            ads.until("web", at_ports(1))
+            for node in "bcde":
+                cluster[node].signal(number)
+            door.line("clients keep instances of other nodes: 1")
+            ads.assert_nothing_is_due()
+            with door.client() as fresh:
+                assert fresh.ask(ENDPOINTS, "web").endpoints("web") == at_ports(1)
 
 
 def test_a_lone_agent_keeps_lost_endpoints_only_for_names_without_others():
