@@ -129,11 +129,13 @@ DEAR = {
     "cli/commands/test_dev.py": ("test_three_agents_and_demo_services",),
     "cli/commands/test_doctor.py": ("test_a_healthy_agent", "test_a_healthy_pair"),
     "cli/commands/test_key_rotation.py": (),
+    "cli/commands/test_lost_peers.py": (),
     "cli/commands/test_render.py": (
         "test_a_template_has_all_that_is_known",
         "test_the_same_text_is_no_change",
     ),
     "cli/commands/test_render_alone.py": (),
+    "cli/commands/test_render_lost.py": (),
     "cli/commands/test_remarks.py": (),
     "cli/commands/test_run.py": (
         "test_the_instance_exists_as_long_as_the_command_runs",
@@ -202,6 +204,7 @@ DEAR = {
     "doors/test_broadcasts.py": ("test_a_stream_has_the_messages_of_its_topics",),
     "doors/test_consul_files.py": ("test_the_samples_mean_what_they_mean_in_consul",),
     "doors/test_dns_answers.py": (),
+    "doors/test_dns_record_limit.py": (),
     "doors/test_dns_reports.py": (),
     "doors/test_dns_work.py": (),
     "doors/test_lean.py": ("test_the_dns_door_imports_no_parser_for_an_edns_option",),

@@ -18,6 +18,7 @@ from discoagent.cli.output import Printer
 from discoagent.cli.views import When, plain, span
 from discoagent.errors import DiscoError, InvalidRequest, NoInstance, shorten
 from discoagent.model import duration
+from discoagent.model.peer_counts import PeerCounts
 from discoagent.portability import require_linux
 
 if TYPE_CHECKING:
@@ -456,10 +457,15 @@ def warn_of_filter(options: GlobalOptions, expression: str | None) -> None:
 
 
 def warn_if_alone(options: GlobalOptions, disco: "Disco") -> None:
-    """Print a remark if the agent has not reached its cluster. This resets `disco.partial`."""
+    """Print a remark if the agent reaches none of its cluster. This resets `disco.partial`."""
+    if options.quiet:
+        return
     with contextlib.suppress(DiscoError):  # the remark must not change the command's result
-        if not options.quiet and disco.status()["alone"]:
+        status = disco.status()
+        if status["alone"]:
             output.info("the agent is alone, so it knows only this host; see `discoctl doctor`")
+        elif PeerCounts.from_status(status).all_are_down:
+            output.info("all other nodes are down, or this host is cut off; see `discoctl doctor`")
 
 
 @contextlib.contextmanager

@@ -24,6 +24,11 @@ class PeerCounts(NamedTuple):
         )
 
     @property
+    def present(self) -> int:
+        """The number of peers whose instances are listed."""
+        return self.alive + self.suspect + self.restarting
+
+    @property
     def lost(self) -> int:
         """The number of peers that are not alive."""
         return self.suspect + self.restarting + self.down
@@ -36,4 +41,4 @@ class PeerCounts(NamedTuple):
     @property
     def all_are_down(self) -> bool:
         """True if there are peers, and each one is down."""
-        return self.down > 0 and not (self.alive or self.suspect or self.restarting)
+        return self.down > 0 and not self.present

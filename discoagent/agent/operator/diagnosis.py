@@ -91,7 +91,21 @@ def _readiness(facts: Facts) -> Finding:
             if any(peer.has_bad_path for peer in facts.peers)
             else "try again in a few seconds",
         )
-    return Finding("ready", State.OK, f"{facts.node} answers and is ready")
+    peers = facts.peer_counts
+    if peers.all_are_down and peers.down >= 2:
+        return Finding(
+            "ready",
+            State.WARNING,
+            f"all {peers.down} other nodes are down, or this host is cut off",
+            _unless_overloaded(
+                facts, "check this host's network and firewall first: the peers may be fine"
+            ),
+        )
+    text = f"{facts.node} answers and is ready"
+    if facts.stored_peers and not peers.present:
+        # No warning, because nothing could end one after a scale-in to this host.
+        text += f", but reaches no peer; its last peers were {_names(facts.stored_peers)}"
+    return Finding("ready", State.OK, text)
 
 
 def _load(facts: Facts) -> Iterator[Finding]:

@@ -34,6 +34,7 @@ from discoagent.core.member_reports import MemberView
 from discoagent.core.peer import PRESENT
 from discoagent.endpoints import Endpoint, parse
 from discoagent.mesh.dialling import dial, pause_aware_timeout
+from discoagent.model.peer_counts import PeerCounts
 from discoagent.store.store import Store
 from discoagent.system import safe_paths, troubles
 from discoagent.system.safe_paths import ExposedError
@@ -157,6 +158,8 @@ class Doctor:
                 ),
                 troubles=tuple(troubles.current()),
                 sources=tuple(self._peers.sources.examine()) if self._peers.sources else (),
+                peer_counts=PeerCounts.from_status(status),
+                stored_peers=self._peers.known.stored_nodes(),
             )
         )
         drains = examine_drains(self._maintenance.drained_earlier())

@@ -5,6 +5,7 @@ from typing import NamedTuple
 from discoagent.agent.findings import Finding
 from discoagent.core.effects import DialOutcome, NodeState
 from discoagent.core.local_health import Overload
+from discoagent.model.peer_counts import PeerCounts
 from discoagent.system.troubles import Trouble
 
 FAR_ROUND_TRIP = 0.5  # seconds; a peer with a longer one is far
@@ -89,6 +90,8 @@ class Facts(NamedTuple):
     - `overload`: the present one. `lately_overloaded`: there is one, or was within the last minute.
     - `troubles`: what the parts of the agent have refused or dropped lately, or wait for.
     - `sources`: a finding for each `beacon` and `exec=` in `join`.
+    - `peer_counts`: of all peers, whereas `peers` has only the examined ones.
+    - `stored_peers`: the nodes whose addresses are stored, also after `forget_after`.
     """
 
     node: str
@@ -116,3 +119,5 @@ class Facts(NamedTuple):
     present: tuple[str, ...] = ()
     troubles: tuple[Trouble, ...] = ()
     sources: tuple[Finding, ...] = ()
+    peer_counts: PeerCounts = PeerCounts()
+    stored_peers: tuple[str, ...] = ()

@@ -106,6 +106,10 @@ class KnownPeers:
         self.store()
         return self._rows()
 
+    def stored_nodes(self) -> tuple[str, ...]:
+        """Return the names of the stored peers, the latest first."""
+        return tuple(dict.fromkeys(it.node for it in self.legacy()))
+
     def _rows(self) -> list[KnownPeer]:
         return [KnownPeer(*row) for row in self._table.rows()[:PEERS_KEPT]]
 
