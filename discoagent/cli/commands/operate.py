@@ -66,6 +66,10 @@ def monitor(options: GlobalOptions, level: "LogLevel") -> int:
 
 REFUSED = 2  # like the exit code of an agent that starts with this configuration
 SIGNS = {"added": "+", "updated": "~", "removed": "-"}
+DOORS_REMARK = (
+    "if you have changed [http], [dns], [xds] or [containers], restart that door, for example with "
+    "`systemctl restart discoagent-http`"
+)
 
 
 @subcommand(
@@ -93,8 +97,13 @@ def reload(options: GlobalOptions, *, dry_run: bool) -> int:
     if printer.in_json:
         printer.value(found, ())
     else:
-        for line in _lines(found):
+        changes = list(_lines(found))
+        for line in changes:
             printer.line(line)
+        if not (changes or problems):
+            printer.line("nothing would change" if dry_run else "nothing has changed")
+            if printer.out.isatty():  # cron would mail the remark
+                printer.info(DOORS_REMARK)
         for problem in problems:
             printer.info(plain(_where(problem) + problem["message"]))
         for warning in found["warnings"]:
@@ -111,11 +120,8 @@ def _lines(found: JsonView) -> Iterator[str]:
     for it in found["services"]:
         file = f" ({it['file']})" if it["file"] else ""
         yield plain(f"{SIGNS[it['change']]} {it['service']}/{it['id']}{file}")
-    checks = found["checks"]
-    for it in checks:
+    for it in found["checks"]:
         yield plain(f"{SIGNS[it['change']]} check {it['id']} of the node ({it['file']})")
-    if not (changed or restart or checks or found["services"] or found["problems"]):
-        yield "nothing would change" if found["dry_run"] else "nothing has changed"
 
 
 def _where(problem: JsonView) -> str:
