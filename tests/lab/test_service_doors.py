@@ -38,6 +38,20 @@ def asked(host: Installed, user: str, *words: str) -> Any:
     return json.loads(host.check("runuser", "-u", user, "--", "curl", "-sS", *words))
 
 
+def hang_up(host, unit):
+    """Send SIGHUP, and wait until a new process of the unit is ready."""
+    before = host.property("MainPID", unit)
+    host.check("systemctl", "kill", "--signal=HUP", unit)
+    until(lambda: host.property("MainPID", unit) not in (before, "0"), f"a new {unit}")
+    until(lambda: host.property("SubState", unit) == "running", f"{unit} to be ready")
+
+
+def stop(host, unit):
+    """Stop a unit, and require that no restart is planned."""
+    host.check("systemctl", "stop", unit)
+    assert (host.property("SubState", unit), host.property("Result", unit)) == ("dead", "success")
+
+
 def test_http() -> None:
     """Its start returns when it can answer; it knows its users, and outlives its agent."""
     with installed() as host:
@@ -56,6 +70,14 @@ def test_http() -> None:
         host.check("systemctl", "start", "discoagent")
         assert host.property("MainPID", HTTP) == pid
         assert asked(host, "app", "-X", "DELETE", f"{URL}/web/one")["id"] == "one"
+
+        host.write("/etc/discoagent/agent.d/http.toml", "[http]\nwrite = false\n")
+        assert host.ctl("reload").returncode == 0
+        assert host.property("MainPID", HTTP) == pid
+        hang_up(host, HTTP)
+        refused = asked(host, "app", "-X", "PUT", f"{URL}/web/one", "-d", body)
+        assert refused["error"]["kind"] == "read-only"
+        stop(host, HTTP)
 
 
 def test_https() -> None:
@@ -123,8 +145,25 @@ def test_names_and_files() -> None:
         assert addresses(host, "web.service") == {"10.0.0.1"}
         host.check("systemctl", "start", "discoagent")
         assert host.property("MainPID", "discoagent-dns") == door
-        host.check("systemctl", "stop", "discoagent-dns", "discoagent-render@web")
-        assert host.property("Result", "discoagent-dns") == "success"
+        hang_up(host, "discoagent-dns")
+        until(lambda: addresses(host, "web.service") == {"10.0.0.1"}, "the name")
+        stop(host, "discoagent-dns")
+        host.check("systemctl", "stop", "discoagent-render@web")
+
+
+def test_xds_restarts_at_sighup_but_not_again_with_invalid_settings():
+    unit = "discoagent-xds"
+    with installed() as host:
+        host.check("systemctl", "start", unit)
+        hang_up(host, unit)
+        assert f"{unit} answers on" in host.ctl("doctor").stdout
+        stop(host, unit)
+
+        host.check("systemctl", "start", unit)
+        host.write("/etc/discoagent/agent.d/xds.toml", "[xds]\nmax_stale = 'soon'\n")
+        host.check("systemctl", "kill", "--signal=HUP", unit)
+        until(lambda: host.property("SubState", unit) == "failed", "its failure")
+        assert [host.property(it, unit) for it in ("ExecMainStatus", "NRestarts")] == ["2", "1"]
 
 
 def test_containers() -> None:
@@ -145,6 +184,8 @@ def test_containers() -> None:
 
         (box,) = until(lambda: host.told("list"), "the container")
         assert (box["id"], box["owner"]["uid"]) == ("box", int(host.check("id", "-u", "nobody")))
-        assert "discoagent-containers follows the engine" in host.ctl("doctor").stdout
-        host.check("systemctl", "stop", "discoagent-containers")
-        assert host.property("Result", "discoagent-containers") == "success"
+        follows = "discoagent-containers follows the engine"
+        assert follows in host.ctl("doctor").stdout
+        hang_up(host, "discoagent-containers")
+        until(lambda: follows in host.ctl("doctor").stdout, "the new door to follow")
+        stop(host, "discoagent-containers")
