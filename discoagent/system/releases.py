@@ -7,7 +7,6 @@ call the `warn_if_mixed` that a process has already loaded, so its path and sign
 import logging
 import sys
 from contextlib import suppress
-from importlib.util import module_from_spec
 
 _has_warned = False
 
@@ -20,14 +19,17 @@ def warn_if_mixed() -> None:
         spec = loaded.__spec__
         if _has_warned or spec is None or spec.loader is None:
             return
-        installed = module_from_spec(spec)
-        spec.loader.exec_module(installed)  # unlike a path, this works in zip files and bundles
-        if installed.__version__ != loaded.__version__:
+        # Unlike a path, this works in zip files and bundles. Nuitka's loader lacks `get_code`,
+        # which skips the check; its `exec_module` would replace the loaded package.
+        code = spec.loader.get_code(spec.name)  # type: ignore[attr-defined]
+        installed = dict(vars(loaded))
+        exec(code, installed)  # noqa: S102 - our own `__init__.py`
+        if installed["__version__"] != loaded.__version__:
             _has_warned = True
             logging.getLogger("discoagent.client").warning(
                 "this process has loaded discoagent %s, but its files are now those of %s, so "
                 "calls may fail: restart the program, including a master process such as "
                 "gunicorn's; a SIGHUP is not enough",
                 loaded.__version__,
-                installed.__version__,
+                installed["__version__"],
             )

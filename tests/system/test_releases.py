@@ -12,6 +12,17 @@ from tests.house.project import PACKAGE
 PACKAGES = ("client._async", "phoenix", "adapters", "adapters.messaging")
 IMPORT_ALL = "\n".join(f"import discoagent.{it}" for it in PACKAGES)
 UPGRADE = "with open(discoagent.__file__, 'a') as file: file.write({!r})"
+# Like Nuitka's, this loader has no `get_code`, and registers each module that it creates or runs.
+COMPILED = """
+class Loader:
+    def create_module(self, spec):
+        sys.modules[spec.name] = module = type(sys)(spec.name)
+        return module
+    def exec_module(self, module):
+        sys.modules[module.__name__] = module
+        discoagent.__loader__.exec_module(module)
+discoagent.__spec__.loader = Loader()
+"""
 
 
 @pytest.fixture
@@ -46,3 +57,11 @@ def test_unchanged_zipped_and_broken_files_cause_no_warning(root):
     assert log_of(root, IMPORT_ALL) == []
     assert log_of(shutil.make_archive(str(root), "zip", root), IMPORT_ALL) == []
     assert log_of(root, UPGRADE.format("half written ("), IMPORT_ALL) == []
+
+
+def test_the_check_leaves_the_loaded_package_alone(root):
+    upgrade = UPGRADE.format("__version__ = '99.0'")
+    report = "print(discoagent.__version__, discoagent.client.__name__, file=sys.stderr)"
+
+    for prelude in (COMPILED, upgrade):
+        assert log_of(root, prelude, IMPORT_ALL, report)[-1] == f"{__version__} discoagent.client"
