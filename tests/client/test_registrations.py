@@ -3,6 +3,7 @@
 import pytest
 
 from discoagent.client.registration.attempt import Attempt
+from discoagent.client.registration.drafts import draft_or_error
 from discoagent.client.registration.held import HeldRegistration, Stage
 from discoagent.client.registration.schedule import (
     BUSY_RETRY_SECONDS,
@@ -15,6 +16,7 @@ from discoagent.client.session import CallOutcome
 from discoagent.client.specs import MetaSpec, Spec
 from discoagent.errors import AgentUnavailable, Conflict, DiscoError, NoInstance
 from discoagent.model.instance import Lifetime
+from discoagent.model.rows import NODE
 from tests.client.specimens import T0, meta_row, row
 
 FIRST, SECOND = 100, 200  # incarnations of the agent
@@ -136,6 +138,36 @@ def test_only_a_draft_becomes_sent(stage):
     it.mark_sent()
 
     assert it.stage is (Stage.SENT if stage is Stage.DRAFT else stage)
+
+
+def draft():
+    return draft_or_error(Spec("web", id="web-1"), hold=True)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_draft_yields_only_to_an_open_registration(registrations, is_closed):
+    registrations.add(draft())
+    later = held()
+    supersede("yield.sock", [later])
+    if is_closed:
+        later.mark_closing()
+
+    pending = registrations.pending_calls(FIRST, 0.0, "yield.sock", later.row[NODE])
+
+    assert summary(pending) == [("register", "web-1")] * is_closed
+
+
+def test_closing_a_draft_ends_what_the_draft_before_it_may_have_registered(registrations):
+    sent, later = draft(), draft()
+    registrations.add(sent)
+    sent.mark_sent()
+    registrations.add(later)
+
+    registrations.close(later)
+
+    (pending,) = registrations.pending_calls(FIRST, 0.0)
+    registrations.done(pending, row(id="web-1"), None, 0.0)
+    assert summary(registrations.pending_calls(FIRST, 0.0)) == [("deregister", "web-1")]
 
 
 def test_a_lease_begins_with_its_late_answer():

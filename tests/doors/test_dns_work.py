@@ -130,3 +130,13 @@ def test_a_cache_of_half_the_size_gives_about_half_of_the_answers(monkeypatch):
 
     assert 40 < hits(range(100)) <= 50
     assert hits(range(100, 200)) > 20
+
+
+def test_a_service_that_keeps_changing_does_not_fill_the_cache(monkeypatch):
+    monkeypatch.setattr(cache, "CACHED_BYTES_MAX", 5_000)
+    held, key = AnswerCache(), (b"web", True)
+
+    for number in range(10):
+        head = bytes([number]) * 1_000
+        held.add(key, Version(), Answer(head, [], {}, b""))
+        assert held.get(key) == head
