@@ -204,6 +204,41 @@ async def test_a_member_whose_message_expires_is_suspended_until_it_reads(
     assert closed not in state._suspended
 
 
+@pytest.mark.parametrize("loss", ["unswept", "swept", "suspended", "added again"])
+async def test_only_a_consumer_that_reads_after_a_loss_causes_a_warning(
+    cluster, layer_at, monkeypatch, caplog, loss
+):
+    def sweep():
+        station._sweep()
+        return [it for it in caplog.messages if "`expiry`" in it]
+
+    now = 0
+    monkeypatch.setattr(mailboxes, "time", types.SimpleNamespace(monotonic=lambda: now))
+    layer = layer_at(cluster["a"])
+    station = layer._stations.get()
+    _ended, busy, other = [await member(layer) for _ in range(3)]
+    for _ in range(2):
+        await layer.group_send("room", numbered(0))
+    if loss == "swept":
+        now = 30
+        await layer.receive(busy)
+
+    now = 61
+    if loss != "unswept":
+        assert sweep() == []
+    if loss == "added again":
+        await layer.group_add("room", busy)
+        assert sweep() == []
+    assert await rest(layer, busy) == []
+    (warning,) = wait_until(sweep)  # the listener's thread sweeps too
+    assert busy in warning
+
+    await rest(layer, busy)
+    assert station.mailboxes.pop_late_reader() is None
+    await rest(layer, other)
+    assert sweep() == [warning]
+
+
 @pytest.mark.timeout(800)
 @pytest.mark.parametrize(("seconds", "expiry"), [(1, 0.1), in_soak(600, 60)])
 def test_consumers_that_come_and_go_leave_nothing(cluster, layer_at, a, seconds, expiry):

@@ -40,15 +40,20 @@ class Offer(NamedTuple):
 
 
 class Letters:
-    """The messages that wait for one channel. `expired` counts those that nobody took."""
+    """The messages that wait for one channel.
 
-    __slots__ = ("_bytes", "_capacity", "_letters", "expired")
+    `expired` counts those that have expired since the last sweep. `has_gap` is true if the channel
+    has lost a message by expiry since its last read.
+    """
+
+    __slots__ = ("_bytes", "_capacity", "_letters", "expired", "has_gap")
 
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
         self._letters: deque[Letter] = deque()
         self._bytes = 0
         self.expired = 0
+        self.has_gap = False
 
     def __len__(self) -> int:
         return len(self._letters)
@@ -78,6 +83,7 @@ class Letters:
         while self._letters and self._letters[0].until <= now:
             self.pop()
             count += 1
+            self.has_gap = True
         self.expired += count
         return count
 
@@ -117,6 +123,7 @@ class Mailboxes:
         self._groups: dict[str, dict[str, _Mailbox]] = {}
         self._suspended: OrderedDict[str, _Suspended] = OrderedDict()
         self._with_jobs: dict[str, _Mailbox] = {}  # some may have been emptied since
+        self._late_reader: str | None = None
 
     # ---- messages
 
@@ -165,6 +172,8 @@ class Mailboxes:
                 self._note_read(box, now)
                 self._resume(channel, now)
                 box.letters.expire(now)
+                if box.letters.has_gap and "!" in channel:  # so its consumer was busy, not gone
+                    self._late_reader, box.letters.has_gap = channel, False
                 if box.letters:
                     return box.letters.pop().body
                 waiter = asyncio.get_running_loop().create_future()
@@ -251,6 +260,12 @@ class Mailboxes:
             box = self._boxes.get(channel)
             return box is not None and self._is_read(box, time.monotonic())
 
+    def pop_late_reader(self) -> str | None:
+        """Return a channel with `!` that was read after a loss by expiry, since the last call."""
+        with self._lock:
+            channel, self._late_reader = self._late_reader, None
+            return channel
+
     def _is_read(self, box: _Mailbox, now: float) -> bool:
         return bool(box.waiters) or now - box.read_at < self._limits.expiry
 
@@ -273,6 +288,7 @@ class Mailboxes:
 
     def _resume(self, channel: str, now: float) -> None:
         if (suspended := self._suspended.pop(channel, None)) is not None and now < suspended.until:
+            self._box(channel).letters.has_gap = True  # the sweep may have deleted its mailbox
             for group in suspended.groups:
                 self._add(group, channel, now)
 

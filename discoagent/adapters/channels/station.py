@@ -163,6 +163,9 @@ class Station:
         for channel, count in self.mailboxes.sweep().items():
             text = f"a message for channel {channel} has expired unread in this process"
             self._expired.report(channel, text, "no reader was free to take it", times=count)
+        if late_reader := self.mailboxes.pop_late_reader():
+            text = f"channel {late_reader} has lost messages, because they were not read in time"
+            self._troubles.report("late", text, "let its consumer return sooner, or raise `expiry`")
         if self._tracks:
             self._sender.submit(self._untrack_unread)
         if self.mailboxes.names_with_jobs():  # the last start may have failed
