@@ -397,7 +397,7 @@ def test_eventlet_is_refused(monkeypatch):
     from engineio.async_drivers import threading as driver
 
     monkeypatch.setitem(sys.modules, "engineio.async_drivers.eventlet", driver)
-    with pytest.raises(RuntimeError, match=r"eventlet.*async_mode"):
+    with pytest.raises(RuntimeError, match=r"eventlet.*async_mode.*remove.*monkey_patch"):
         socketio.Server(client_manager=Manager(channel="shop"))
 
 

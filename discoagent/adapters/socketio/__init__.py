@@ -126,7 +126,10 @@ class Manager(_Common[ThreadLink], PubSubManager):  # type: ignore[misc]
         if server.is_asyncio_based():
             raise TypeError("an AsyncServer needs AsyncManager, not Manager")
         if server.eio.async_mode == "eventlet":
-            advice = 'pass async_mode="threading" or async_mode="gevent" to the server'
+            advice = (
+                'pass async_mode="threading" or async_mode="gevent" to the server, and remove '
+                "eventlet.monkey_patch() from all processes that emit"
+            )
             raise RuntimeError(f"discoagent does not work with eventlet: {advice}")
         super().set_server(server)
         admit = server._handle_eio_connect  # noqa: SLF001 - see `_set_gate`
