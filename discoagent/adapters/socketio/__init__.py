@@ -128,7 +128,7 @@ class Manager(_Common[ThreadLink], PubSubManager):  # type: ignore[misc]
         if server.eio.async_mode == "eventlet":
             advice = (
                 'pass async_mode="threading" or async_mode="gevent" to the server, and remove '
-                "eventlet.monkey_patch() from all processes that emit"
+                "eventlet.monkey_patch() from servers and background jobs"
             )
             raise RuntimeError(f"discoagent does not work with eventlet: {advice}")
         super().set_server(server)

@@ -88,7 +88,8 @@ def reload(options: GlobalOptions, *, dry_run: bool) -> int:
     + a service is registered    ~ a service or setting is updated
     - a service is deregistered  ! a setting changes with the next restart
 
-    Unchanged services cause no event. Errors are printed with file, line and field.
+    Unchanged services cause no event. Errors are printed with file, line and field. The settings
+    of a door, such as those of [http], are neither applied nor listed: restart that door.
     """
     printer = options.printer()
     with options.disco() as disco:
