@@ -1,10 +1,15 @@
 # Alerts for discoagent. `discoctl manual monitoring` explains them, and has the scrape configuration.
+# A recording rule names a part of the alerts after it, so keep the order within each group.
 groups:
   # These need one job for each cluster, whose name begins with `discoagent-cluster`. It scrapes
   # /metrics/cluster from two or three hosts. Dropping `instance` makes one alert of their answers.
   # Without `honor_labels`, a label on the targets renames that of a metric to `exported_...`.
   - name: discoagent-cluster
     rules:
+      # The successful scrapes in the last minute, of the host that has the most.
+      - record: discoagent:cluster_scrapes
+        expr: max without (instance) (sum_over_time(up{job=~"discoagent-cluster.*"}[1m]))
+
       # In a crash loop the series is 0, absent and sometimes 1. So a 0 counts for 15 minutes, unless
       # a host has had a usable instance throughout the last minute. The count proves that, because
       # a missing sample does not lower the minimum. Only the hosts with the most answers reach it.
@@ -16,11 +21,9 @@ groups:
             unless max without (instance) (
               min_over_time(discoagent_service_usable_instances[1m]) > 0
               and count_over_time(discoagent_service_usable_instances[1m])
-                >= ignoring (instance, service, exported_service) group_left ()
-                max without (instance) (sum_over_time(up{job=~"discoagent-cluster.*"}[1m]))
+                >= ignoring (instance, service, exported_service) group_left () discoagent:cluster_scrapes
             )
-            and ignoring (service, exported_service)
-              max without (instance) (max_over_time(up{job=~"discoagent-cluster.*"}[1m])) == 1
+            and ignoring (service, exported_service) discoagent:cluster_scrapes > 0
           )
         for: 3m
         labels:
@@ -37,11 +40,9 @@ groups:
           max without (instance) (max_over_time(discoagent_service_usable_instances[1h])) > 0
           unless max without (instance) (
             count_over_time(discoagent_service_usable_instances[1m])
-              >= ignoring (instance, service, exported_service) group_left ()
-              max without (instance) (sum_over_time(up{job=~"discoagent-cluster.*"}[1m]))
+              >= ignoring (instance, service, exported_service) group_left () discoagent:cluster_scrapes
           )
-          and ignoring (service, exported_service)
-            max without (instance) (max_over_time(up{job=~"discoagent-cluster.*"}[1m])) == 1
+          and ignoring (service, exported_service) discoagent:cluster_scrapes > 0
         for: 3m
         labels:
           severity: critical
@@ -49,8 +50,22 @@ groups:
           summary: "The service {{ or $labels.exported_service $labels.service }} was usable recently, and has no instance now."
           runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#a-service-is-gone
 
+      # How many nodes each scraped host sees as up, and as down.
+      - record: discoagent:nodes_up
+        expr: sum without (node, exported_node) (discoagent_node_up)
+      - record: discoagent:nodes_down
+        expr: sum without (node, exported_node) (1 - discoagent_node_up)
+
+      # A scraped host is outvoted if it sees most nodes as down, while another one sees more nodes
+      # as up. That other host must see a node as down too, so that the alert still names one.
+      - record: discoagent:outvoted
+        expr: |
+          discoagent:nodes_down > discoagent:nodes_up
+          and discoagent:nodes_up < ignoring (instance) group_left ()
+            max without (instance) (discoagent:nodes_up and discoagent:nodes_down > 0)
+
       - alert: DiscoagentNodeDown
-        expr: min without (instance) (discoagent_node_up) == 0
+        expr: min without (instance) (discoagent_node_up unless on (job, instance) discoagent:outvoted) == 0
         for: 2m
         labels:
           severity: warning
@@ -109,7 +124,8 @@ groups:
           summary: 'The job {{ or $labels.job "discoagent-cluster" }} has no target that is up, so outages go unnoticed.'
           runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#prometheus-cannot-scrape-the-cluster
 
-  # These need /metrics of each host, in jobs whose names begin with `discoagent-agents`.
+  # These need /metrics of each host, in one job for each cluster, whose name begins with
+  # `discoagent-agents`.
   - name: discoagent-agents
     rules:
       # The host or its door does not answer, the door has no agent, or the agent keeps restarting.
@@ -125,9 +141,48 @@ groups:
           summary: "The agent at {{ $labels.instance }} does not answer, or keeps restarting."
           runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-down
 
-      # In the rules below, `last_over_time` keeps a failed scrape from restarting the wait.
+      # In the rules below, the ranges keep a failed scrape from restarting the wait.
+
+      # Agents forget the peers that they have lost, so only Prometheus knows how many are running.
+      # Those that are `alone` have not joined, and do not count.
+      - record: discoagent:agents_running
+        expr: count by (job) (last_over_time(discoagent_alone{job=~"discoagent-agents.*"}[2m]) == 0)
+
+      # An agent that is cut off, or on the smaller side of a split, sees at most half of them.
+      - record: discoagent:sees_too_few
+        expr: |
+          max without (state) (last_over_time(discoagent_members{state="alive"}[2m]))
+            <= on (job) group_left () discoagent:agents_running / 2
+
+      # How many nodes a typical agent sees. Agents that see only themselves are left out, or many
+      # new hosts with a wrong key would make the healthy ones the exception.
+      - record: discoagent:median_alive
+        expr: |
+          quantile by (job) (
+            0.5, max_over_time(discoagent_members{job=~"discoagent-agents.*", state="alive"}[2m]) > 1
+          )
+
+      # An agent whose ports are blocked still sees its peers, but they do not see it. Comparing its
+      # minimum with their maxima keeps a growing cluster quiet.
+      - record: discoagent:sees_too_many
+        expr: |
+          max without (state) (min_over_time(discoagent_members{state="alive"}[2m]))
+            > on (job) group_left () discoagent:median_alive
+
+      # This exists if several clusters share a job of agents, which then cannot be compared.
+      - record: discoagent:agents_job_shared
+        expr: |
+          count(group by (job) (up{job=~"discoagent-agents.*"}))
+            < count(group by (job) (up{job=~"discoagent-cluster.*"}))
+
       - alert: DiscoagentAgentAlone
-        expr: last_over_time(discoagent_alone[2m]) == 1 or last_over_time(discoagent_isolated[2m]) == 1
+        expr: |
+          last_over_time(discoagent_alone[2m]) == 1
+          or last_over_time(discoagent_isolated[2m]) == 1
+          or (
+            (discoagent:sees_too_few or discoagent:sees_too_many)
+            unless on () discoagent:agents_job_shared
+          )
         for: 5m
         labels:
           severity: warning
@@ -135,10 +190,11 @@ groups:
           summary: "The agent at {{ $labels.instance }} does not reach its cluster."
           runbook_url: file:///usr/share/doc/discoagent/manual/runbooks.md#an-agent-is-alone
 
+      # The average bridges short breaks of an overload. An agent that sheds changes keeps its event
+      # loop responsive, so only the counter shows it.
       - alert: DiscoagentAgentOverloaded
-        # An agent that sheds changes keeps its event loop responsive, so only the counter shows it.
         expr: >
-          last_over_time(discoagent_overloaded[2m]) == 1
+          avg_over_time(discoagent_overloaded[3m]) > 0.5
           or sum without (what) (increase(discoagent_mesh_total{what="router.backlog"}[2m])) > 0
         for: 5m
         labels:

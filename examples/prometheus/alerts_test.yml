@@ -54,7 +54,7 @@ tests:
       - { alertname: DiscoagentServiceGone, eval_time: 60m, exp_alerts: *web-is-gone }
       - { alertname: DiscoagentServiceGone, eval_time: 62m }
 
-  - name: a node is down if any host says so
+  - name: a node is down although another host still sees it
     interval: 1m
     input_series:
       - series: discoagent_node_up{job="discoagent-cluster", instance="a", node="c"}
@@ -185,7 +185,7 @@ tests:
       - series: discoagent_overloaded{job="discoagent-agents", instance="a"}
         values: 1 1 stale 1 1 1
       - series: discoagent_overloaded{job="discoagent-agents", instance="b"}
-        values: 1 1 0 1 1 1
+        values: 1 1 0 0 0 1
     alert_rule_test:
       - { alertname: DiscoagentAgentOverloaded, eval_time: 4m }
       - alertname: DiscoagentAgentOverloaded

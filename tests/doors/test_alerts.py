@@ -1,7 +1,8 @@
 """A real Prometheus with the files of `examples/prometheus` scrapes two real datacenters over TLS.
 
 All durations in the files are shortened by the same factor. While `west` has a fault for each rule,
-the agents and doors of `east` restart one after the other.
+the agents and doors of `east` restart one after the other. That test is in the soak, because the
+lab has real faults in `test_alerts.py`, and planned restarts in `test_service_routine.py`.
 """
 
 import http.client
@@ -23,7 +24,7 @@ from tests.agent.harness import own_loopback, scratch_directory, start_agent
 from tests.agent.sites import Sites
 from tests.doors.programs import missing
 from tests.doors.tls_door import LOCALHOST, READ_TOKEN, TlsDoor, block
-from tests.examples.test_prometheus import ALERTS, CONFIG, RULES, shortened
+from tests.examples.alert_rules import ALERTS, CONFIG, RULES, shortened
 from tests.processes import Running
 from tests.waiting import DEADLINE, wait_until
 
@@ -140,6 +141,7 @@ def restart(prometheus, sites, node, door):
     prometheus.wait_for('discoagent_service_instances{job=~".*-east", state="restarting"}', 0)
 
 
+@pytest.mark.soak
 def test_each_fault_fires_its_alert_and_a_rolling_restart_none(tmp_path):
     with ExitStack() as stack:
         sites = stack.enter_context(Sites("east", "west"))

@@ -1,40 +1,26 @@
 """The files of `examples/prometheus`. `tests/doors/test_alerts.py` runs them in a Prometheus."""
 
-import itertools
-import json
 import re
-import subprocess
 from functools import partial
 
 import pytest
 
-from tests.doors.test_clients import program
-from tests.house.project import ROOT
+from tests.examples.alert_rules import (
+    ALERTS,
+    CONFIG,
+    FOLDER,
+    RULES,
+    STEP,
+    evaluate,
+    expectation,
+    promtool,
+    series,
+)
 from tests.manual.documents import MANUAL
 from tests.manual.test_links import anchors
+from tests.soak import in_soak
 
-FOLDER = ROOT / "examples" / "prometheus"
-RULES, CONFIG = ((FOLDER / it).read_text() for it in ("alerts.yml", "prometheus.yml"))
-ALERTS = re.findall(r"- alert: (\w+)", RULES)
 RUNBOOK = r"runbook_url: file:///usr/share/doc/discoagent/manual/([\w-]+[.]md)#(\S+)"
-SECONDS = {"s": 1, "m": 60, "h": 3600}
-
-
-def shortened(text, faster):
-    """Divide each duration in the rules or the configuration, for tests with a real Prometheus."""
-
-    def shorter(found):
-        return f"{int(found[1]) * SECONDS[found[2]] * 1000 // faster}ms"
-
-    return re.sub(r"\b(\d+)([smh])\b", shorter, text)
-
-
-def promtool(file):
-    argv = [program("promtool", "prometheus"), "test", "rules", file]
-    # It only computes, for seconds of CPU time, so the timeout of the whole test bounds it.
-    ran = subprocess.run(argv, capture_output=True, text=True, check=False)
-
-    assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
 @pytest.mark.doors
@@ -73,51 +59,39 @@ def test_no_job_depends_on_the_interval_of_an_existing_server():
 
 
 class Timeline:
-    """Generated scrapes of 90 minutes, for promtool. A fault begins at `FAULT`, in seconds."""
+    """Generated scrapes for promtool. A fault begins at `FAULT`, in seconds."""
 
-    STEP, FAULT, END = 15, 300, 5400
+    FAULT = 300
 
-    def __init__(self, labels, honored):
+    def __init__(self, labels, honored, minutes):
         """`labels` are those of all targets, and `honored` is the setting `honor_labels`."""
         self._labels, self._honored, self._series = labels, honored, []
+        self._end = 60 * minutes
 
     def add(self, metric, job, instance, value, **own):
         """Add a series. `value` returns the sample of a second, or None if the answer lacks it."""
         if not self._honored:
             own = {f"exported_{k}" if k in self._labels else k: v for k, v in own.items()}
         labels = {"job": f"discoagent-{job}", "instance": instance, **self._labels, **own}
-        samples = [value(it) for it in range(0, self.END + 1, self.STEP)]
-        words = [
-            str(int(it)) if it is not None else "_" if before is None else "stale"
-            for before, it in itertools.pairwise([None, *samples])
-        ]
-        selector = ",".join(f'{name}="{word}"' for name, word in labels.items())
-        self._series.append({"series": f"{metric}{{{selector}}}", "values": " ".join(words)})
+        samples = [value(it) for it in range(0, self._end + 1, STEP)]
+        self._series.append(series(metric, labels, samples))
 
     def check(self, directory, label, lasting, quiet):
         """Require that these values of a label have one alert that lasts, or none at any time."""
         if not self._honored and label in self._labels:
             label = f"exported_{label}"
         firing = 'count_over_time(ALERTS{{alertstate="firing", {}=~"{}"}}[{}s])'.format
-        seconds = self.END - self.FAULT - 600  # it may take ten minutes to fire
-        always = f"{firing(label, '.+', seconds)} == {seconds // self.STEP}"
+        seconds = self._end - self.FAULT - 600  # it may take ten minutes to fire
+        always = f"{firing(label, '.+', seconds)} == {seconds // STEP}"
         queries = [
             (f"group by ({label}) ({always})", lasting),
-            (firing(label, "|".join(quiet), self.END), []),
+            (firing(label, "|".join(quiet), self._end), []),
         ]
-        expressions = [
-            {
-                "expr": query,
-                "eval_time": f"{self.END + 1}s",
-                "exp_samples": [{"labels": f'{{{label}="{it}"}}', "value": 1} for it in names],
-            }
+        expectations = [
+            expectation(query, self._end + 1, [{label: it} for it in names])
             for query, names in queries
         ]
-        step = f"{self.STEP}s"
-        test = {"interval": step, "input_series": self._series, "promql_expr_test": expressions}
-        file = {"rule_files": [f"{FOLDER}/alerts.yml"], "evaluation_interval": step}
-        (directory / "test.yml").write_text(json.dumps({**file, "tests": [test]}))
-        promtool(directory / "test.yml")
+        evaluate(directory, self._series, expectations)
 
 
 def story(healthy, *phases, shift=0, then=None):
@@ -142,8 +116,8 @@ def story(healthy, *phases, shift=0, then=None):
 
 LABELS = {"service": "discovery", "node": "n", "datacenter": "here", "zone": "z"}
 TARGETS = pytest.mark.parametrize(
-    ("labels", "honored"),
-    [(LABELS, True), *(pytest.param(it, False, marks=pytest.mark.soak) for it in (LABELS, {}))],
+    ("labels", "honored", "minutes"),
+    [(LABELS, True, 30), in_soak(LABELS, False, 90), in_soak({}, False, 90)],
     ids=["labels", "labels-not-honored", "bare"],
 )
 
@@ -153,7 +127,9 @@ TARGETS = pytest.mark.parametrize(
 @pytest.mark.parametrize(
     "shift", [0, *(pytest.param(it, marks=pytest.mark.soak) for it in (3, 5, 11))]
 )
-def test_a_crash_loop_raises_a_lasting_alert_and_a_restart_none(tmp_path, labels, honored, shift):
+def test_a_crash_loop_raises_a_lasting_alert_and_a_restart_none(
+    tmp_path, labels, honored, minutes, shift
+):
     loops = {"critical": [(60, 0)]}
     for runs, waits in ((8, 5), (20, 20), (8, 100), (20, 290), (200, 100)):
         loops[f"fails-{runs}-{waits}"] = [(runs, 0), (waits, None)]
@@ -169,7 +145,7 @@ def test_a_crash_loop_raises_a_lasting_alert_and_a_restart_none(tmp_path, labels
         "new": partial(story, None, (30, 0), then=[1]),
         "restarts-often": partial(story, 1, (30, None), (270, 1)),
     }
-    timeline, metric = Timeline(labels, honored), "discoagent_service_usable_instances"
+    timeline, metric = Timeline(labels, honored, minutes), "discoagent_service_usable_instances"
     for host, late in (("a", 0), ("b", 7)):
         up = story(1, (600 + 10 * late, 1), (70, 0), then=[1])  # one reboots after the other
         timeline.add("up", "cluster", host, up)
@@ -189,7 +165,7 @@ def seen(value, up):
 
 @pytest.mark.doors
 @TARGETS
-def test_a_lost_agent_raises_a_lasting_alert_and_a_reboot_none(tmp_path, labels, honored):
+def test_a_lost_agent_raises_a_lasting_alert_and_a_reboot_none(tmp_path, labels, honored, minutes):
     """A story has the uptime of the agent, `off` without a door, or `away` with only the door."""
 
     def runs(seconds):
@@ -204,7 +180,7 @@ def test_a_lost_agent_raises_a_lasting_alert_and_a_reboot_none(tmp_path, labels,
         "reboots-for-ever": story(9999, (60, "off"), *runs(40)),
     }
     reboot = story(9999, (75, "off"), (15, "away"), *runs(60), then=[9999])
-    timeline = Timeline(labels, honored)
+    timeline = Timeline(labels, honored, minutes)
     for host, state in {**lost, "reboot": reboot}.items():
         add = partial(timeline.add, job="agents-east", instance=host)
         up, following = (
@@ -220,7 +196,9 @@ def test_a_lost_agent_raises_a_lasting_alert_and_a_reboot_none(tmp_path, labels,
 
 @pytest.mark.doors
 @TARGETS
-def test_a_datacenter_stays_unreachable_without_a_gateway_unless_retired(tmp_path, labels, honored):
+def test_a_datacenter_stays_unreachable_without_a_gateway_unless_retired(
+    tmp_path, labels, honored, minutes
+):
     """Each cluster has one scraped host. A story has what that host says of the other site."""
     lost = {
         "cut": story("reachable", (60, "stale"), then=["cut"]),
@@ -236,7 +214,7 @@ def test_a_datacenter_stays_unreachable_without_a_gateway_unless_retired(tmp_pat
     }
     own = {"reachable": 1, "stale": 1, "cut": 1, "not-read": 1, "no-gateway": 0, "only-own": 0}
     unreachable = {"reachable": 0, "stale": 0, "cut": 1, "no-gateway": 1}
-    timeline = Timeline(labels, honored)
+    timeline = Timeline(labels, honored, minutes)
     for name, says in (lost | planned).items():
         timeline.add("up", f"cluster-{name}", "a", lambda second, says=says: says(second) != "off")
         for metric, values, more in (

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from tests.doors.tls_door import LOCALHOST, READ_TOKEN, block
-from tests.examples.test_prometheus import CONFIG, RULES, shortened
+from tests.examples.alert_rules import CONFIG, RULES, shortened
 from tests.lab.netlab import NetLab
 from tests.lab.waiting import until
 
