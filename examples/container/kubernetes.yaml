@@ -29,6 +29,9 @@ spec:
       labels:
         app: web
         discoagent: member
+      annotations:
+        # Only the sidecar's volumes, so that an application's own emptyDir still protects its pod.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: socket,state,tmp
     spec:
       shareProcessNamespace: true # the agent must see the processes of the application
       automountServiceAccountToken: false
@@ -78,7 +81,8 @@ spec:
         - name: web
           image: localhost/discoagent
           imagePullPolicy: IfNotPresent
-          command: [discoctl, run, web, --port, "8000", --check, "tcp,interval=2s", --]
+          # Without --drain, callers still find a stopping server after it has closed its port.
+          command: [discoctl, run, web, --port, "8000", --check, "tcp,interval=2s", --drain, 2s, --]
           args: [python3, -m, http.server, --directory, /tmp, "8000"]
           readinessProbe: # without it, an update stops an old pod before the new one listens
             tcpSocket: { port: 8000 }

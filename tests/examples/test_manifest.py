@@ -34,4 +34,16 @@ def test_kubernetes_stops_neither_an_old_pod_too_early_nor_a_busy_agent():
     # Kubernetes notes the time of readiness in whole seconds, so it may wait a second less.
     shortest_wait = deployment["spec"]["minReadySeconds"] - 1
     assert shortest_wait > int(re.search(r"--check tcp,interval=(\d+)s", command)[1])
+    assert "--drain" in web["command"]
     assert "livenessProbe" not in agent
+
+
+def test_the_autoscaler_may_delete_exactly_the_local_volumes_of_the_sidecar():
+    _, deployment = yaml.safe_load_all(MANIFEST)
+    pod = deployment["spec"]["template"]
+    (agent,), annotations = pod["spec"]["initContainers"], pod["metadata"]["annotations"]
+    local = {it["name"] for it in pod["spec"]["volumes"] if "emptyDir" in it}
+
+    named = annotations["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
+
+    assert {*named.split(",")} == local & {it["name"] for it in agent["volumeMounts"]}

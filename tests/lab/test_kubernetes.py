@@ -3,11 +3,14 @@
 import json
 import os
 import re
+import shlex
 import signal
 import sys
+from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
+import yaml
 
 from discoagent.model.cluster_key import parse_keys
 from tests.agent.harness import Raw
@@ -22,9 +25,37 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
 
 GUIDE = PACKAGE / "manual" / "kubernetes.md"
 UPDATE, DOCTOR = blocks(GUIDE, "Update the pods")
+(HOOK,) = re.findall(r"(?ms)^```yaml\n(.*?)^```", GUIDE.read_text())
 KEY_STEPS = blocks(GUIDE, "Replace the cluster key")
 DOCKER = 'docker() { image=$3; shift 3; ctr -n k8s.io run --rm "$image:latest" once "$@"; }\n'
 READ_SECRET = r"kubectl get secret disco-key -o 'jsonpath={.data.cluster\.key}' | base64 -d"
+# Like a server with a slow request in flight, it closes its port seconds before it exits.
+SERVER = """
+import signal, socket, sys, time
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+try:
+    with socket.create_server(("", 8000)) as listener:
+        if "--register" in sys.argv:
+            from discoagent import Disco
+            registration = Disco().register("web", port=8000)
+        while True:
+            listener.accept()[0].close()
+finally:
+    time.sleep(3)
+"""
+CALLER = """
+import socket, sys, time
+from discoagent import Disco, DiscoError
+disco = Disco(sys.argv[1])
+while True:
+    try:
+        web = disco.resolve("web")
+        socket.create_connection((web.address, web.port), timeout=10).close()
+        print("served by", web.node, flush=True)
+    except (DiscoError, OSError) as error:
+        print("failed:", repr(error), flush=True)
+    time.sleep(0.05)
+"""
 
 
 class Example(kubernetes.Kubernetes):
@@ -54,7 +85,20 @@ class Example(kubernetes.Kubernetes):
 
     def patch(self, pod_spec):
         change = json.dumps({"spec": {"template": {"spec": pod_spec}}})
-        self.do(f"kubectl patch deployment/web --patch '{change}'")
+        self.do(f"kubectl patch deployment/web --patch {shlex.quote(change)}")
+
+    def run_one(self, web):
+        """Replace all pods by one whose container `web` has these fields; return its name."""
+        self.do("kubectl scale deployment/web --replicas=0")
+        self.patch({"containers": [{"name": "web", **web}]})
+        (pod,) = self.scale(1)
+        return pod
+
+    def join(self, host, pod, *flags):
+        """Start an agent outside Kubernetes that joins a pod."""
+        self.do(f"umask 077; {READ_SECRET} > host.key")
+        flags += ("--bind", f"{kubernetes.ADDRESS}:7800", "--key-file", "/run/kube/host.key")
+        return host.agent("host", 7800, *flags, "--join", f"{self.pods()[pod]['podIP']}:7800")
 
     def ask(self, pod, words):
         """Return the rows that `discoctl` prints in a pod, also if they are only a part."""
@@ -102,12 +146,26 @@ def node(archive):
         yield node
 
 
-def test_a_rolling_update_of_one_replica_always_leaves_a_usable_instance(node):
-    (pod,) = node.scale(1)
-    node.do(f"umask 077; {READ_SECRET} > host.key")
-    flags = ["--bind", f"{kubernetes.ADDRESS}:7800", "--key-file", "/run/kube/host.key"]
+def start_caller(host, agent):
+    """Start a client that connects to `web` in a loop, without retries."""
+    with Raw(agent.socket) as client:
+        until(lambda: any(it.state == "passing" for it in client.list()), "a usable instance")
+    caller = host.start([sys.executable, "-c", CALLER, agent.socket])
+    caller.line("^served")
+    return caller
+
+
+def assert_no_call_failed(caller, pod):
+    caller.line(f"^served by {pod}", after=len(caller.lines))  # so no earlier call is in flight
+    failures = [it for it in caller.lines if it.startswith("failed")]
+    assert not failures, f"{len(failures)} of {len(caller.lines)} calls failed"
+
+
+def test_a_rolling_update_of_one_replica_leaves_a_usable_instance_and_fails_no_call(node):
+    pod = node.run_one({"args": ["python3", "-c", SERVER]})
     with Beside(node) as host:
-        agent = host.agent("host", 7800, *flags, "--join", f"{node.pods()[pod]['podIP']}:7800")
+        agent = node.join(host, pod)
+        caller = start_caller(host, agent)
         discoctl = [str(Path(sys.executable).with_name("discoctl")), f"--socket={agent.socket}"]
         watcher = host.start([*discoctl, "watch", "web", "--usable", "-o", "jsonl"])
         watcher.line(pod)
@@ -122,11 +180,39 @@ def test_a_rolling_update_of_one_replica_always_leaves_a_usable_instance(node):
             watcher.line(f'"removed".*{old}', after=before)
             events = "\n".join(watcher.lines[before:])
             assert re.findall('"(added|removed)"', events) == ["added", "removed"], events
+            assert_no_call_failed(caller, pod)
 
         assert node.states(pod)[old] == "left"
         until(lambda: node.states(pod).keys() == {pod, "host"}, "the old pods to be forgotten")
         with Raw(agent.socket) as asker:
             assert asker.states()[old] == "left"
+
+
+def test_the_hook_drains_an_application_that_registers_itself(node):
+    web = {"command": ["python3", "-c", SERVER], "args": ["--register"]}
+    pod = node.run_one(web | yaml.safe_load(HOOK))
+    with Beside(node) as host:
+        caller = start_caller(host, node.join(host, pod))
+
+        node.do(UPDATE)
+
+        (pod,) = node.settled(1)
+        assert_no_call_failed(caller, pod)
+
+
+def test_the_pods_of_a_drained_node_leave_and_need_none_of_their_volumes(node):
+    pods = list(node.pods())
+    drain = block(GUIDE, "When a pod stops").strip().replace("NODE", node.name)
+    assert "local storage" in node.do(f"! {drain.replace('--delete-emptydir-data', '')} 2>&1")
+    with Beside(node) as host, Raw(node.join(host, pods[0]).socket) as client:
+        until(lambda: len(client.list()) == 3, "the instances of all pods")
+
+        node.do(drain)
+
+        until(lambda: all(client.states()[it] == "left" for it in pods), "the pods to leave")
+    node.do(f"kubectl uncordon {node.name}")
+    node.settled(3)
+    node.await_one_cluster()
 
 
 def test_a_new_pod_finds_its_peers_after_each_step_of_a_change_of_the_key(node):
@@ -151,6 +237,26 @@ def test_a_new_pod_finds_its_peers_after_each_step_of_a_change_of_the_key(node):
 
     keys = {it["node"]: it["installed"] for it in node.ask("deployment/web", "keys status")}
     assert keys == {pod: [new] for pod in node.pods()}
+
+
+def test_merged_clusters_are_separated_even_if_they_share_an_installed_key(node):
+    """A host stands for the other environment. It keeps dialling the addresses of the next pods."""
+    old = list(node.pods())
+    seeds = [f"--join={it}:7800" for it in list(ip_network(kubernetes.POD_NETWORK))[2:10]]
+    with Beside(node) as host:
+        agent = node.join(host, old[0], *seeds)
+        client = host.enter_context(Raw(agent.socket))
+        until(lambda: len(client.list()) == 3, "the merge")
+        node.do(KEY_STEPS[0] + KEY_STEPS[1].splitlines()[0])
+
+        node.do(DOCKER + block(GUIDE, "Separate two merged clusters"))
+
+        node.await_one_cluster()
+        until(lambda: any("accepts none of our keys" in it for it in agent.lines), "a refusal")
+        for pod in node.pods():
+            assert node.states(pod).keys() == node.pods().keys()
+        assert client.states() == {"host": "alive"} | dict.fromkeys(old, "left")
+        assert client.list() == []
 
 
 def test_a_pod_with_a_wrong_secret_is_ready_and_alone_until_it_is_replaced(node):
