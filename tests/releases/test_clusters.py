@@ -7,30 +7,20 @@ import pytest
 from tests.releases.comparing import differences
 from tests.releases.known import RELEASES
 from tests.releases.running import TODAY, Site, send_change
+from tests.soak import in_soak, in_turn
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.releases
 
-
-def each_release(*, in_both_modes):
-    """Run each release with a key if it has keys, and those of `in_both_modes` also without.
-
-    Of the latter, all but the latest release belong to the soak.
-    """
-    return pytest.mark.parametrize(
-        ("release", "keyed"),
-        [
-            pytest.param(
-                release,
-                keyed,
-                id=f"{release}-{'key' if keyed else 'no-key'}",
-                marks=() if keyed == release.keys or release == RELEASES[-1] else pytest.mark.soak,
-            )
-            for release in RELEASES
-            for keyed in (False, True)
-            if keyed == release.keys or (release.keys and release in in_both_modes)
-        ],
-    )
+LATEST = RELEASES[-1]
+SEEDS = ("earlier", "today")
+# Each release runs with a key if it has keys. Outside the soak, only the latest also runs without.
+KEYLESS = [
+    (release, seed) if release == LATEST else in_soak(release, seed)
+    for release in RELEASES
+    for seed in SEEDS
+    if release.keys
+]
 
 
 def fill(host, code):
@@ -55,10 +45,18 @@ def exchange(hosts, name):
     return names
 
 
-@each_release(in_both_modes=RELEASES)
-@pytest.mark.parametrize("seed", ["earlier", "today"])
-def test_changes_travel_both_ways(code_of, release, keyed, seed):
-    """Those from before the two met, which a sync brings, and those that are pushed."""
+@pytest.mark.parametrize(("release", "seed"), in_turn(RELEASES, SEEDS), ids=str)
+def test_changes_travel_both_ways(code_of, release, seed):
+    exchange_with(code_of, release, seed, keyed=release.keys)
+
+
+@pytest.mark.parametrize(("release", "seed"), KEYLESS, ids=str)
+def test_changes_travel_without_a_key(code_of, release, seed):
+    exchange_with(code_of, release, seed, keyed=False)
+
+
+def exchange_with(code_of, release, seed, *, keyed):
+    """Check the changes from before two agents met, which a sync brings, and the pushed ones."""
     codes = [code_of(release), TODAY][:: 1 if seed == "earlier" else -1]
     with Site(keyed=keyed) as site:
         a = site.host("a").start(codes[0])
@@ -91,7 +89,9 @@ def test_all_releases_beside_today(code_of):
         assert today.dropped() == {}
 
 
-@each_release(in_both_modes=RELEASES[-1:])  # slow, so a new release adds only one run
+@pytest.mark.parametrize(
+    ("release", "keyed"), [*((it, it.keys) for it in RELEASES), (LATEST, False)], ids=str
+)
 def test_an_upgrade_host_by_host(code_of, release, keyed):
     """The applications go on with the library of the release. No agent is given a seed again."""
     code = code_of(release)
