@@ -91,8 +91,8 @@ class Follower:
 
     @property
     def synced(self) -> bool:
-        """True once the agent has sent all instances and its status, without which answers err."""
-        return self._synced and bool(self.status)
+        """True once the agent has sent all instances, its status and the members."""
+        return self._synced and bool(self.status and self.members)
 
     @property
     def stale_ms(self) -> int:

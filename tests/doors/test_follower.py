@@ -31,13 +31,36 @@ def follow(socket: str, scenario: Scenario) -> None:
         async with AsyncDisco(socket) as disco, asyncio.timeout(DEADLINE):
             follower = Follower(disco, max_stale=300)
             running = asyncio.create_task(follower.run())
-            await until(lambda: follower.current and bool(follower.members))
+            await until(lambda: follower.current)
             await scenario(follower, disco)
             running.cancel()
             with suppress(asyncio.CancelledError):
                 await running
 
     asyncio.run(run())
+
+
+async def test_a_door_does_not_answer_before_it_knows_the_members(agent):
+    """It would deny that a node exists."""
+    released, events = asyncio.Event(), []
+
+    class SlowMembers(AsyncDisco):
+        async def members(self):
+            await released.wait()
+            return await super().members()
+
+    async with SlowMembers(agent.socket, timeout=DEADLINE) as disco:
+        follower = Follower(disco, max_stale=300)
+        follower.subscribe(lambda event: events.append(event.kind))
+        running = asyncio.create_task(follower.run())
+        try:
+            await until(lambda: "synced" in events and follower.status)
+            assert not follower.current
+            released.set()
+            await until(lambda: follower.current)
+        finally:
+            running.cancel()
+            await asyncio.wait([running])
 
 
 def test_indexes(agent: AgentProcess) -> None:

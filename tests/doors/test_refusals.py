@@ -10,6 +10,7 @@ import pytest
 from discoagent.errors import AgentUnavailable, InvalidRequest
 from discoagent.model.check import USER_AGENT
 from tests.agent.harness import scratch_directory, start_agent
+from tests.cli.stubs import MEMBER
 from tests.client.specimens import SYNCED
 from tests.client.stub import GREETING, Stub
 from tests.doors.door import HttpDoor
@@ -168,7 +169,7 @@ def test_a_door_whose_watch_is_refused_says_so_also_to_an_agent_without_reports(
     """It does not pass its copy off as current, and an earlier agent's refusal ends nothing."""
 
     def agent(operation, number, arguments):
-        answers = {"hello": GREETING, "status": {"node": "a"}, "members": {"members": []}}
+        answers = {"hello": GREETING, "status": {"node": "a"}, "members": {"members": [MEMBER]}}
         if operation in answers:
             return [(number, 0, answers[operation])]
         full = AgentUnavailable("it is full", kind="limit")
