@@ -147,13 +147,17 @@ def test_lost_instances_in_maintenance_do_not_freeze_the_file(out, text):
     assert proxy.text_after(GRACE) == "a"
 
 
-@pytest.mark.parametrize("alive", [2, 0], ids=["returned", "forgotten"])
-def test_a_full_grace_period_follows_the_hold(out, alive):
+@pytest.mark.parametrize(
+    "peers",
+    [{"alive": 2}, {"alive": 2, "down": 2}, {}, {"down": 1}],
+    ids=["returned", "half returned", "forgotten", "one forgotten"],
+)
+def test_a_full_grace_period_follows_the_hold(out, peers):
     """The instances of a peer that returns arrive after its handshake."""
     proxy = Proxy(out)
     proxy.cut_off()
     assert proxy.text_after(LONG) == "bc"
-    proxy.set_peers(alive)
+    proxy.set_peers(**peers)
     assert proxy.text_after(GRACE) == "bc"
     assert proxy.text_after(1) == ""
 
@@ -167,6 +171,16 @@ def test_a_later_loss_does_not_revive_the_instances_of_an_earlier_one(out):
     proxy.set_peers(down=2)
     proxy.lose("c")
     assert proxy.text_after(LONG) == "c"
+
+
+def test_instances_removed_before_most_peers_are_lost_do_not_return(out):
+    proxy = Proxy(out)
+    proxy.set_peers(down=2, alive=2)
+    proxy.lose("bc")
+    assert proxy.text_after(GRACE) == ""
+    proxy.set_peers(down=4)
+    proxy.receive(added(row("own")))
+    assert proxy.text_after(LONG) == "a"
 
 
 def test_a_start_while_the_agent_is_isolated(out):
