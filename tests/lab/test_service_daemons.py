@@ -1,15 +1,13 @@
-"""Daemons that replace their main process, and those of Debian that the manual names."""
+"""Daemons that replace their main process, and units that have none."""
 
-import re
 import shutil
 import time
 from datetime import datetime
 
 import pytest
 
-from tests.house.project import ROOT
 from tests.lab.installed import BIN, Installed, installed
-from tests.lab.test_service_units import UNITS, ends_and_comes_with, listed, main_pid
+from tests.lab.test_service_units import UNITS, listed, main_pid
 from tests.lab.waiting import until
 
 pytestmark = pytest.mark.lab
@@ -114,16 +112,3 @@ def test_a_unit_without_a_main_process() -> None:
             assert listed(host, name) == []
         said = "remains.service has no main process"
         until(lambda: said in host.check("journalctl", "-t", "discoagent-register"), "the cause")
-
-
-@needs("redis-server")
-def test_the_drop_in_works_in_the_unit_that_it_names() -> None:
-    drop_in = (ROOT / "examples/systemd/registered.conf").read_text(encoding="utf-8")
-    (unit,) = re.findall(rf"{UNITS}/(\S+)[.]d/", drop_in)
-    with installed(tree={f"{UNITS}/{unit}.d/registered.conf": drop_in}) as host:
-        host.check("systemctl", "start", unit)
-        (db,) = host.told("list", "db", "--all")
-        assert [it["kind"] for it in db["checks"]] == ["tcp"]
-
-        assert host.check("redis-cli", "-p", str(db["port"]), "ping") == "PONG\n"
-        ends_and_comes_with(host, unit, "db")

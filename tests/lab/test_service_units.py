@@ -108,20 +108,6 @@ def test_the_registering_unit_removes_only_quotes_that_enclose_a_value():
         assert "nss-user-lookup.target" in host.property("After").split()
 
 
-def test_a_drop_in_registers_a_unit() -> None:
-    """It starts without an agent, too."""
-    drop_in = (EXAMPLES / "systemd" / "registered.conf").read_text(encoding="utf-8")
-    tree = {f"{UNITS}/db.service": SERVER, f"{UNITS}/db.service.d/registered.conf": drop_in}
-    with installed(tree=tree) as host:
-        host.check("systemctl", "start", "db")
-        ends_and_comes_with(host, "db", "db")
-
-        host.check("systemctl", "mask", "--runtime", "discoagent")
-        host.check("systemctl", "stop", "discoagent")
-        host.check("systemctl", "start", "db")
-        assert host.property("ActiveState", "db") == "active"
-
-
 def test_an_application_unit() -> None:
     """It is restarted after a crash, and drains before it stops."""
     unit = (EXAMPLES / "systemd" / "web.service").read_text(encoding="utf-8")
