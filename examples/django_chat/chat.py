@@ -27,6 +27,10 @@ from django.views.generic import TemplateView
 from discoagent import Disco, DiscoError
 from discoagent.aio import AsyncDisco
 
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
+django_application = get_asgi_application()
+# Import models only below this line, where Django is set up.
+
 GROUP = "lobby"
 TOPIC = f"django-chat:{GROUP}"
 NAME_CHARACTERS_MAX, TEXT_CHARACTERS_MAX = 30, 500
@@ -143,9 +147,8 @@ class Member(AsyncJsonWebsocketConsumer):
         await self.send(roster.message)
 
 
-os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
 urlpatterns = [path("", TemplateView.as_view(template_name="chat.html"))]
 sockets = URLRouter([path("socket", Member.as_asgi())])
 application = ProtocolTypeRouter(
-    {"http": get_asgi_application(), "websocket": OriginValidator(sockets, settings.ALLOWED_HOSTS)}
+    {"http": django_application, "websocket": OriginValidator(sockets, settings.ALLOWED_HOSTS)}
 )

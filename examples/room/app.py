@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Annotated
 
 import sessions
-from fastapi import Body, FastAPI, HTTPException
+from fastapi import Body, FastAPI, HTTPException, Response
 from fastapi.staticfiles import StaticFiles
 
-from discoagent import AgentUnavailable, Disco
+from discoagent import AgentUnavailable, Disco, DiscoError
 from discoagent.adapters.phoenix import PresenceApp, auth_token, disconnect
+from discoagent.aio import AsyncDisco
 
 NAME_BYTES_MAX, TEXT_CHARACTERS_MAX = 128, 500
 GRACE_SECONDS = float(os.environ.get("ROOM_GRACE", "3"))  # long enough for a reload
@@ -24,8 +25,9 @@ JsonField = Annotated[str, Body(embed=True)]
 
 logger = logging.getLogger(__name__)
 app = FastAPI(openapi_url=None)
-disco = Disco()
-HOST = disco.status()["node"]
+disco = AsyncDisco()
+with Disco() as blocking:
+    HOST = blocking.status()["node"]
 
 
 @app.post("/login")
@@ -43,14 +45,24 @@ def current_user(token: JsonField) -> str | None:
 
 
 @app.post("/logout")
-def sign_out(token: JsonField) -> None:
+async def sign_out(token: JsonField) -> None:
     """End the user's sessions before closing the sockets, because the tabs will reconnect."""
-    if name := sessions.find_user(token):
-        sessions.end_all(name)
+    if name := await asyncio.to_thread(sessions.find_user, token):
+        await asyncio.to_thread(sessions.end_all, name)
         try:
-            disconnect(disco, name)
+            await disconnect(disco, name)
         except AgentUnavailable:
             logger.exception("The sockets of %s may still be open", name)
+
+
+@app.get("/agent-health")
+async def agent_health() -> Response:
+    """Tell the load balancer whether this host's agent answers."""
+    try:
+        await disco.ping()
+    except DiscoError:
+        return Response(status_code=503)
+    return Response()
 
 
 async def on_connect(scope: dict) -> str | None:
@@ -70,6 +82,8 @@ async def on_push(
     scope: dict, topic: str, key: str | None, event: str, payload: dict
 ) -> tuple[str, dict] | None:
     """Return the message for everyone in the room, or None to refuse the push."""
+    if key is None:  # the tab may only watch
+        return None
     text = payload.get("text")
     if event != "new_msg" or not isinstance(text, str):
         return None

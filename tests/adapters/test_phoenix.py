@@ -17,6 +17,7 @@ from tests.adapters.presence_app import SECRET, agent, app, authorize, disco  # 
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.test_lost_messages import FAST
 from tests.client.lost_answer import LostAnswer
+from tests.house.project import PACKAGE, imports, python_files
 from tests.loop_time import skip
 from tests.phoenix.sockets import OK, ClosedError, connected, error
 from tests.waiting import DEADLINE, until
@@ -326,6 +327,15 @@ async def test_origins(origin, accepted):
 def test_invalid_options_are_refused(options):
     with pytest.raises(InvalidRequest, match=next(iter(options))):
         PresenceApp(authorize, **options)
+
+
+def test_it_imports_nothing_of_django():
+    """Not even lazily, so applications must close Django's database connections themselves."""
+    files = [*python_files("discoagent/phoenix"), PACKAGE / "adapters" / "phoenix.py"]
+    imported = {name.partition(".")[0] for path in files for name in imports(path)}
+
+    assert "asyncio" in imported
+    assert imported.isdisjoint({"asgiref", "channels", "django"})
 
 
 def test_a_blocking_client_is_refused(disco):
