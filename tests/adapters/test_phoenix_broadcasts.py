@@ -1,8 +1,10 @@
 """Broadcasts through `PresenceApp`, against a real agent."""
 
 import asyncio
+import re
 import signal
 from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
@@ -18,6 +20,7 @@ from discoagent.phoenix import frames, hub, metas, outbox, relays
 from tests.adapters.presence_app import FAILURES, SECRET, agent, authorize, disco  # noqa: F401
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
+from tests.house.project import ROOT
 from tests.phoenix.sockets import OK, connected, error
 from tests.waiting import until
 
@@ -285,6 +288,21 @@ async def test_on_push_gets_the_present_key_and_its_message_reaches_the_pusher_t
     told = {"path": "/any/path", "topic": "push", "n": 1}
     expected = [("say", {**told, "key": key}) for key in ("7", "b", None)]
     assert client.messages() == other.messages() == expected
+
+
+@pytest.mark.parametrize("path", ["discoagent/manual/broadcast.md", "examples/room/app.py"])
+async def test_the_on_push_of_an_example_refuses_a_tab_that_only_watches(app, path):
+    source = (ROOT / path).read_text(encoding="utf-8")
+    names = {"Any": Any, "TEXT_CHARACTERS_MAX": 100}  # what the functions use of their modules
+    exec(re.search(r"(?ms)^async def on_push.*?(?=^[\w`])", source)[0], names)
+    example = chat(on_push=names["on_push"])
+    async with connected(example) as watcher, connected(example) as member:
+        await watcher.join(path)
+        await member.join(path, key="alice")
+
+        assert await watcher.ask(path, "new_msg", {"text": "first"}) == error("unauthorized")
+        assert await member.ask(path, "new_msg", {"text": "second"}) == OK
+        assert await watcher.message() == ("new_msg", {"name": "alice", "text": "second"})
 
 
 async def test_the_pushes_of_a_channel_are_broadcast_in_their_order(app):
