@@ -25,6 +25,7 @@ from discoagent.core.entry import BROADCASTS, GATEWAY, Cause, CauseWord, MemberR
 from discoagent.core.replica import Replica
 from discoagent.core.timing import timing_feature
 from discoagent.endpoints import Endpoint
+from discoagent.mesh.screening import Screen
 from discoagent.mesh.transport import Transport
 from discoagent.store.recall import Recalled
 from discoagent.store.store import Store
@@ -47,6 +48,7 @@ class Context:
         store: Store,
         former: Recalled,
         keyring: Keyring,
+        screen: Screen,
     ) -> None:
         """Open the local socket and the ports, but read nothing from them yet.
 
@@ -63,6 +65,8 @@ class Context:
         self.socket = LocalSocket(
             daemon_path(config.socket), mode=config.socket_mode, group=config.socket_group
         )
+        self.screen = screen
+        screen.is_required |= self.socket.follows_crash
         try:
             self.transport = self._open_transport(bind)
         except BaseException:
@@ -112,6 +116,7 @@ class Context:
             bind=str(bind),
             keys=self.keyring.keys,
             wall_ms=self._clock.wall_ms,
+            screen=self.screen,
             messages_per_second=self.config.limits.node_messages,
         )
 

@@ -43,6 +43,7 @@ from discoagent.core.entry import RANDOM_BELOW, new_incarnation
 from discoagent.core.member_reports import same_address
 from discoagent.core.messages import Parting
 from discoagent.errors import Conflict, DiscoError
+from discoagent.mesh.screening import Screen
 from discoagent.model.instance import Json
 from discoagent.store.files import Renaming, StateDirectory, check_release
 from discoagent.store.rows import Identity
@@ -154,6 +155,7 @@ class Supervisor:
         """Run one incarnation after another until the agent is stopped."""
         former, rivals = store.recalled, 0
         found: tuple[str, ...] = ()
+        screen = Screen()
         interim = Interim(lambda: store.recall.unreadable)
         while True:
             began = self._clock.now()
@@ -168,6 +170,7 @@ class Supervisor:
                 store=store,
                 former=former,
                 keyring=self._keyring,
+                screen=screen,
             )
             incarnation = self._incarnation = Incarnation(
                 context,

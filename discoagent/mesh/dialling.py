@@ -19,12 +19,19 @@ from discoagent.core.effects import DialOutcome
 from discoagent.core.timing import CONNECT_TIMEOUT, LONG_CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint, parse, resolve
 from discoagent.mesh.sockets import peer_of, round_trip
+from discoagent.system.troubles import Troubles
 
 GREETING_TIMEOUT = 1.0  # seconds until the first byte, in addition to two round trips
 LATE = 0.05  # seconds by which a timer is late only if this process was paused
 ADDRESSES_MAX = 8  # addresses of one name that are tried
 STRENGTH = (DialOutcome.OPEN, DialOutcome.MUTE, DialOutcome.SILENT, DialOutcome.REFUSED)
 NO_WAY = {errno.ENETUNREACH, errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL}
+REJECTION_REMEDY = (
+    "this error can abort agents, so open the port or change the rule to `drop`: "
+    "see `discoctl manual 'runbooks#a-firewall-aborts-agents'`"
+)
+
+_rejections = Troubles("firewall")
 
 
 async def dial(
@@ -88,11 +95,8 @@ async def _dial_address(
     """Try one address; None if this host has no route to it, which proves nothing."""
     loop = asyncio.get_running_loop()
     try:
-        with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as end:
-            end.settimeout(0)
-            began = loop.time()
-            async with pause_aware_timeout(until):
-                await loop.sock_connect(end, address)
+        began = loop.time()
+        with await connect_plain(address, until) as end:
             took = loop.time() - began
             if connected is not None and (peer := peer_of(end.fileno())):
                 # Not `took`, which includes the delay of a busy event loop.
@@ -102,6 +106,26 @@ async def _dial_address(
         return DialOutcome.REFUSED
     except OSError as error:
         return None if error.errno in NO_WAY else DialOutcome.SILENT
+
+
+async def connect_plain(address: Endpoint, until: float) -> socket.socket:
+    """Connect to an IP address `until` a time of the event loop. Raises OSError.
+
+    A rejection that would abort libzmq is reported here, because libzmq names no peer.
+    """
+    end = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET)
+    try:
+        end.settimeout(0)
+        async with pause_aware_timeout(until):
+            await asyncio.get_running_loop().sock_connect(end, address)
+    except BaseException as error:
+        end.close()
+        if isinstance(error, OSError) and error.errno == errno.ENOPROTOOPT:
+            text = f'a firewall rejects connections to {address} with ICMP "protocol unreachable"'
+            _rejections.report(address, text, REJECTION_REMEDY)
+        raise
+    _rejections.end(address)
+    return end
 
 
 async def _greeting(end: socket.socket, seconds: float) -> DialOutcome:

@@ -5,7 +5,7 @@ rests, because the attempts of a whole cluster would take the processor from an 
 
 Host names are resolved here, because a lookup would block libzmq's I/O thread, and because a name
 may have several or changing addresses. Keys are chosen here as well: each attempt offers the next
-one, until the peer accepts one.
+one, until the peer accepts one. After a crash, each port is screened first (`screening.py`).
 
 The DEALER has a monitor only until both connections are established, because that takes two
 descriptors and two queues. From then on the one monitor of the SUB socket reports their end.
@@ -20,12 +20,14 @@ import os
 import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import zmq
 
 from discoagent.core.effects import ACCEPTING, DialOutcome
 from discoagent.endpoints import Endpoint, is_literal, resolve
 from discoagent.mesh.curve import OTHER_MECHANISM, KeyRefusal, Keys, dial, refused_outbound
+from discoagent.mesh.screening import Screen, Screenings
 from discoagent.mesh.sockets import (
     CONNECTED,
     DIAL_FAILED,
@@ -66,6 +68,7 @@ class Link:
 
     generation = 0  # rises whenever messages that were sent may have been lost
     connect_round_trip = 0.0  # seconds that the last TCP connect took, as the kernel measured them
+    _has_endpoint = False  # without one, the DEALER has no queue, and its events are outdated
 
     def __init__(
         self,
@@ -82,6 +85,7 @@ class Link:
         on_key: Callable[[ClusterKey | None], None],
         count: Callable[[str], None],
         lookups: Troubles,
+        screen: Screen,
     ) -> None:
         """Connect immediately, or as soon as the host name is resolved.
 
@@ -101,9 +105,9 @@ class Link:
         self._context = context
         self._subscriber = subscriber
         self._on_state = on_state
-        self._on_refused = on_refused
-        self._on_key = on_key
+        self._on_refused, self._on_key = on_refused, on_key
         self._count, self._lookups = count, lookups
+        self._screenings = Screenings(screen)
         self._keys = keys
         self._offered = 0  # which of the keys
         self._failures = 0  # handshakes since the last one that succeeded
@@ -135,7 +139,8 @@ class Link:
 
     def send(self, frame: "bytes | zmq.Frame") -> None:
         """Queue a message; raises zmq.Again if the queue is full."""
-        if not self.up and (self._resting or self._is_name or len(self._keys.cluster) > 1):
+        may_change = not self.up and (self._is_name or len(self._keys.cluster) > 1)
+        if may_change or not self._has_endpoint:
             if len(self._waiting) == WAITING_MAX:
                 raise zmq.Again
             self._waiting.append(frame)
@@ -295,6 +300,7 @@ class Link:
         for task in (self._lookup, self._reporting):
             if task is not None:
                 task.cancel()
+        self._screenings.cancel()
         self._unwatch()
         self._lookups.end(self.endpoint)
         self._drain.close()
@@ -333,12 +339,26 @@ class Link:
         except zmq.ZMQError:  # the subscription stands in for it
             self._count("descriptors")
         key = self._keys.cluster[self._offered]
-        for socket in (self._dealer, self._subscriber):
-            dial(socket, key, self._keys.node)
+        # Separately, because a link works while a firewall blocks the PUB's port.
+        when_admitted = self._screenings.when_admitted
+        when_admitted(address, partial(self._connect_dealer, address, key), self._screening_failed)
+        publisher = Endpoint(address.host, address.port + 1)
+        when_admitted(publisher, partial(self._subscribe, address, key))
+
+    def _screening_failed(self) -> None:
+        self.lost = True  # so a Hello of the peer ends the backoff
+        if self._is_name:
+            self._retry_later()
+
+    def _connect_dealer(self, address: Endpoint, key: ClusterKey | None) -> None:
+        dial(self._dealer, key, self._keys.node)
         self._dealer.set(zmq.ROUTING_ID, self._routing_id(key))
         self._dealer.connect(tcp(self._dealer, *address))
-        self._subscribe(address)
+        self._has_endpoint = True
         self._drain.arm()
+        if self._screenings.has_begun:
+            self.lost = False
+            self._send_waiting()  # or later messages would overtake these
 
     def _routing_id(self, key: ClusterKey | None) -> bytes:
         """Return the name of the next connection.
@@ -354,6 +374,8 @@ class Link:
 
     def _hang_up(self) -> None:
         self.generation += 1
+        self._has_endpoint = False
+        self._screenings.cancel()
         if self._current is not None:
             with contextlib.suppress(zmq.ZMQError):  # ENOENT: libzmq has already closed it
                 self._dealer.disconnect(tcp(self._dealer, *self._current))
@@ -361,8 +383,9 @@ class Link:
             self._current = None
         self._descriptor, self._subscribing = -1, False
 
-    def _subscribe(self, address: Endpoint) -> None:
+    def _subscribe(self, address: Endpoint, key: ClusterKey | None) -> None:
         """Subscribe to the peer's PUB, or replace the subscription of another endpoint there."""
+        dial(self._subscriber, key, self._keys.node)
         publisher = tcp(self._subscriber, address.host, address.port + 1)
         endpoints = self._publishers[_plain(address)]
         if publisher in endpoints.values():
@@ -384,7 +407,7 @@ class Link:
             del self._publishers[address]
 
     def _on_event(self, event: int, value: int, _: str) -> None:
-        if self._resting:  # an event of the last attempts
+        if not self._has_endpoint:  # an event of the last attempts
             return
         if event & CONNECTED:
             self._descriptor = value
@@ -448,10 +471,16 @@ class Link:
         if up == self.up:
             return
         self.up, self.lost = up, not up
-        waiting, self._waiting = self._waiting, []
-        for frame in waiting if up else ():
-            self.send(frame)
+        if up:
+            self._send_waiting()
+        else:
+            self._waiting.clear()
         self._on_state(up)
+
+    def _send_waiting(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for frame in waiting:
+            self.send(frame)
 
     def _retry_later(self) -> None:
         """Schedule an attempt with the next address, or another lookup a little later."""

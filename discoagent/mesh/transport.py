@@ -53,6 +53,7 @@ from discoagent.mesh.listeners import Listeners, lend
 from discoagent.mesh.publisher import Publisher
 from discoagent.mesh.quotas import PeerConnections, Rates, UnreadAnswers
 from discoagent.mesh.repeats import Repeats
+from discoagent.mesh.screening import Screen
 from discoagent.mesh.sockets import (
     ACCEPTED,
     CONNECTED,
@@ -136,6 +137,7 @@ class Transport:
         keys: Keys | None = None,
         messages_per_second: int = DEFAULT_BUDGETS.node_messages,
         wall_ms: Callable[[], int] | None = None,
+        screen: Screen | None = None,
     ) -> None:
         """Listen. Reading and `connect` need `start`. Raises ValueError, or as `Listeners`.
 
@@ -150,6 +152,7 @@ class Transport:
         self._keys = keys or Keys((None,), NodeKey.new())
         self._rates = Rates(messages_per_second)
         self._wall_ms = wall_ms
+        self._screen = screen or Screen()
         self._links: dict[str, Link] = {}
         self._repeats = Repeats()
         self._lookups = Troubles("lookup", lasts=UNTIL_ENDED)
@@ -285,6 +288,7 @@ class Transport:
                 on_key=self._on_key,
                 count=partial(self._count, "dealer"),
                 lookups=self._lookups,
+                screen=self._screen,
             )
         except ValueError:
             self._count("dealer", "endpoint")

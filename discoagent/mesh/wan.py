@@ -19,6 +19,7 @@ from discoagent.endpoints import Endpoint, parse
 from discoagent.errors import DiscoError
 from discoagent.mesh.curve import NodeKey
 from discoagent.mesh.inflow import flooding
+from discoagent.mesh.screening import Screen
 from discoagent.mesh.sockets import new_context
 from discoagent.mesh.wan_link import WanLink
 from discoagent.mesh.wan_port import WanPort
@@ -47,6 +48,7 @@ class WanSockets:
         on_ask: Callable[[bytes, bytes], None],
         on_tell: Callable[[str, str, bytes], None],
         on_link: Callable[[str, str], None],
+        screen: Screen | None = None,
     ) -> None:
         """Listen with this key, if there is an address. Raises DiscoError.
 
@@ -59,6 +61,7 @@ class WanSockets:
         self._oversized = Troubles("gateway")
         self._on_tell = on_tell
         self._on_link = on_link
+        self._screen = screen or Screen()
         self._node = NodeKey.new()  # no gateway is known by its key
         self._loop = asyncio.get_running_loop()
         self._timer = self._loop.call_later(LOOK_INTERVAL, self._look)
@@ -93,6 +96,7 @@ class WanSockets:
                 on_tell=partial(self._on_tell, *remote),
                 on_link=partial(self._on_link, *remote),
                 count=partial(self._count, "wan-dealer"),
+                screen=self._screen,
             )
 
     def ask(self, datacenter: str, address: str, frame: bytes) -> None:

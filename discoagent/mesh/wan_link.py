@@ -26,6 +26,7 @@ from discoagent.mesh.dialling import ADDRESSES_MAX, pause_aware_timeout
 from discoagent.mesh.inflow import FRAMES_PER_SECOND, Inflow, cost_of
 from discoagent.mesh.links import LOOKUP_INTERVAL
 from discoagent.mesh.quotas import Rates
+from discoagent.mesh.screening import Screen
 from discoagent.mesh.sockets import (
     CONNECTED,
     DIAL_FAILED,
@@ -81,8 +82,15 @@ class _Dealer:
             self.socket.close()
             raise
 
-    async def connect(self, address: Endpoint, node: NodeKey) -> _Outcome:
-        """Connect and shake hands."""
+    async def connect(self, address: Endpoint, node: NodeKey, screen: Screen) -> _Outcome:
+        """Connect and shake hands.
+
+        The port is screened only now, so that a lack of descriptors is not blamed on the network.
+        """
+        try:
+            await screen.verify(address, CONNECT_SECONDS)
+        except OSError as error:
+            return _Outcome.SILENT if isinstance(error, TimeoutError) else _Outcome.UNCONNECTED
         dial(self.socket, self.key, node)
         self.socket.connect(tcp(self.socket, *address))
         try:
@@ -154,6 +162,7 @@ class WanLink:
         on_tell: Callable[[bytes], None],
         on_link: Callable[[], None],
         count: Callable[[str], None],
+        screen: Screen,
     ) -> None:
         """Begin to connect, with each of the keys until one is accepted.
 
@@ -168,6 +177,7 @@ class WanLink:
         self._on_tell = on_tell
         self._on_link = on_link
         self._count = count
+        self._screen = screen
         self.error = ""
         self._refusing: set[Endpoint] = set()  # the addresses that have refused all keys
         self._addresses = [endpoint] if is_literal(endpoint.host) else []
@@ -313,7 +323,7 @@ class WanLink:
             dealer = _Dealer(self._context, key)
             self._dealers.add(dealer)
             try:
-                outcome = await dealer.connect(address, self._node)
+                outcome = await dealer.connect(address, self._node, self._screen)
                 if outcome is _Outcome.UP:
                     self._established(dealer)
             finally:

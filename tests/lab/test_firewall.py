@@ -1,7 +1,6 @@
 """The manual's firewall rules, on every host of a lab."""
 
 import re
-import signal
 
 import pytest
 
@@ -47,21 +46,12 @@ def test_the_two_ports_are_restricted_and_no_other() -> None:
 
 @pytest.mark.lab
 def test_the_rules_and_the_runbook_protect_from_protocol_unreachable() -> None:
-    """The seed rejects. Host 2 has the rules; host 3 aborts, and then follows the runbook."""
+    """The seed rejects. Host 2 has the rules, and host 3 has run the runbook's command."""
     with Cluster(3) as cluster:
         lab = cluster.lab
         lab.run(1, ["nft", REJECT % "prot-unreachable"])
         lab.run(2, ["nft", "-f", "-"], RULES.replace("10.0.0.0", "10.77.0.0"))
-        cluster[3].start(cluster.seeds)
-        unprotected = cluster[3].agent
-        unprotected.expect_end(-signal.SIGABRT)
-        unprotected.expect_end(-signal.SIGSEGV)  # the dump after the abort sometimes crashes
-        unprotected.expect_traceback()
-        assert unprotected.code() < 0
-        assert unprotected.line("Protocol not available")[0] in RUNBOOKS.read_text(encoding="utf-8")
-        cluster[3].kill_agent()
-
-        lab.run(3, ["sh", "-ec", block(RUNBOOKS, "An agent is down", 1)])
+        lab.run(3, ["sh", "-ec", block(RUNBOOKS, "A firewall aborts agents")])
         _assert_agents_survive_and_join(cluster)
 
 

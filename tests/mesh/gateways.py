@@ -20,7 +20,7 @@ KEY, OTHER_KEY = ClusterKey(b"1" * 32), ClusterKey(b"2" * 32)
 class Gateway(WanSockets):
     """Answers each frame with itself, and refuses those that begin with `bad`."""
 
-    def __init__(self, key=KEY, host="127.0.0.1", port=0):
+    def __init__(self, key=KEY, host="127.0.0.1", port=0, screen=None):
         self.asked, self.told, self.linked = [], [], []
         self.answer = lambda frame: frame
         super().__init__(
@@ -29,6 +29,7 @@ class Gateway(WanSockets):
             on_ask=self._ask,
             on_tell=lambda *it: self.told.append(_valid(it[2])),
             on_link=lambda *remote: self.linked.append(remote),
+            screen=screen,
         )
         self.bound = self.port.bound
         self.address = str(self.bound)

@@ -12,6 +12,7 @@ import zmq
 from discoagent.core.entry import ReplicaId
 from discoagent.core.messages import Envelope, Heartbeat, Hello, Message
 from discoagent.mesh.curve import KeyRefusal, Keys
+from discoagent.mesh.screening import Screen
 from discoagent.mesh.transport import Transport
 from discoagent.wire.codec import SUFFIXES
 from discoagent.wire.fields import WireError
@@ -35,6 +36,7 @@ class Peer:
         cluster: str = "c",
         incarnation: int = 1,
         keys: Keys | None = None,
+        screen: Screen | None = None,
     ) -> None:
         self.id = ReplicaId(node, incarnation)
         self.heard: list[Envelope] = []
@@ -48,6 +50,7 @@ class Peer:
             cluster=cluster,
             bind=free_address() if bind is None else bind,
             keys=keys,
+            screen=screen,
         )
         self.endpoint = str(self.transport.bound)
         self.counters = self.transport.counters

@@ -79,6 +79,7 @@ class LocalSocket:
         self._listener = Listener(path, mode=mode, group=group)
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)  # most are for peers
         self.path = path
+        self.follows_crash = self._listener.follows_crash
         self.counters: Counter[str] = Counter()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._now = time.monotonic

@@ -54,6 +54,7 @@ class SocketLock:
             if self.held:
                 break
             os.close(self._fd)  # its holder removed the file in between
+        self.follows_crash = os.fstat(self._fd).st_size > 0  # a clean stop removes the file
         os.ftruncate(self._fd, 0)
         os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
@@ -91,6 +92,7 @@ class Listener:
         self._faults = Troubles("socket", lasts=UNTIL_ENDED)
         self._removals = Troubles("socket")
         self._lock = SocketLock(path)
+        self.follows_crash = self._lock.follows_crash
         try:
             self.socket = self._bind()
         except BaseException:

@@ -35,6 +35,7 @@ class Datacenters:
         self._queries = context.queries
         self._watches = watches
         self._at_once = context.socket.serve_after
+        self._screen = context.screen
         self._remote: RemoteRequests | None = None
 
     def reconfigure(self, config: Config) -> None:
@@ -128,6 +129,7 @@ class Datacenters:
             watches=self._watches,
             at_once=self._at_once,
             counters=self.counters,
+            screen=self._screen,
         )
         driver.configure(config.remote, config.gateway)
         driver.start()

@@ -31,6 +31,7 @@ from discoagent.datacenters.gateway import Role
 from discoagent.datacenters.importer import Changed
 from discoagent.datacenters.messages import Tell
 from discoagent.errors import InvalidRequest
+from discoagent.mesh.screening import Screen
 from discoagent.wire.fields import WireError
 
 FLUSH_SHARE = 0.25  # of the time, at most: changes that come faster are sent together
@@ -59,6 +60,7 @@ class FederationDriver:
         watches: Watches,
         at_once: Callable[[Callable[[Any], None], Any], None],
         counters: Counter[tuple[str, ...]],
+        screen: Screen,
     ) -> None:
         """Call `configure`, and then `start`."""
         self.federation = Federation(driver.replica, datacenter, secrets.randbits(52), counters)
@@ -71,6 +73,7 @@ class FederationDriver:
         self._watches = watches
         self._at_once = at_once
         self._counters = counters
+        self._screen = screen
         self._loop = asyncio.get_running_loop()
         self._wan: Wan | None = None
         self._waiting: list[Waiter] = []
@@ -176,7 +179,11 @@ class FederationDriver:
             self._wan.reconfigure(settings)
             return self._wan
         self._wan = Wan(
-            settings, on_ask=self._asked_on_wan, on_tell=self._told_on_wan, on_link=self._link_up
+            settings,
+            on_ask=self._asked_on_wan,
+            on_tell=self._told_on_wan,
+            on_link=self._link_up,
+            screen=self._screen,
         )
         return self._wan
 

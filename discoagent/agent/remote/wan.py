@@ -6,6 +6,7 @@ from discoagent import endpoints
 from discoagent.agent.keys.files import Keys, read_wan_keys
 from discoagent.config.datacenters import GatewaySettings
 from discoagent.mesh.listeners import listen_alone
+from discoagent.mesh.screening import Screen
 from discoagent.mesh.wan import Remote, WanSockets
 from discoagent.system.late_reads import guarded
 
@@ -20,11 +21,14 @@ class Wan(WanSockets):
         on_ask: Callable[[bytes, bytes], None],
         on_tell: Callable[[str, str, bytes], None],
         on_link: Callable[[str, str], None],
+        screen: Screen,
     ) -> None:
         """Read the key files, listen and connect. Needs the running loop. Raises DiscoError."""
         files = _read(settings)
         key = files[settings.key_file][0]
-        super().__init__(_listen(settings), key, on_ask=on_ask, on_tell=on_tell, on_link=on_link)
+        super().__init__(
+            _listen(settings), key, on_ask=on_ask, on_tell=on_tell, on_link=on_link, screen=screen
+        )
         self.use(key, _remotes(settings, files))
 
     def reconfigure(self, settings: GatewaySettings) -> None:
