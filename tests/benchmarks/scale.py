@@ -8,6 +8,7 @@ All peers share one process: if that is busy for a whole core, the figures show 
 
 import re
 import resource
+import signal
 import subprocess
 import sys
 import time
@@ -61,14 +62,23 @@ class Cost(NamedTuple):
 
 
 class Case(NamedTuple):
-    """A size and a timing. `thorough`: also with aged queues, and with most peers dead."""
+    """A size and a timing. `thorough`: also with aged queues, and with most peers dead.
+
+    `killed`: the restart follows a SIGKILL, so the agent screens its peers' ports.
+    """
 
     peers: int
     timing: str
     thorough: bool = False
+    killed: bool = False
 
 
-CASES = (Case(1_000, "default", thorough=True), Case(2_000, "large"), Case(3_000, "large"))
+CASES = (
+    Case(1_000, "default", thorough=True),
+    Case(1_000, "default", killed=True),
+    Case(2_000, "large"),
+    Case(3_000, "large"),
+)
 Figures = dict[str, float]  # those that are compared with a baseline, by their names
 
 
@@ -101,7 +111,7 @@ def main(
 
 
 def _compare(case: Case, today: Figures, earlier: Figures) -> None:
-    title(f"scale: {case.peers:,} peers, with the baseline as the floor")
+    title(f"scale: {case.peers:,} peers{', killed' * case.killed}, with the baseline as the floor")
     for name in [it for it in today if it in earlier]:
         ratio = today[name] / earlier[name]
         row(name, f"{today[name]:.2f}", f"{earlier[name]:.2f}", ratio=ratio)
@@ -200,7 +210,11 @@ def _restart(
     peers, timing = case.peers, TIMINGS[case.timing]
     logged, before = len(former.lines), _ran_ended() + ran(former.pid)
     began, swarm_before = time.monotonic(), ran(others.pid)
-    assert former.stop() == 0
+    if case.killed:
+        row("restart, after", "SIGKILL")
+        assert former.stop(signal.SIGKILL) == -signal.SIGKILL
+    else:
+        assert former.stop() == 0
     stopped, stopping = time.monotonic() - began, _ran_ended() - before
     with start() as agent:
         alive, heard, took = None, False, 0.0
