@@ -1,4 +1,4 @@
-"""Every chosen of `-o`, as text that a reviewer can read."""
+"""Each format of `-o`, as text that a reviewer can read."""
 
 import io
 import json

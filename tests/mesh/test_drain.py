@@ -1,7 +1,7 @@
 """All received messages are read, whichever call on the socket consumed its signal."""
 
 import asyncio
-import select
+import contextlib
 
 import zmq
 
@@ -26,15 +26,15 @@ async def test_a_full_queue_hides_no_answer() -> None:
         await a.until(lambda: a.transport.linked(endpoint))  # or further Hellos are dropped
         while not a.counters["dealer", "full"]:
             a.transport.send([endpoint], hello(2, "c" * 10_000))
-        descriptor = a.transport._links[endpoint]._dealer.FD
-        while select.select([descriptor], [], [], 0)[0]:  # what came of the queue's filling
-            a.transport._links[endpoint]._dealer.get(zmq.EVENTS)
+        dealer = a.transport._links[endpoint]._dealer
 
-        # In this turn of the loop the answer comes, and calls on the socket eat its signal.
+        # In this turn of the loop the answer comes, and calls on the socket consume its signal.
         router.send_multipart([name, encode(hello(3), ReplicaId("x", 1))])
-        assert select.select([descriptor], [], [], DEADLINE)[0]
-        while select.select([descriptor], [], [], 0)[0]:
-            a.transport.send([endpoint], hello(4, "c" * 10_000))
+        assert dealer.poll(int(DEADLINE * 1000))
+        with contextlib.suppress(zmq.Again):  # libzmq may have made room meanwhile
+            while True:
+                dealer.send(bytes(10_000), zmq.NOBLOCK)
+        a.transport.send([endpoint], hello(4, "c" * 10_000))
         for _ in range(3):  # a few turns: without the drain it would take seconds
             await asyncio.sleep(0)
 

@@ -164,23 +164,28 @@ def test_no_request_is_served_before_its_client_has_read() -> None:
 
 
 def test_a_client_that_never_reads_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Over the user's quota of unread bytes; the client that has read nothing for longest."""
-    monkeypatch.setattr(protocol, "KEPT_BYTES_MAX", 4_000_000)
+    """Over the user's quota of unread bytes; the client that has read nothing for longest.
+
+    The clients are plain sockets, because libzmq would read the first answers at some later time.
+    """
+    monkeypatch.setattr(protocol, "KEPT_BYTES_MAX", 4_000_000)  # one user gets half
 
     async def story(door: Door) -> None:
-        mute = door.connect()
-        for client in (mute, door.client):
-            client.send(b"one")
-            await door.until_asked(len(door.asked) + 1)
-        first, second = (name for name, _ in door.asked)
-        for name in (first, second):
-            while door.socket.send(name, bytes(LARGE)) and len(door.gone) == 0:
+        async def answer_until(name: bytes, held: int) -> None:
+            while not door.gone and door.socket._kept.held(os.getuid()) < held:
+                door.socket.send(name, bytes(LARGE))
                 await asyncio.sleep(0)
-                if name is first and door.socket._kept.held(os.getuid()) > 1_500_000:
-                    break
-        assert door.gone == [first]
-        assert door.socket.counters["unread"] == 1
-        assert door.socket._kept.held(os.getuid()) < 2_000_000
+
+        with sent(door.socket.path, b"first"), sent(door.socket.path, b"second"):
+            await door.until_asked(2)
+            names = {frame: name for name, frame in door.asked}
+            await answer_until(names[b"first"], 500_000)
+            assert door.gone == []
+            await answer_until(names[b"second"], 3_000_000)
+
+            assert door.gone == [names[b"first"]]
+            assert door.socket.counters["unread"] == 1
+            assert door.socket._kept.held(os.getuid()) < 2_000_000
 
     at_a_door(story)
 
@@ -320,16 +325,14 @@ def test_few_long_answers_of_a_user_are_under_way(monkeypatch: pytest.MonkeyPatc
             return [bytes(LARGE)]
 
         door.answer = lambda name, frame: door.socket.stream(name, frames(int(frame)))
-        mute = [door.connect(), door.connect()]
-        for number, client in enumerate(mute):
-            client.send(b"%d" % number)
-            await door.until_asked(number + 1)
-        door.client.send(b"2")
-        await door.until_asked(3)
-        assert begun == [0, 1]
-        assert len(await received(door.client, 50)) == 50
-        assert set(door.gone) <= {name for name, _ in door.asked[:2]}
-        assert door.socket.counters["unread"] >= 1
+        with sent(door.socket.path, b"0"), sent(door.socket.path, b"1"):
+            await door.until_asked(2)
+            door.client.send(b"2")
+            await door.until_asked(3)
+            assert sorted(begun) == [0, 1]
+            assert len(await received(door.client, 50)) == 50
+            assert set(door.gone) <= {name for name, _ in door.asked[:2]}
+            assert door.socket.counters["unread"] >= 1
 
     at_a_door(story)
 
