@@ -337,9 +337,15 @@ class Subcommand(BaseCommand):
         if not self.takes_command:
             return self._parse_options(ctx, args)
         at = args.index("--") if "--" in args else None
-        rest = self._parse_options(ctx, args[:at])
-        ctx.params["command"] = command = None if at is None else tuple(args[at + 1 :])
         optional = at is None and self.takes_command.startswith("[")
+        try:
+            rest = self._parse_options(ctx, args[:at])
+        except click.NoSuchOption as error:
+            if at is not None or optional:
+                raise
+            name = error.option_name  # probably one of CMD
+            usage(f"no such option: {name}; put -- before CMD", name.lstrip("-"))
+        ctx.params["command"] = command = None if at is None else tuple(args[at + 1 :])
         if not (command or optional or ctx.resilient_parsing):
             missing = click.Argument(["command"], metavar="CMD")
             raise click.MissingParameter(ctx=ctx, param=missing)
@@ -475,7 +481,8 @@ def catalog_client(options: GlobalOptions, *, waits: bool = False) -> Iterator["
         try:
             yield disco
         except NoInstance:
-            warn_if_alone(options, disco)
+            if not options.printer().in_json:  # a script parses stderr for the error
+                warn_if_alone(options, disco)
             raise
         if options.moment is None:
             warn_if_alone(options, disco)

@@ -251,12 +251,15 @@ def wait(
     met = enough(count or 1, gone=gone)
     try:
         with options.disco(waits=True) as disco:
-            if dc is None:
-                warn = partial(_warn_of_gaps, options, disco, node)
-                present = wait_until(options, disco, service, met, node=node, on_synced=warn)
-            else:
+            warn = partial(_warn_of_gaps, options, disco, node)
+            if dc is not None:
                 asked = calls.instances([service], node=node, all=True, dc=dc)
                 present = wait_remote(options, disco, service, met, asked=asked)
+            elif printer.in_json and options.timeout is not None:
+                present = wait_until(options, disco, service, met, node=node)
+                warn(present)  # only now, because a script parses stderr for the timeout's error
+            else:
+                present = wait_until(options, disco, service, met, node=node, on_synced=warn)
     except TimeoutExpired as error:
         raise TimeoutExpired(f"{error}{wanted_text(count or 1, gone=gone)}") from error
     if options.format is not None:
@@ -311,7 +314,7 @@ def _warn_of_gaps(
 ) -> None:
     """Report an agent that is alone, and an unknown node. Neither is an error: nodes may join."""
     warn_if_alone(options, disco)
-    with suppress(AgentUnavailable):
+    with suppress(AgentUnavailable, TimeoutExpired):
         if node is not None and not found and all(it.node != node for it in disco.members()):
             info(f"there is no node {node}; `discoctl members` lists all", quiet=options.quiet)
 

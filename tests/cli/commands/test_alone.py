@@ -1,12 +1,16 @@
-"""The queries say so if the agent has not reached its cluster."""
+"""The queries say so if the agent has not reached its cluster, but not before an error in JSON."""
 
 import pytest
+from jsonschema import validate
 
 from discoagent import Disco
+from discoagent.cli.commands.schema import schemas
 from discoagent.errors import AgentUnavailable, TimeoutExpired
 from tests.agent.harness import Cluster, scratch_directory
+from tests.cli import ctl
 from tests.cli.agents import Agent
 from tests.ports import free_address
+from tests.waiting import wait_until
 
 REMARK = "the agent is alone"
 CODES = {
@@ -19,6 +23,20 @@ CODES = {
     "resolve web --wait 100ms": 1,
     "wait web --gone": 0,
     "presence room": 1,
+}
+# The queries that fail with an error, and its kind.
+ERRORS = {
+    "get web": "none",
+    "resolve web": "none",
+    "resolve web --one": "none",
+    "resolve web --wait 10ms": "none",
+    "resolve web --wait 1m --timeout 10ms": "timeout",
+    "wait web --timeout 10ms": "timeout",
+    "wait web --node nowhere --timeout 10ms": "timeout",
+    "why web": "none",
+    "list --dc nowhere": "unknown-datacenter",
+    "services --dc nowhere": "unknown-datacenter",
+    "presence room --dc nowhere": "unknown-datacenter",
 }
 
 
@@ -34,6 +52,61 @@ def joined():
     """Not the shared pair, which may hold the instances of other tests."""
     with Cluster("a", "b") as cluster:
         yield "--socket", cluster["a"].socket
+
+
+@pytest.fixture(scope="module")
+def cut_off():
+    with Cluster("a", "b", settings={"timing.restart_grace": "0s"}) as cluster:
+        cluster["b"].stop()
+        wait_until(lambda: cluster["a"].status()["members"].get("down"))
+        yield "--socket", cluster["a"].socket
+
+
+@pytest.fixture(scope="module")
+def sockets(joined, alone, cut_off):
+    return {"joined": joined[1], "alone": alone[1], "cut_off": cut_off[1]}
+
+
+@pytest.mark.usefixtures("answers_in_time", "present_in_time")
+@pytest.mark.parametrize("state", ["joined", "alone", "cut_off"])
+def test_a_query_that_fails_in_json_writes_only_its_error(ask, sockets, monkeypatch, state):
+    monkeypatch.setenv("DISCO_SOCKET", sockets[state])
+    for line, kind in ERRORS.items():
+        answers = [ask(*line.split(), "-o", it) for it in ("json", "jsonl")]
+        with monkeypatch.context() as patched:
+            patched.setenv("DISCO_OUTPUT", "json")
+            answers.append(ask(*line.split()))
+
+        for answer in answers:
+            assert answer.err.count("\n") == 1, (line, answer.err)
+            validate({"error": answer.error}, schemas()["error"])
+            assert (answer.error["code"], answer.error["kind"]) == (answer.code, kind), line
+
+
+@pytest.mark.usefixtures("answers_in_time", "present_in_time")
+@pytest.mark.parametrize(
+    ("state", "remark"), [("alone", REMARK), ("cut_off", "all other nodes are down")]
+)
+def test_the_remark_stays_without_an_error_in_json(ask, sockets, monkeypatch, state, remark):
+    monkeypatch.setenv("DISCO_SOCKET", sockets[state])
+    codes = {
+        "list web -o json": 1,
+        "resolve web": 1,
+        "wait web --timeout 10ms": 124,
+        "wait web --gone -o json": 0,
+        "wait web --gone -o json --timeout 1m": 0,
+    }
+    answers = {line: ask(*line.split()) for line in codes}
+
+    assert {line: it.code for line, it in answers.items()} == codes
+    assert [line for line, it in answers.items() if it.err.count(remark) != 1] == []
+    unknown = ask("wait", "web", "--gone", "--node", "nowhere", "-o", "json", "--timeout", "1m")
+    assert "there is no node nowhere" in unknown.err
+
+
+def test_a_wait_without_a_timeout_has_its_remark_at_once_in_json(alone):
+    with ctl.started(*alone, "wait", "web", "-o", "json") as waiting:
+        assert REMARK in ctl.remark(waiting)
 
 
 @pytest.mark.parametrize(("line", "code"), CODES.items())
