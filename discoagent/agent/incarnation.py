@@ -72,7 +72,7 @@ class Incarnation:
             datacenters=datacenters,
             next_start=next_start,
         )
-        self._operator = Operator(context, doctor, leave)
+        self._operator = Operator(context, doctor, peers.known, leave)
         self._multiplexing = Multiplexing(context, watches=events.idle_watches, listeners=messaging)
         self._reads = Reads(
             context,

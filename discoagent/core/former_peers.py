@@ -66,19 +66,23 @@ class FormerPeers:
     # ---- following the members
 
     def changed(self, change: StateChanged) -> None:
-        """Note a change of a peer, but not that a slow one is suspect again and again.
-
-        A node that an operator forgets is no longer stored. Unless it has left, it is still
-        dialled, because it may only be cut off.
-        """
+        """Note a change of a peer, but not that a slow one is suspect again and again."""
         stays = change.before in PRESENT and change.after in PRESENT
         self._is_changed |= not (stays and change.replica in self._replicas)
         if change.after is NodeState.LEFT:
             self._left.add(change.replica.node)
         if change.evidence.startswith(BY_OPERATOR):
-            for it in self._table.values():
-                if it.node == change.replica.node:
-                    it.is_stored, it.down_until = False, NEVER
+            self.forget(change.replica.node)
+
+    def forget(self, node: str) -> None:
+        """Stop storing the addresses of a node that an operator forgets.
+
+        Unless it has left, it is still dialled, because it may only be cut off.
+        """
+        self._is_changed = True
+        for it in self._table.values():
+            if it.node == node:
+                it.is_stored, it.down_until = False, NEVER
 
     def is_outdated(self, now_ms: int) -> bool:
         """Return whether `update` is due."""

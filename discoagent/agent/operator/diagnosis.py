@@ -60,6 +60,7 @@ def diagnose(facts: Facts) -> list[Finding]:
 
 
 def _readiness(facts: Facts) -> Finding:
+    last_peers = f"; its last peers were {_names(facts.stored_peers)}" if facts.stored_peers else ""
     if facts.isolated:
         return Finding(
             "ready",
@@ -73,13 +74,13 @@ def _readiness(facts: Facts) -> Finding:
         return Finding(
             "ready",
             State.PROBLEM,
-            "no peer was reached since the start: this agent is alone",
+            f"no peer was reached since the start: this agent is alone{last_peers}",
             _unless_overloaded(
                 facts,
                 "see the finding `join`"
                 if facts.sources
                 else "check `join`, and that this host can connect to each address in it, on the "
-                "given port and the next one",
+                "given port and the next one; see `discoctl manual 'runbooks#an-agent-is-alone'`",
             ),
         )
     if not facts.ready:
@@ -104,7 +105,7 @@ def _readiness(facts: Facts) -> Finding:
     text = f"{facts.node} answers and is ready"
     if facts.stored_peers and not peers.present:
         # No warning, because nothing could end one after a scale-in to this host.
-        text += f", but reaches no peer; its last peers were {_names(facts.stored_peers)}"
+        text += f", but reaches no peer{last_peers}"
     return Finding("ready", State.OK, text)
 
 

@@ -9,10 +9,10 @@ from discoagent.agent.host.access import Privileges
 from discoagent.agent.host.credentials import ClientCredentials
 from discoagent.agent.local_api import operations
 from discoagent.agent.local_api.replies import Caller, Handlers, Replies
+from discoagent.agent.peers.known_peers import KnownPeers
 from discoagent.core.effects import NodeState
 from discoagent.core.entry import Cause, CauseWord, ReplicaId
 from discoagent.core.evidence import Evidence, Explanation, StateTransition, Witness
-from discoagent.core.replica import MemberView
 from discoagent.errors import NoInstance, Refused
 from discoagent.model.instance import health_shown, rfc3339
 
@@ -113,11 +113,13 @@ class Nodes:
         self,
         driver: Driver,
         privileges: Privileges,
+        known: KnownPeers,
     ) -> None:
         """`privileges` decide which users may forget a node."""
         self._driver = driver
         self._me = driver.replica.id
         self._privileges = privileges
+        self._known = known
 
     def handlers(self, replies: Replies) -> Handlers:
         """Return the handler of each operation."""
@@ -137,7 +139,9 @@ class Nodes:
 
         Raises Refused if it is alive or this agent's own, and NoInstance if it is unknown.
         """
-        view = self._view(node)
+        view = next((it for it in self._driver.members() if it.replica.node == node), None)
+        if view is None:
+            return self._forget_stored(node)
         if view.replica == self._me:
             raise Refused(f"node {node} is this agent's own: use `discoctl leave`", field="node")
         if view.state is NodeState.ALIVE:
@@ -167,11 +171,12 @@ class Nodes:
             raise _unknown(node)
         return told(node, case, self._driver.now(), self._driver.wall_ms()) | health
 
-    def _view(self, node: str) -> MemberView:
-        for view in self._driver.members():
-            if view.replica.node == node:
-                return view
-        raise _unknown(node)
+    def _forget_stored(self, node: str) -> dict[str, Any]:
+        """Forget a former member, but not beside a present peer, which would keep its address."""
+        if self._driver.present_peers() or node not in self._known.stored_nodes():
+            raise _unknown(node)
+        self._known.forget(node)
+        return {"node": node, "state": NodeState.DOWN.value}
 
 
 def _unknown(node: str) -> NoInstance:

@@ -13,6 +13,7 @@ from discoagent.agent.operator.doctor import Doctor
 from discoagent.agent.operator.door_reports import DoorReports
 from discoagent.agent.operator.log_stream import LogStreams
 from discoagent.agent.operator.nodes import Nodes
+from discoagent.agent.peers.known_peers import KnownPeers
 from discoagent.system import logs
 from discoagent.system.late_reads import guarded
 
@@ -20,14 +21,16 @@ from discoagent.system.late_reads import guarded
 class Operator:
     """Executes the operations for operators."""
 
-    def __init__(self, context: Context, doctor: Doctor, leave: Callable[[], None]) -> None:
+    def __init__(
+        self, context: Context, doctor: Doctor, known: KnownPeers, leave: Callable[[], None]
+    ) -> None:
         """`leave` leaves the cluster, and ends the agent in a later turn."""
         privileges, socket = context.privileges, context.socket
         self._context = context
         self._privileges = privileges
         self._doctor = doctor
         self._leave = leave
-        self._nodes = Nodes(context.driver, privileges)
+        self._nodes = Nodes(context.driver, privileges, known)
         self._door_reports = DoorReports(socket.is_connected, privileges.is_trusted)
         self._examined: list[Caller] = []  # they wait for the examination in progress
         self.monitors = LogStreams(loop=context.loop, send=socket.send, listen=logs.listen)

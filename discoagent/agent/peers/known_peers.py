@@ -110,6 +110,11 @@ class KnownPeers:
         """Return the names of the stored peers, the latest first."""
         return tuple(dict.fromkeys(it.node for it in self.legacy()))
 
+    def forget(self, node: str) -> None:
+        """Delete the stored addresses of a node that is no member."""
+        self._table.forget(node)
+        self.store()
+
     def _rows(self) -> list[KnownPeer]:
         return [KnownPeer(*row) for row in self._table.rows()[:PEERS_KEPT]]
 

@@ -213,6 +213,7 @@ def forget(options: GlobalOptions, node: str) -> int:
     """Make all agents forget a node that will not come back.
 
     Its instances are removed immediately. If the node does come back, it can join again.
+    An agent without any peer also forgets the last peers that `discoctl doctor` names.
     """
     printer = options.printer()
     with options.disco() as disco:

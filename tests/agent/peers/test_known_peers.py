@@ -72,6 +72,57 @@ def doctor(agent):
     return ctl("--socket", agent.socket, "doctor")
 
 
+def forget(agent, node):
+    return ctl("--socket", agent.socket, "forget", node, "-o", "json")
+
+
+def restart_without_peers(cluster):
+    """Delete the other hosts. A restart drops them from the members, but keeps their addresses."""
+    wait_until_stored(cluster)
+    for agent in cluster.agents.values():
+        agent.stop()
+    return cluster.start("a", join=[])
+
+
+def test_the_last_host_forgets_its_stored_peers_and_is_no_longer_alone():
+    with Cluster(*"abc") as cluster:
+        with cluster["a"].raw() as asker:
+            asker.register("db", id="db", lifetime=["static"])
+        agent = restart_without_peers(cluster)
+        ((_, _, text, advice),) = agent.findings()
+        assert sorted(text.partition("alone; its last peers were ")[2].split(", ")) == ["b", "c"]
+        assert "forget" not in advice
+
+        assert forget(agent, "b").json == {"node": "b", "state": "down"}
+        assert [forget(agent, it).code for it in ("b", "unknown", "a")] == [1, 1, 4]
+        wait_until(lambda: stored(agent) == {"c"})
+        assert agent.findings()[0][2].endswith("its last peers were c")
+        assert forget(agent, "c").code == 0
+
+        for _ in range(2):
+            assert agent.stop() == 0
+            agent = cluster.start("a", join=[])
+            assert agent.findings() == []
+            assert "\ndiscoagent_alone 0\n" in ctl("--socket", agent.socket, "metrics").out
+        with agent.raw() as asker:
+            assert [it.name for it in asker.list()] == ["db/db@a"]
+
+
+def test_a_forgotten_stored_peer_that_returns_is_stored_again():
+    """Beside it, no other stored peer can be forgotten, because only this agent would do so."""
+    with Cluster(*"abc") as cluster:
+        agent = restart_without_peers(cluster)
+        assert forget(agent, "b").code == 0
+        wait_until(lambda: stored(agent) == {"c"})
+
+        shutil.rmtree(cluster["b"].state)  # so only a dial of the forgotten address finds it
+        cluster.start("b", join=[])
+        wait_for_members(agent, "ab")
+
+        assert [forget(agent, it).code for it in "bc"] == [4, 1]
+        assert stored_at_stop(agent) == {"b", "c"}
+
+
 @pytest.mark.parametrize("seed", ["127.0.0.1:{}", "localhost:{}", "exec=/bin/echo 127.0.0.1:{}"])
 def test_the_first_answers_after_a_reboot_are_complete_despite_dead_peers(seed):
     with KeyedCluster() as cluster:
