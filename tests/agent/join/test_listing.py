@@ -24,8 +24,9 @@ IMPATIENT = "tests.agent.programs.impatient_join"
 
 
 @pytest.fixture
-def directory():
+def directory(monkeypatch):
     with scratch_directory() as made:
+        monkeypatch.setenv("TMPDIR", str(made))  # a killed agent leaves its command's home there
         yield made
 
 
@@ -166,7 +167,6 @@ def test_good_words_count_beside_bad_ones_and_outlast_failures(directory):
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_it_ends_with_the_agent(directory, monkeypatch, number):
-    monkeypatch.setenv("TMPDIR", str(directory))
     entry = script(directory, f"sleep {MARK} & env > {directory}/env; sleep {MARK}")
     monkeypatch.setenv("NOTIFY_SOCKET", str(directory / "notify"))
     monkeypatch.setenv("AWS_REGION", "north")
