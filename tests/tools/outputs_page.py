@@ -16,7 +16,9 @@ def page() -> str:
         "# JSON outputs: the fields of each command\n\n"
         "All commands that print data do it in JSON with `-o json`, and one "
         "value a line with `-o jsonl`. Later versions only add fields. `discoctl schema COMMAND` "
-        "prints the JSON schema of an output, for programs."
+        "prints the JSON schema of an output, for programs.\n\n"
+        "An empty or negative result, as of `list`, `presence` or `doctor`, has the exit code 1 "
+        "but no [error](#error). Then stderr may have remarks in plain text."
     )
     commands: list[tuple[str, ...]] = [
         ("Command", "Output"),
