@@ -21,6 +21,16 @@ def answer(self, to, message, at_once=Transport.answer):
 
 Transport.answer = answer
 """
+# The server cannot count the retries: a newcomer drops them if it asked before it saw its link up.
+COUNTING = """
+from discoagent.mesh.transport import Transport
+
+def send(self, endpoints, message, uncounted=Transport.send):
+    self.counters["asked", "sync"] += type(message).__name__ == "SyncRequest"
+    uncounted(self, endpoints, message)
+
+Transport.send = send
+"""
 
 
 @pytest.mark.parametrize("slow", ["earlier", "today"])
@@ -29,8 +39,8 @@ def test_a_newcomer_becomes_ready_by_late_answers(code_of, slow):
     with Site(keyed=True) as site:
         a = site.host("a").start(replace(server, prelude=LATE))
         name = send_change(a, "web", [a])
-        b = site.host("b").start(newcomer, "--join", a.bind)
+        b = site.host("b").start(replace(newcomer, prelude=COUNTING), "--join", a.bind)
 
         assert b.names() == {name}
-        assert a.ask("status")["counters"]["received.SyncRequest"] > 1
+        assert b.ask("status")["counters"]["mesh.asked.sync"] > 1
         assert (a.dropped(), b.dropped()) == ({}, {})
