@@ -79,7 +79,12 @@ def _assert_agents_survive_and_join(cluster: Cluster) -> None:
 
 def _rejections(cluster: Cluster, host: int) -> int:
     assert cluster[host].agent.process.poll() is None, f"the agent of host {host} ended"
-    table = cluster.lab.run(host, ["nft", "list table inet counting"])
+    return icmp_errors(cluster.lab, host)
+
+
+def icmp_errors(lab: NetLab, host: int) -> int:
+    """Return how many the table COUNT has seen on a host."""
+    table = lab.run(host, ["nft", "list table inet counting"])
     return int(re.findall(r"packets (\d+)", table)[0])
 
 

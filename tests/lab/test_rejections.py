@@ -13,6 +13,7 @@ from discoagent import DiscoError
 from discoagent.model.cluster_key import ClusterKey, write_new
 from tests.lab.cluster import Cluster, names, now
 from tests.lab.sites import CONFIG, WAN_KEY, WAN_PORT, wan_address
+from tests.lab.test_firewall import COUNT, icmp_errors
 from tests.lab.waiting import SLACK, until
 from tests.manual.documents import MANUAL
 from tests.soak import in_soak
@@ -24,9 +25,6 @@ LOGGED = re.search(r"`(a firewall rejects connections to .*?)`", RUNBOOKS)[1]
 REJECT = """table inet rejecting { chain input {
     type filter hook input priority filter;
     tcp dport { %s } reject with icmp type prot-unreachable; }; }"""
-COUNT = """table inet counting { chain prerouting {
-    type filter hook prerouting priority raw;
-    icmp type destination-unreachable counter; }; }"""
 REJECTIONS = 3  # that an agent must survive in a row
 JOIN_SECONDS = 3.0
 BOTH = (7800, 7801)
@@ -62,7 +60,7 @@ class Scene:
                     self.aborted[host.node] += 1
                     assert self.aborted[host.node] == 1, f"{host.node} is in a crash loop"
                     host.kill_agent()
-                    self._rejections_at_start[host] = self._rejections(host)
+                    self._rejections_at_start[host] = icmp_errors(self.lab, host.number)
                     self.start(host)
             with suppress(DiscoError):  # the agent has just aborted
                 return holds()
@@ -89,10 +87,6 @@ class Scene:
     def repair(self):
         self.lab.run(4, ["nft", "delete table inet rejecting"])
 
-    def _rejections(self, host):
-        table = self.lab.run(host.number, ["nft", "list table inet counting"])
-        return int(re.findall(r"packets (\d+)", table)[0])
-
     def _names_the_firewall(self, texts):
         address = self.lab.ipv4(4)
         lines = [LOGGED.replace("ADDRESS", f"{address}:{port}") for port in self._ports]
@@ -105,7 +99,7 @@ class Scene:
         """The affected agents survive rejections and name them, and all healthy ones replicate."""
 
         def has_survived(host):
-            rejections = self._rejections(host) - self._rejections_at_start[host]
+            rejections = icmp_errors(self.lab, host.number) - self._rejections_at_start[host]
             return rejections >= REJECTIONS and self._names_the_firewall(host.agent.lines)
 
         self.until(lambda: all(map(has_survived, affected)), "the agents to survive rejections")

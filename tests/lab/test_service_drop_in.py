@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.lab.documented import block
 from tests.lab.installed import installed, program, python
 from tests.lab.test_service_units import UNITS, listed, main_pid
 from tests.lab.waiting import until
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.lab
 
 GUIDE = (MANUAL / "services.md").read_text(encoding="utf-8").split("### The unit of a package")[1]
 REGISTER, DRAIN = re.findall(r"(?ms)^```ini\n(.*?)^```", GUIDE)
-VERIFY = re.search(r"(?ms)^```sh\n(.*?)^```", GUIDE)[1]
+VERIFY = block(MANUAL / "services.md", "The unit of a package")
 ORDER = re.search(r"remove `(After=\S+)`", GUIDE)[1]
 SHIPPED = Path("/lib/systemd/system")
 PHP = next((it.name for it in SHIPPED.glob("php*-fpm.service")), "php-fpm.service")
@@ -41,7 +42,6 @@ FILES = {
     "/etc/unbound/unbound.conf": "server:\n  interface: 127.0.0.1\n",  # without a trust anchor
     f"{UNITS}/web@.service": (
         f"[Service]\nExecStart={python()} -m http.server %i\nUser=app\nRestart=always\n"
-        "[Install]\nWantedBy=multi-user.target\n"
     ),
     "/opt/sampler": program(Path(__file__).with_name("port_sampler.py").read_text()),
 }

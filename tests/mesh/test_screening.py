@@ -215,7 +215,8 @@ async def test_no_message_is_lost_if_a_redial_meets_an_unread_link_up(monkeypatc
         router.set(zmq.RCVTIMEO, int(DEADLINE * 1000))
         router.set(zmq.ROUTER_HANDOVER, 1)
         endpoint = bind_pair(router, publisher)
-        link = a.transport.connect(endpoint) or a.transport._links[endpoint]
+        a.transport.connect(endpoint)
+        link = a.transport._links[endpoint]
         link.greeted(suffixes=True)
         a.transport.send([endpoint], hello(1))
         router.recv_multipart()  # blocks the event loop, so the LINK_UP stays unread
