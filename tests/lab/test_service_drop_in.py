@@ -165,6 +165,9 @@ def test_a_unit_outlasts_faults_of_the_agent_and_its_own_crash(host):
     host.check("systemctl", "unmask", "--runtime", "discoagent")
     host.check("systemctl", "start", "discoagent")
     wait_until_passing(host, REDIS)
+    (db,) = host.told("list", "db")
+    assert [it["kind"] for it in db["checks"]] == ["tcp"]
+    assert f"{UNITS}/{REDIS.unit}.d/" in REGISTER
 
     host.check("systemctl", "kill", "--signal=STOP", "discoagent")
     systemctl(host, "stop", REDIS)

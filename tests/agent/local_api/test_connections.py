@@ -325,11 +325,13 @@ def test_few_long_answers_of_a_user_are_under_way(monkeypatch: pytest.MonkeyPatc
             return [bytes(LARGE)]
 
         door.answer = lambda name, frame: door.socket.stream(name, frames(int(frame)))
-        with sent(door.socket.path, b"0"), sent(door.socket.path, b"1"):
-            await door.until_asked(2)
+        with contextlib.ExitStack() as mute:
+            for number in range(2):
+                mute.enter_context(sent(door.socket.path, b"%d" % number))
+                await door.until_asked(number + 1)
             door.client.send(b"2")
             await door.until_asked(3)
-            assert sorted(begun) == [0, 1]
+            assert begun == [0, 1]
             assert len(await received(door.client, 50)) == 50
             assert set(door.gone) <= {name for name, _ in door.asked[:2]}
             assert door.socket.counters["unread"] >= 1
