@@ -1,5 +1,6 @@
-"""A peer reports a higher incarnation that is active at the agent's own endpoint."""
+"""A peer reports a higher incarnation at the agent's own endpoint."""
 
+import re
 from functools import partial
 
 from discoagent.agent.supervisor import RIVALS_MAX
@@ -47,3 +48,23 @@ def test_reports_that_are_far_apart() -> None:
         report_rivals(agent)
 
         assert agent.stop() == 0
+
+
+def test_an_incarnation_that_its_first_welcome_ends_is_not_ready() -> None:
+    """Otherwise systemd would start the units after it just as its socket is closed."""
+    with scratch_directory() as directory, start_agent(directory) as former:
+        later = ReplicaId("a", former.status()["incarnation"] + 10**9)
+        former.stop()
+        with Insider(former, None) as peer:
+            peer.clock = 0
+            peer.told = (MemberReport(later, former.bind, 0, Standing.SUSPECT, 60_000),)
+            program = "tests.agent.programs.prompt_turns"
+            with start_agent(
+                directory, bind=former.bind, join=[peer.endpoint], program=program, ready=False
+            ) as agent:
+                peer.until(lambda: any(line.startswith("ready ") for line in agent.lines))
+
+    steps = re.findall(
+        r"(?m)x: unknown -> alive|a higher incarnation|^ready", "\n".join(agent.lines)
+    )
+    assert steps == ["x: unknown -> alive", "a higher incarnation", "x: unknown -> alive", "ready"]

@@ -47,11 +47,12 @@ class Discovery:
         accepted: Callable[[str], bool] = lambda _: False,
         host_answered: Callable[[str], bool] = lambda _: False,
         round_trips: Callable[[], Mapping[str, float]] = dict,
+        has_ended: Callable[[], bool] = lambda: False,
     ) -> None:
         """`former` are the peers of the previous incarnation; `ready_line` is logged when ready.
 
         `caught_up` is called once. `accepted`: see `Seeds`. `host_answered`: see `KnownPeers`.
-        `round_trips`: see `Joins`.
+        `round_trips`: see `Joins`. `has_ended` returns whether this incarnation has ended.
         """
         self._loop = loop
         self._driver = driver
@@ -60,6 +61,7 @@ class Discovery:
         self._accepted = accepted
         self._host_answered = host_answered
         self._round_trips = round_trips
+        self._has_ended = has_ended
         self._caught_up = caught_up
         self._catching_up: asyncio.TimerHandle | None = None
         self._is_caught_up = False
@@ -191,6 +193,8 @@ class Discovery:
             answer(error)
 
     def _be_ready(self) -> None:
+        if self._has_ended():  # its socket is about to close, so clients must not start now
+            return
         if self._alone is not None:
             self._alone.cancel()
         self.readiness.open()

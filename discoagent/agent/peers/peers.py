@@ -93,6 +93,7 @@ class Peers:
             accepted=transport.accepted,
             host_answered=self._host_answered,
             round_trips=self._connect_round_trips,
+            has_ended=self._lifecycle.ended.done,
         )
         self.known = KnownPeers(
             driver=driver,
