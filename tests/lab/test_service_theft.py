@@ -52,4 +52,5 @@ def test_the_other_hosts_go_on_without_a_stolen_one(hosts):
         host.check("systemctl", "restart", "discoagent")
 
     until(lambda: states(hosts["h1"]) == dict.fromkeys(remaining, "alive"), "both to be back")
+    until(lambda: shell.installed()["h2"], "h2's member record, which arrives after its Hello")
     assert shell.installed() == {name: [shell.words["NEW"]] for name in remaining}
