@@ -13,7 +13,7 @@ from discoagent.errors import InvalidRequest
 from discoagent.store import database
 from discoagent.store.rows import Bounds
 from tests.agent.events.test_log_reader import record, story
-from tests.agent.events.token_world import meta, quiet
+from tests.agent.events.token_world import NODES, meta, quiet
 from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.local_world import in_world
 from tests.core.vocabulary import calls_of, entry
@@ -40,7 +40,8 @@ def test_resuming_does_not_cost_watches_times_unrelated_events(world, monkeypatc
         watchers.append(quiet(world, f"room{number}", steps=steps))
         world.put("a", meta(f"room{number}", number))
     world.put("a", *(meta("busy", number) for number in range(2_000)))
-    world.checkpoint("a")
+    for node in NODES:  # they share a loop, so the calls of a pending write would be counted too
+        world.checkpoint(node)
     if restart:
         world.restart("a")
         world.checkpoint("a")
