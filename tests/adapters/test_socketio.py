@@ -357,10 +357,7 @@ def test_malformed_messages_are_skipped(agent, new_site, channel, caplog):
         *({"room": it} for it in ([], [[]])),
         *({"callback": it} for it in (1, [1])),
         *({**ack, "id": it} for it in (0, [], None)),
-        *(
-            {"binary": True, "data": it}
-            for it in ([], [[], "?"], [[], 1], [1], [[{"_placeholder": True, "num": 1}]])
-        ),
+        *({"binary": True, "data": it} for it in ([], [[], "?"], [[], 1], [1])),
     ]
     values = [None, 1, "method", ["method"], {}, *({**good, **it} for it in changes)]
     bad = [b"", b"\xff", b"[" * 10_000, pickle.dumps(good), repr(good).encode()]
@@ -373,6 +370,22 @@ def test_malformed_messages_are_skipped(agent, new_site, channel, caplog):
     assert caplog.text.count("skipped a malformed message") == len(bad)
     assert len(warnings_of(caplog)) == 1
     assert "secret" not in caplog.text
+
+
+def test_a_placeholder_without_its_attachment_stops_no_later_message(agent, new_site, channel):
+    """Whether it is skipped or becomes empty bytes depends on the version of python-socketio."""
+    site = new_site()
+    addressed, bystander = Client(site), Client(site)
+    good = {"method": "emit", "host_id": "h", "namespace": "/", "event": "e", "data": ["good"]}
+    placeholder = {"_placeholder": True, "num": 1}
+    bad = {**good, "room": addressed.sid, "binary": True, "data": [[placeholder]]}
+    with closing(sending.Sender(agent.socket)) as sender:
+        for message in (bad, good):
+            sender.send(f"socketio:{channel}", json.dumps(message).encode())
+
+    assert bystander.event() == ["e", "good"]
+    packets = list(iter(addressed.packet, '42["e","good"]'))
+    assert packets in ([], ['451-["e",{"_placeholder":true,"num":0}]', "b"])
 
 
 @pytest.mark.parametrize("manager", [Manager, AsyncManager])
