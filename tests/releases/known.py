@@ -43,6 +43,7 @@ RELEASES = (  # oldest first
     Release("b13e70c5", "0.13.0"),
     Release("2a7c91a3", "0.14.0"),
     Release("a278a108", "0.15.0"),
+    Release("2fa27cd5", "0.16.0"),
 )
 # For tests of what came with 0.3.0, such as ids of checks and the health of a node.
 UP_TO_0_2 = RELEASES[:3]
