@@ -87,3 +87,12 @@ def test_a_shared_agent_fails_the_test_that_has_caused_it(tmp_path):
         assert run.code() == 1
 
     assert re.findall(r"(?m)^(?:FAILED|ERROR) \S*::(\w+)", "\n".join(run.lines)) == ["test_guilty"]
+
+
+def test_a_start_on_a_port_in_use_is_not_taken_for_ready():
+    with (
+        scratch_directory() as directory,
+        start_agent(directory) as first,
+        pytest.raises(AssertionError, match="already in use"),
+    ):
+        start_agent(directory, "b", bind=first.bind)

@@ -228,6 +228,10 @@ class AgentProcess(Running):
         """Wait for a line of the log that holds this text."""
         return self.line(re.escape(text)).string
 
+    def wait_ready(self) -> None:
+        """Wait until it logs that it is ready, as text or as JSON."""
+        self.line(r'(^|"message": ")ready node=')
+
     def raw(self, **options: Any) -> Raw:
         """Connect to its local socket."""
         return Raw(self.socket, **options)
@@ -282,7 +286,7 @@ def start_agent(
     agent = AgentProcess(directory, node, [*options, *arguments], program, tree)
     if ready:
         try:
-            agent.logged("ready ")
+            agent.wait_ready()
         except BaseException:
             agent.kill()
             raise
@@ -328,7 +332,7 @@ class Cluster:
             for place, node in enumerate(self._nodes):
                 self.start(node, ready=place == 0)  # the rest start at once, with the first as seed
             for agent in self.agents.values():
-                agent.logged("ready ")
+                agent.wait_ready()
             self.wait_acquainted()
         except BaseException:
             self.__exit__(None, None, None)

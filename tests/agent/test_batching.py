@@ -115,7 +115,7 @@ def test_converged_on_any_host_releases_the_batch(cluster, node):
 
 def test_the_kill_of_an_owner_releases_the_batch(cluster):
     with Running([sys.executable, "-c", OWNER, cluster["a"].socket]) as owner:
-        owner.line("ready")
+        owner.line("^ready$")
         sync(cluster["a"])
         assert users(cluster["b"], "owned") == {"bob"}
         with releasing(cluster):

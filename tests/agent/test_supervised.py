@@ -31,7 +31,7 @@ def test_an_agent_under_a_manager(manager: Listener) -> None:
     ):
         assert asker.ask("status")["ready"] is False
         assert not [each for each in manager.heard() if "READY" in each]
-        agent.logged("ready ")
+        agent.wait_ready()
         asker.register("web")
         told = ""
 

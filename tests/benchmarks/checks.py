@@ -92,7 +92,7 @@ def _exec_check(seconds: float) -> float:
 
 def _bare_commands(seconds: float) -> float:
     with Running([sys.executable, "-c", RUNS]) as process:
-        process.line("ready")
+        process.line("^ready$")
         return _per_command(process.process.pid, seconds)
 
 

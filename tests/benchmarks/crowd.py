@@ -89,7 +89,7 @@ def _agents(count: int, *, keyed: bool = False) -> Iterator[tuple[list[AgentProc
             )
             started.append(stack.enter_context(last))
         for agent in started:
-            agent.logged("ready ")
+            agent.wait_ready()
         yield started, began
 
 

@@ -110,7 +110,7 @@ class _Run:
     def start(self, nodes: list[str]) -> None:
         """Start a few at a time: an overloaded agent would repeat its greetings."""
         seed = self._start(nodes[0])
-        seed.logged("ready ")
+        seed.wait_ready()
         self._register(seed.node)
         self._alone = resident(seed.pid), seed.files
         starting: dict[str, float] = {}

@@ -177,7 +177,7 @@ def _start_among_the_dead(
     others.keep(SURVIVOR_EVERY)
     began = time.monotonic()
     with start() as agent:
-        agent.logged("ready ")
+        agent.wait_ready()
         took = time.monotonic() - began
         alive = agent.status()["members"]["alive"] - 1
     known = f"{alive} of {peers // SURVIVOR_EVERY} known"

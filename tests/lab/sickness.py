@@ -185,7 +185,7 @@ class SickPair:
         flags += [f"--set={k}={v}" for k, v in (NO_DOORS | TIMING | (settings or {})).items()]
         kind = self.host.inside(AgentProcess, wrapper)
         self.sick = self._keep(kind(self.directory, "sick", flags, **options))
-        self.sick.logged("ready ")
+        self.sick.wait_ready()
 
     def _keep(self, running):
         def show_log(kind, *_):

@@ -238,7 +238,7 @@ def test_a_peer_with_a_name_restarts_while_the_resolver_hangs():
 
         def start_peer(service):
             peer = pair.peer = pair.host.inside(AgentProcess)(pair.directory, "peer", flags)
-            peer.logged("ready ")
+            peer.wait_ready()
             with peer.raw() as asker:
                 asker.register(service, address="127.0.0.1", lifetime=["static"])
             return peer

@@ -33,7 +33,7 @@ class Node:
         kind = self.host.inside(AgentProcess, OBEYS_MODES)
         agent = kind(directory, "a", flags, "tests.agent.programs.rare_retries")
         self.agent = self._ending.enter_context(agent)
-        agent.logged("ready ")
+        agent.wait_ready()
 
     def ask(self, operation, **arguments):
         with self.agent.raw() as raw:

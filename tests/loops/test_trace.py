@@ -65,7 +65,7 @@ NOT_WAITING = [
 def test_the_trace_shows_the_calls_that_may_wait(tmp_path):
     diary = Diary()
     with Running([sys.executable, "-c", EVALUATE], stdin=subprocess.PIPE) as program:
-        program.line("ready")
+        program.line("^ready$")
         with Trace(program.process.pid, tmp_path / "trace") as trace:
             for number, expression in enumerate([*WAITING, *NOT_WAITING], 1):
                 diary.begin(expression)
@@ -80,7 +80,7 @@ def test_the_trace_shows_the_calls_that_may_wait(tmp_path):
 def test_a_traceback_gets_its_source_in_a_thread(tmp_path):
     with Running([sys.executable, "-c", LOGS_A_BUG], stdin=subprocess.PIPE) as program:
         program.expect_traceback()
-        program.line("ready")
+        program.line("^ready$")
         with Trace(program.process.pid, tmp_path / "trace") as trace:
             print(file=program.process.stdin, flush=True)
             program.line(r"raise JSONDecodeError\(")

@@ -127,7 +127,7 @@ def test_a_bad_command_gives_one_warning_and_leaves_no_process(directory, text, 
     program = IMPATIENT if TOO_LONG in cause else HASTY
     with start_agent(directory, join=[entry], program=program, ready=False) as agent:
         wait_until(lambda: runs(directory) >= 3)
-        agent.logged("ready ")
+        agent.wait_ready()
         (warning,) = warnings(agent)
         assert cause in warning
         assert f"exec={directory}/list hosts" in warning

@@ -155,7 +155,7 @@ def test_a_repeated_registration_is_judged_by_the_stored_state(host):
         Running([sys.executable, "-c", HOLDER, host.agent.socket]) as client,
         Disco(host.agent.socket, timeout=DEADLINE) as operator,
     ):
-        client.line("ready")
+        client.line("^ready$")
         client.signal(signal.SIGSTOP)
         operator.deregister("db/dropped")
         (meta,) = operator.presence("room")["dropped"]

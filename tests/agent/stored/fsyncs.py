@@ -42,7 +42,7 @@ class Fsyncs:
         flags += ["--set=socket_group=no-such-group"]
         flags += [f"--set={key}={it}" for key, it in (NO_DOORS | NO_CLIENT_AWAITED).items()]
         with Observed(self.directory, "a", flags, program) as agent:
-            agent.logged("ready ")
+            agent.wait_ready()
             if not self.count("began", ""):
                 pytest.skip("missing: a Python that can preload a library from the temp directory")
             yield agent

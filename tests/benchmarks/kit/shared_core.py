@@ -81,7 +81,7 @@ def shared_core(
         for first in range(0, count, STARTED_TOGETHER):
             numbers = range(first, min(first + STARTED_TOGETHER, count))
             for agent in [mesh.start(f"n{number}") for number in numbers]:
-                agent.logged("ready ")
+                agent.wait_ready()
         _move(mesh.pids, {mesh.core})
         _move([os.getpid()], cores - {mesh.core} or cores)
         stack.callback(_move, [os.getpid()], cores)
