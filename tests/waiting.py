@@ -13,6 +13,9 @@ T = TypeVar("T")
 # Seconds that anything may take on a busy machine. To show that something does not wait for a
 # timer of the product, set that timer to a multiple of this.
 DEADLINE = 30.0
+# For one timeout that must expire in one step and suffice in another. A test takes the next value
+# only if the step that must succeed has run out of time.
+PATIENCE = (0.2, 2.0, DEADLINE)
 
 
 def wait_until(holds: Callable[[], T], deadline: float = DEADLINE) -> T:
