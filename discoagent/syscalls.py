@@ -9,11 +9,14 @@ import os
 import select
 import socket
 import struct
-from typing import IO
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import IO, Any
 
 SYS_PIDFD_OPEN = 434  # the same on all architectures but Alpha and MIPS
 MFD_CLOEXEC = 1
 SO_PEERPIDFD = 77  # the same on all architectures but PA-RISC and SPARC
+SIGSET_BITS = 1_024  # of a sigset_t, in glibc and musl
 _UCRED = struct.Struct("iII")  # unix(7)
 
 
@@ -43,6 +46,38 @@ def memory_file(name: str) -> IO[bytes]:
         from tempfile import TemporaryFile
 
         return TemporaryFile()
+
+
+def signalfd(signals: Iterable[int]) -> int:
+    """Return a descriptor that is readable while one of the signals is pending. Raises OSError."""
+    from ctypes import c_ulong, sizeof
+
+    word_bits = 8 * sizeof(c_ulong)
+    mask = (c_ulong * (SIGSET_BITS // word_bits))()
+    for number in signals:
+        word, bit = divmod(number - 1, word_bits)
+        mask[word] |= 1 << bit
+    return _call("signalfd", -1, mask, os.O_CLOEXEC)
+
+
+def take_errno() -> int:
+    """Return the errno of this thread, and clear it. Return 0 if ctypes cannot be loaded."""
+    try:
+        location = _errno_locator()()
+    except (ImportError, OSError):
+        return 0
+    number: int = location[0]
+    location[0] = 0
+    return number
+
+
+@cache  # loading may overwrite errno
+def _errno_locator() -> Callable[[], Any]:
+    import ctypes  # few agents need its memory
+
+    function = ctypes.CDLL(None)["__errno_location"]
+    function.restype = ctypes.POINTER(ctypes.c_int)
+    return function
 
 
 def peer_credentials(connection: socket.socket) -> tuple[int, int, int]:
