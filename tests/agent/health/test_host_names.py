@@ -1,0 +1,69 @@
+"""A lookup that fails for lack of a descriptor proves nothing about the service."""
+
+import asyncio
+import os
+import socket
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+
+from discoagent.agent.health.host_names import HostNames, addresses_of
+from discoagent.agent.health.state import UNKNOWN
+from discoagent.system.troubles import Troubles
+from tests.mesh.peers import no_descriptor_left
+from tests.waiting import DEADLINE
+
+
+def no_such_name(*_, **__):
+    raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+
+def skip_a_source():
+    """Fail to open a file, as the resolver does: only errno shows it."""
+    with suppress(OSError):
+        os.close(os.open(os.devnull, os.O_RDONLY))
+
+
+def fail_otherwise():
+    """Overwrite errno, as the resolver does when no name server answers."""
+    with suppress(OSError):
+        os.close(-1)
+
+
+@pytest.mark.parametrize(
+    ("begins", "ends"),
+    [("before", "within"), ("within", "within"), ("within", "after")],
+)
+async def test_a_shortage_during_a_part_of_the_lookup_changes_no_state(monkeypatch, begins, ends):
+    names = HostNames(asyncio.get_running_loop(), Troubles(None))
+    shortage = ExitStack()
+
+    def getaddrinfo(*_, **__):
+        if begins == "within":
+            shortage.enter_context(no_descriptor_left())
+        skip_a_source()
+        if ends == "within":
+            shortage.close()
+        if begins != ends:  # then the shortage is recognized even without errno
+            fail_otherwise()
+        no_such_name()
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    with closing(names.workers), shortage:
+        if begins == "before":
+            shortage.enter_context(no_descriptor_left())
+        outcome = await names.find("db.test", DEADLINE)
+
+    assert outcome.state == UNKNOWN
+    assert outcome.output == "cannot look up db.test: Too many open files"
+
+
+def test_an_earlier_shortage_does_not_excuse_a_missing_name(monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", no_such_name)
+    with pytest.raises(socket.gaierror):
+        addresses_of("db.test")  # the first lookup loads modules, which overwrites errno
+    with no_descriptor_left():
+        skip_a_source()
+
+    with pytest.raises(socket.gaierror):
+        addresses_of("db.test")
