@@ -155,6 +155,7 @@ DEAR = {
     "cli/test_first_process.py": (),
     "cli/test_inheritance.py": (),
     "cli/test_named_files.py": (),
+    "cli/test_signals.py": ("test_a_pause_beyond_the_timeout_neither_invents_nor_loses_a_signal",),
     "cli/test_thread_limit.py": (),
     "client/cuts/test_cuts.py": (),
     "client/cuts/test_sequences.py": (),
