@@ -98,7 +98,7 @@ class CommandRun:
         self._over = False
         self._starting = True
         self._spawned: Process | None = None  # until the event loop has it
-        self._began = threading.Event()
+        self._start_ended = threading.Event()  # also without a process
         self._timeout = timeout
         self._spawn_began: float | None = None
         self._spawning_thread: int | None = None
@@ -121,7 +121,7 @@ class CommandRun:
         """Kill the command and wait briefly for its end, because the event loop is stopping."""
         self.cancel()
         if self._starting:
-            self._began.wait(LAST_WAIT)
+            self._start_ended.wait(LAST_WAIT)
         if self._process is not None:
             self._reap(self._process)
             self._forget()
@@ -129,6 +129,14 @@ class CommandRun:
             self._reap(self._spawned)
 
     def _begin(self, prepare: Callable[[], Spawn]) -> Process:
+        try:
+            process = self._spawned = self._start(prepare)
+        finally:
+            self._start_ended.set()
+        _raise_oom_score(process.pid)
+        return process
+
+    def _start(self, prepare: Callable[[], Spawn]) -> Process:
         self._guard.begin()
         spawn = prepare()
         if self._over:
@@ -139,9 +147,6 @@ class CommandRun:
         finally:
             self._spawning_thread = None
         self._guard.watch(process.pid)
-        self._spawned = process
-        self._began.set()
-        _raise_oom_score(process.pid)
         return process
 
     def _check_time(self, prepared_by: float) -> None:

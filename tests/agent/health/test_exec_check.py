@@ -4,8 +4,10 @@ import asyncio
 import os
 import pwd
 import re
+import threading
 import time
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -22,7 +24,7 @@ from discoagent.system.proc import children
 from tests.agent.harness import scratch_directory
 from tests.loop_time import skip
 from tests.processes import command_line
-from tests.waiting import DEADLINE, wait_until
+from tests.waiting import DEADLINE, until, wait_until
 
 PATIENT = 10.0
 USER = 4_001
@@ -34,10 +36,11 @@ async def ran(
     uid: int | None = None,
     users: Users | None = None,
     hangs_after: str | None = None,
+    hangs_for: float = 0.0,
 ) -> CheckOutcome:
     """Run a command once, and wait until it is gone.
 
-    `hangs_after`: the time is up as soon as the command has printed this.
+    `hangs_after`: the time is up `hangs_for` seconds after the command has printed this.
     """
     loop = asyncio.get_running_loop()
     workers, guard = Workers(loop), ProcessReaper()
@@ -59,12 +62,13 @@ async def ran(
             async with asyncio.timeout(DEADLINE):
                 while hangs_after.encode() not in running._kept()[0]:
                     await _a_moment()
+            await asyncio.sleep(hangs_for)
             now = loop.time
             loop.time = lambda: now() + within
         async with asyncio.timeout(DEADLINE):
             found = await outcome
             while running.lingers:
-                await asyncio.wait_for(asyncio.shield(_a_moment()), 1)
+                await _a_moment()
             return found
     finally:
         workers.close()
@@ -152,16 +156,29 @@ def test_the_oom_score_is_raised_also_for_early_children(monkeypatch):
 
 
 def test_the_wait_for_the_user_does_not_count_in_the_timeout(monkeypatch):
+    asked, answer = threading.Event(), threading.Event()
+
     def find(self, uid):
-        time.sleep(1.1)
+        asked.set()
+        answer.wait(DEADLINE)
         return real(self, uid)
+
+    async def state_after_a_long_lookup():
+        asked.clear()
+        answer.clear()
+        run = asyncio.create_task(ran("true"))
+        await until(asked.is_set)
+        await skip(PATIENT + 1)
+        answer.set()
+        return (await run).state
 
     real = Users.find
     monkeypatch.setattr(Users, "find", find)
 
-    assert outcome_of("true", within=1).state == "passing"
+    monkeypatch.setattr(commands, "PREPARE_SECONDS", DEADLINE)
+    assert asyncio.run(state_after_a_long_lookup()) == "passing"
     monkeypatch.setattr(commands, "PREPARE_SECONDS", 0.0)
-    assert outcome_of("true", within=0.01).state == UNKNOWN
+    assert asyncio.run(state_after_a_long_lookup()) == UNKNOWN
 
 
 @pytest.mark.skipif(not spawning.VFORK_HOLDS_THE_LOCK, reason="needs a Python before 3.11.6")
@@ -208,10 +225,10 @@ def test_one_that_ignores_signals() -> None:
 def test_one_that_floods() -> None:
     """The command blocks, the agent does not: it stores the first KiB, and spends little time."""
     began = time.process_time()
-    outcome = outcome_of("yes", "0123456789", within=0.5)
+    outcome = outcome_of("yes", "0123456789", hangs_after="0123456789", hangs_for=0.5)
 
     assert outcome.state == "critical"
-    assert outcome.output.startswith("not completed within 0.5 s 0123456789")
+    assert outcome.output.startswith("not completed within 10 s 0123456789")
     assert len(outcome.output) < 1_200
     assert time.process_time() - began < 0.25
 
@@ -376,6 +393,24 @@ def _cancelled_after(pause: Callable[[Running], bool]) -> list[CheckOutcome]:
         return outcomes
 
     return asyncio.run(story())
+
+
+async def test_closing_does_not_wait_for_a_command_that_was_not_started(monkeypatch):
+    """The event loop has no turn in which it could learn of the failed start."""
+
+    def prepare():
+        raise commands.StartError("no such user")
+
+    monkeypatch.setattr(commands, "LAST_WAIT", DEADLINE)
+    loop = asyncio.get_running_loop()
+    with closing(Workers(loop)) as workers, closing(ProcessReaper()) as guard:
+        run = commands.CommandRun(
+            loop, workers, prepare, PATIENT, pytest.fail, guard=guard, output_bytes=1
+        )
+        began = time.monotonic()
+        run.close()
+
+        assert time.monotonic() - began < DEADLINE
 
 
 def test_a_cancelled_command_has_no_outcome() -> None:
