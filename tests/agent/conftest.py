@@ -1,12 +1,26 @@
-"""One agent for all tests of a file that only need one."""
+"""One agent for all tests of a file that only need one, and limits that suit a busy machine."""
 
 from collections.abc import Iterator
 from contextlib import suppress
 
 import pytest
 
+from discoagent.agent.health import command, process_reaper
 from discoagent.errors import NoInstance
+from discoagent.system import accounts
 from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
+from tests.store.writer import wait_for_slow_disks
+from tests.waiting import DEADLINE
+
+
+@pytest.fixture(autouse=True)
+def late_threads_are_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In this process, a late thread or child must not count as a hung disk or user directory."""
+    wait_for_slow_disks(monkeypatch.setattr)
+    monkeypatch.setattr(command, "LAST_WAIT", DEADLINE)
+    monkeypatch.setattr(process_reaper, "KILLED_SECONDS", DEADLINE)
+    for limit in ("WAIT_SECONDS", "STALE_AFTER", "SLOW_SECONDS"):
+        monkeypatch.setattr(accounts, limit, DEADLINE)
 
 
 @pytest.fixture(scope="module")

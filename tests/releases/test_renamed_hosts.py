@@ -9,11 +9,17 @@ from tests.agent.recovery import starts
 from tests.agent.recovery.starts import NAMES, NODE, Host, Start, found_by, random_starts
 from tests.releases.known import RELEASES
 from tests.soak import in_soak
+from tests.store.writer import wait_for_slow_disks
 
 pytestmark = pytest.mark.releases
 
 RELEASE = next(it for it in RELEASES if it.version == "0.11.0")
 RUNS = [(1, 8), *(in_soak(seed, 30) for seed in range(2, 20))]
+
+
+@pytest.fixture(autouse=True)
+def no_disk_is_slow(monkeypatch):
+    wait_for_slow_disks(monkeypatch.setattr)
 
 
 @pytest.fixture

@@ -98,7 +98,6 @@ def lived(story: list[list[Key | StoredEntry] | float]) -> Iterator[Written]:
         pytest.MonkeyPatch.context() as patch,
     ):
         patch.setattr(ledger, "HALF_BYTES", 700)
-        patch.setattr(ledger, "SLOW_SECONDS", float("inf"))
         it = Written(Path(directory) / "ledger")
         for moment in story:
             if isinstance(moment, float):
@@ -156,10 +155,7 @@ def test_of_what_is_not_whole_a_beginning_is_read(
             assert it.recalled(committed) in states
 
 
-def test_one_half_is_filled_while_the_file_takes_in_the_other(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(ledger, "SLOW_SECONDS", float("inf"))  # a busy disk is no part of this
+def test_one_half_is_filled_while_the_file_takes_in_the_other(tmp_path: Path) -> None:
     path = tmp_path / "ledger"
     it, number, committed = Ledger(path), 1, 1
 

@@ -10,13 +10,16 @@ The batches follow from the seed, so a reader knows the expected rows of each.
 
 import random
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from discoagent.core.effects import EntryEvent, EventKind
 from discoagent.core.entry import Cause, Entry, Kind
+from discoagent.store import database, ledger
+from discoagent.store import store as store_module
 from discoagent.store.rows import Identity, LoggedEvent, StoredEntry, StoredIncarnation
 from discoagent.store.store import Store
+from tests.waiting import DEADLINE
 
 US = Identity("a", "test")
 ENTRIES_MAX = 800
@@ -68,11 +71,19 @@ def hand_over(store: Store, number: int, batch: list[StoredEntry | tuple[int, st
     store.note(vector=b"vector %d" % number)
 
 
+def wait_for_slow_disks(assign: Callable[[object, str, float], None] = setattr) -> None:
+    """Raise the limits beyond which a store takes a write for slow or stalled, and goes on."""
+    assign(ledger, "SLOW_SECONDS", DEADLINE)
+    for module in (ledger, database, store_module):
+        assign(module, "STALL_SECONDS", DEADLINE)
+
+
 def main(directory: Path, seed: int) -> None:
     """Write for ever."""
+    wait_for_slow_disks()
     luck = random.Random(seed)
     store = Store(directory, US, wall_ms=lambda: 0)
-    store.begin(StoredIncarnation(store.recalled.incarnation + 1, 0), (), 5.0)
+    store.begin(StoredIncarnation(store.recalled.incarnation + 1, 0), (), DEADLINE)
     for number, batch in enumerate(batches(seed), 1):
         hand_over(store, number, batch)
         assert store.write_ahead() == 0, "the ledger is large enough"
@@ -80,7 +91,7 @@ def main(directory: Path, seed: int) -> None:
         if luck.random() < 0.3:
             store.hand_over()
         if luck.random() < 0.1:
-            assert store.flush(5.0)
+            assert store.flush(DEADLINE)
             print("written", number, flush=True)
 
 

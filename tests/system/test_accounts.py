@@ -17,7 +17,8 @@ ALICE = pwd.struct_passwd(("alice", "x", 4_001, 100, "", "/", ""))
 @pytest.fixture(autouse=True)
 def directory(monkeypatch):
     monkeypatch.setattr(accounts, "_directory", accounts._Directory())
-    monkeypatch.setattr(accounts, "STALE_AFTER", DEADLINE)
+    for limit in ("WAIT_SECONDS", "STALE_AFTER", "SLOW_SECONDS"):
+        monkeypatch.setattr(accounts, limit, DEADLINE)
     yield
     accounts._directory._troubles.clear()
 

@@ -24,7 +24,7 @@ from discoagent.agent.stored.tombstones import deregistered
 from discoagent.core.entry import Kind
 from discoagent.model.check import PASSING
 from discoagent.model.instance import MAINT, Body, Lifetime, Mode, Owner, pack_owner
-from discoagent.store import files
+from discoagent.store import files, ledger
 from discoagent.store.database import Database
 from discoagent.store.rows import Identity, StoredEntry, StoredIncarnation
 from discoagent.store.store import Store
@@ -202,6 +202,7 @@ def probe(directories):
 
 if __name__ == "__main__":
     logging.disable()
+    ledger.SLOW_SECONDS = ledger.STALL_SECONDS = PATIENCE  # a busy machine is no slow disk
     if sys.argv[1] == "play":
         play_and_copy(int(sys.argv[2]), int(sys.argv[3]), Path(sys.argv[4]))
     elif sys.argv[1] == "given":
