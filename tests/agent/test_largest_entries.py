@@ -32,9 +32,10 @@ def test_the_largest_becomes_critical(agent: AgentProcess, asker: Raw) -> None:
     """The states of its checks take more bytes then, and so does maintenance."""
     checks = [Check.ttl("1s").packed()]
     register_the_largest(asker, id="large", checks=checks)
-    asker.ask("ttl", id="large", word="pass")
     with agent.raw() as other:
         events = other.watch("web")
+        events.present()
+        asker.ask("ttl", id="large", word="pass")
         event = events.until(lambda it: it.instance is not None and it.instance.state == "critical")
     assert event.cause == "check"
     asker.ask("maint", on=True, id="large", reason="x" * 256)

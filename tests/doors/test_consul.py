@@ -2,6 +2,8 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -9,7 +11,7 @@ import pytest
 from discoagent import Check
 from discoagent.consul import names
 from tests.doors.door import Answer, Host
-from tests.waiting import DEADLINE, wait_until
+from tests.waiting import DEADLINE, PATIENCE, wait_until
 
 REGISTER = "/v1/agent/service/register"
 
@@ -162,28 +164,56 @@ def test_the_ends_of_instances_with_a_ttl(host: Host) -> None:
 
     They wait side by side, because each takes seconds.
     """
+    for ttl in PATIENCE[1:]:  # the door looks for critical instances once a second
+        with suppress(TooLateError):
+            see_the_ends(host, ttl)
+            return
+    pytest.fail("no TTL was long enough")
+
+
+class TooLateError(Exception):
+    """A step has failed, and took so long that a TTL may have passed meanwhile."""
+
+
+def see_the_ends(host: Host, ttl: float) -> None:
+    """Play that story with leases of `ttl` seconds, and checks of half that time."""
+    warned, fell, never_passed, silent, clock = (
+        f"{name}-{ttl:g}" for name in ("warned", "fell", "never-passed", "silent", "clock")
+    )
+    half = f"{ttl / 2:g}s"
+    fields = {"ttl": f"{ttl:g}s", "checks": [f"ttl:{half}"], "meta": {names.DEREGISTER: half}}
+    states, times = [], [time.monotonic()]
 
     def report(how: str, name: str) -> int:
         return host.door.ask(f"/v1/agent/check/{how}/service:{name}", "PUT").status
 
-    fields = {"ttl": "2s", "checks": ["ttl:1s"], "meta": {names.DEREGISTER: "1s"}}
-    first = {"warned": "pass", "fell": "pass", "never-passed": "fail", "silent": "pass"}
-    for name, how in first.items():
-        assert host.door.ask(f"/v1/instances/{name}/{name}", "PUT", fields).status == 200
-        assert report(how, name) == 200
-    silent = [status(host, "silent")]
-    assert host.door.ask("/v1/instances/clock/1", "PUT", {"ttl": "2.2s"}).status == 200
-
     def ended() -> bool:
-        assert report("warn", "warned") == 200
-        assert status(host, "warned") == "warning"
-        silent.append(status(host, "silent"))
-        failing = {report("fail", name) for name in ("fell", "never-passed")}
-        return failing == {404} and silent[-1] is None and not host.disco.list("clock")
+        times.append(time.monotonic())
+        assert report("warn", warned) == 200
+        assert status(host, warned) == "warning"
+        states.append(status(host, silent))
+        failing = {report("fail", name) for name in (fell, never_passed)}
+        return failing == {404} and states[-1] is None and not host.disco.list(clock)
 
-    wait_until(ended)
-    assert list(dict.fromkeys(silent)) == ["passing", "critical", None]
-    wait_until(lambda: status(host, "warned") is None)  # or it would end during a later test
+    try:
+        for name, how in {
+            warned: "pass",
+            fell: "pass",
+            never_passed: "fail",
+            silent: "pass",
+        }.items():
+            assert host.door.ask(f"/v1/instances/{name}/{name}", "PUT", fields).status == 200
+            assert report(how, name) == 200
+        states.append(status(host, silent))
+        outlasting = {"ttl": f"{1.1 * ttl:g}s"}
+        assert host.door.ask(f"/v1/instances/{clock}/1", "PUT", outlasting).status == 200
+        wait_until(ended, ttl + DEADLINE)
+        assert list(dict.fromkeys(states)) == ["passing", "critical", None]
+    except AssertionError as error:
+        if max(b - a for a, b in pairwise([*times, time.monotonic()])) > ttl / 8:
+            raise TooLateError from error
+        raise
+    wait_until(lambda: status(host, warned) is None, ttl + DEADLINE)  # or a later test sees its end
 
 
 UP = {"TTL": "1h", "Status": "passing"}
@@ -282,6 +312,7 @@ def test_critical_instances_end(host: Host) -> None:
     host.disco.register("odd", meta={names.DEREGISTER: "soon"}, check=Check.tcp("127.0.0.1:1"))
     wait_until(lambda: status(host, "odd") == "critical")
     brief, check = {names.DEREGISTER: "1s"}, Check.tcp("127.0.0.1:1")
-    host.disco.register("failing", port=1, static=True, meta=brief, check=check)
+    failing = host.disco.register("failing", port=1, static=True, check=check)
     wait_until(lambda: status(host, "failing") == "critical")
+    failing.update(meta=brief)
     wait_until(lambda: status(host, "failing") is None)

@@ -14,6 +14,13 @@ from discoagent.core.timing import CONNECT_TIMEOUT
 from discoagent.endpoints import Endpoint
 from discoagent.mesh.dialling import dial
 from tests.mesh.peers import Peer, peers
+from tests.waiting import DEADLINE
+
+
+@pytest.fixture(autouse=True)
+def late_greetings_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A test of a mute process sets its own timeout."""
+    monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", DEADLINE)
 
 
 async def at_a_listener(said: Callable[[asyncio.StreamWriter], None]) -> DialOutcome:
@@ -26,19 +33,19 @@ async def at_a_listener(said: Callable[[asyncio.StreamWriter], None]) -> DialOut
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     async with server:
-        return await dial(f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        return await dial(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", DEADLINE)
 
 
 async def test_an_agent() -> None:
     """An agent sends its greeting first."""
     with peers(Peer("a")) as (a,):
-        assert await dial(a.endpoint) is DialOutcome.OPEN
+        assert await dial(a.endpoint, DEADLINE) is DialOutcome.OPEN
 
 
 async def test_the_round_trip_is_reported() -> None:
     measured: list[float] = []
     with peers(Peer("a")) as (a,):
-        await dial(a.endpoint, connected=measured.append)
+        await dial(a.endpoint, DEADLINE, connected=measured.append)
 
     (seconds,) = measured
     assert seconds > 0
@@ -112,7 +119,7 @@ async def test_a_name_with_several_addresses(
         if "mute" in found:
             monkeypatch.setattr("discoagent.mesh.dialling.GREETING_TIMEOUT", 0.05)
 
-        assert await dial(f"several.invalid:{port}") is outcome
+        assert await dial(f"several.invalid:{port}", DEADLINE) is outcome
 
 
 async def connect(loop, end, address, *, real=asyncio.SelectorEventLoop.sock_connect):

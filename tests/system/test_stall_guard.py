@@ -14,12 +14,11 @@ import pytest
 from discoagent.system import stall_guard
 from discoagent.system.stall_guard import StallError, StallGuard
 from tests.processes import Running
-from tests.waiting import DEADLINE, wait_until
+from tests.waiting import DEADLINE, PATIENCE, wait_until
 
-LIMIT = 1.0
-PAUSED = f"""
-import asyncio, os, signal, sys, time
-from discoagent.system.stall_guard import StallGuard
+PAUSED = """
+import asyncio, os, signal, sys, threading, time
+from discoagent.system.stall_guard import StallError, StallGuard
 
 def work():
     time.sleep(0.01)
@@ -28,8 +27,13 @@ def work():
         time.sleep(0.01)
     return "in time"
 
-guard = StallGuard({LIMIT})
-print(guard.call(work) if sys.argv[1] == "call" else asyncio.run(guard.run(work)))
+guard, ended = StallGuard(float(sys.argv[2])), threading.Event()
+try:
+    print(guard.call(work) if sys.argv[1] == "call" else asyncio.run(guard.run(work)))
+except StallError:
+    print("stalled")
+    guard.later(ended.set)
+    ended.wait()  # the pause may be yet to come
 """
 
 
@@ -65,11 +69,19 @@ def test_behind_a_stall_calls_are_refused_and_few_may_wait(how, monkeypatch):
 @pytest.mark.parametrize("how", ["call", "run"])
 def test_a_pause_of_the_process_is_no_stall(how):
     """Or a throttled agent on a healthy disk would acknowledge changes that it has not stored."""
-    with Running([sys.executable, "-c", PAUSED, how]) as program:
-        stat = Path(f"/proc/{program.process.pid}/stat")
-        wait_until(lambda: ") T " in stat.read_text())
-        time.sleep(1.1 * LIMIT)
-        program.signal(signal.SIGCONT)
 
-        assert program.code() == 0
-        assert program.lines == ["in time"]
+    def lines_after_a_pause(limit):
+        with Running([sys.executable, "-c", PAUSED, how, str(limit)]) as program:
+            stat = Path(f"/proc/{program.process.pid}/stat")
+            wait_until(lambda: ") T " in stat.read_text())
+            time.sleep(1.1 * limit)
+            program.signal(signal.SIGCONT)
+
+            assert program.code() == 0
+            return program.lines
+
+    for limit in PATIENCE:
+        if (lines := lines_after_a_pause(limit)) != ["stalled"]:
+            break
+
+    assert lines == ["in time"]

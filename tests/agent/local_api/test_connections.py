@@ -424,7 +424,7 @@ def test_a_connection_over_quota_gets_an_error(monkeypatch: pytest.MonkeyPatch) 
                 idle.enter_context(plain(door.socket.path))
             door.client.send(b"first")
             assert await received(door.client, 1) == [b"done"]
-            late = door.connect()
+            late = door.connect(reconnect_ivl=-1)  # each further attempt would be refused, too
             late.send(msgpack.packb([1, 7, "ping", {}]))
             number, status, error = msgpack.unpackb((await received(late, 1))[0])
             assert (number, status, error["code"], error["kind"]) == (7, 1, 3, "limit")
@@ -440,9 +440,11 @@ def test_a_connection_over_quota_gets_an_error(monkeypatch: pytest.MonkeyPatch) 
 
 def test_a_client_without_a_handshake_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a few seconds."""
-    monkeypatch.setattr(connections, "HANDSHAKE", 0.02)
 
     async def story(door: Door) -> None:
+        door.client.send(b"my handshake is complete")
+        await door.until_asked(1)
+        monkeypatch.setattr(connections, "HANDSHAKE", 0.02)
         with plain(door.socket.path):
             await door.until(lambda: door.gone)
             assert door.socket.counters["handshake"] == 1

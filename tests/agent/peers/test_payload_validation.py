@@ -38,7 +38,8 @@ from discoagent.endpoints import parse
 from discoagent.model.check import Check, held
 from discoagent.model.instance import Instance, Owner, pack_actor, pack_owner
 from discoagent.wire.fields import WireError
-from tests.agent.harness import AgentProcess
+from tests.agent.busy import NO_HEARTBEAT
+from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.peers.hostile import HostilePeer
 
 OWNER = pack_owner(Owner(1000, 7, "/bin/web", None), 5, ("it",))
@@ -281,9 +282,14 @@ def test_a_report_on_a_former_incarnation_needs_no_endpoint() -> None:
     assert refusal(DigestReply(1, (replace(report, age_ms=0),)))
 
 
-def test_an_unreadable_entry_breaks_no_list(agent: AgentProcess) -> None:
+def test_an_unreadable_entry_breaks_no_list() -> None:
     """Its message is dropped and counted; every question is answered as before."""
-    with HostilePeer(agent, "test", Random(1)) as hostile, agent.raw() as asker:
+    with (
+        scratch_directory() as directory,
+        start_agent(directory, settings=NO_HEARTBEAT) as agent,  # the peer sends none
+        HostilePeer(agent, "test", Random(1)) as hostile,
+        agent.raw() as asker,
+    ):
         hostile.next_incarnation()
         begun = {1: (Entry(Kind.MEMBER, "", "", b"", RECORD), CAUSE), 2: (WHOLE, CAUSE)}
         hostile.send(DeltaMessage((Delta(hostile.id, 0, 2, begun, {}),)))
