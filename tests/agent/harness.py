@@ -38,6 +38,14 @@ DAEMON = "discoagent.agent"
 FRESH = "discoagent.agent.__main__"  # the same program, never started by fork
 # `doctor` would examine whatever has the default ports, such as the doors of another test.
 NO_DOORS = {f"{door}.listen": "127.0.0.1:1" for door in ("http", "dns", "xds", "containers")}
+PATIENT = "tests.agent.programs.patient"
+# A late heartbeat or a slow restart changes no state. For tests that wait for no silence to count.
+STEADY_GRACE = 4 * DEADLINE
+STEADY = {
+    "timing.suspect_after": f"{DEADLINE:g}s",
+    "timing.down_after": f"{2 * DEADLINE:g}s",
+    "timing.restart_grace": f"{STEADY_GRACE:g}s",
+}
 
 
 class Raw:
@@ -319,10 +327,13 @@ def scratch_directory() -> Iterator[Path]:
 class Cluster:
     """Some agents that know each other; the first is the seed of the rest."""
 
-    def __init__(self, *nodes: str, cluster: str = "test", settings: Any = None) -> None:
+    def __init__(
+        self, *nodes: str, cluster: str = "test", settings: Any = None, program: str = DAEMON
+    ) -> None:
         self._nodes = nodes
         self._cluster = cluster
         self._settings = settings
+        self._program = program
         self._scratch = scratch_directory()
         self.agents: dict[str, AgentProcess] = {}
 
@@ -365,6 +376,7 @@ class Cluster:
         options.setdefault("bind", former.bind if former else f"{own_loopback()}:0")
         options.setdefault("cluster", self._cluster)
         options.setdefault("settings", self._settings)
+        options.setdefault("program", self._program)
         agent = self.agents[node] = start_agent(self.directory, node, **options)
         return agent
 

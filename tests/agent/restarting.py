@@ -91,7 +91,7 @@ def told(events: list[Event]) -> list[tuple[str, str, str | None]]:
 
 
 @contextlib.contextmanager
-def services(cluster: Cluster, *, each: int, run: int) -> Iterator[int]:
+def services(cluster: Cluster, *, each: int, run: int, ttl: float = 5.0) -> Iterator[int]:
     """Register on every agent: `each` of the client library, blocking and in an event loop, of
     leases and static, and `run` by `discoctl run`; yield how many there are."""
     with contextlib.ExitStack() as stack:
@@ -99,7 +99,7 @@ def services(cluster: Cluster, *, each: int, run: int) -> Iterator[int]:
             socket = cluster[node].socket
             disco = stack.enter_context(Disco(socket, timeout=DEADLINE))
             specs = [Spec("app", id=f"{node}-{n}", port=n + 1) for n in range(each)]
-            specs += [Spec("lease", id=f"{node}-{n}", ttl="5s") for n in range(each)]
+            specs += [Spec("lease", id=f"{node}-{n}", ttl=ttl) for n in range(each)]
             specs += [Spec("static", id=f"{node}-{n}", static=True) for n in range(each)]
             assert not [it for it in disco.register_many(specs) if isinstance(it, Exception)]
             stack.enter_context(_in_a_loop(socket, [f"{node}-{n}" for n in range(each)]))

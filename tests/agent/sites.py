@@ -19,7 +19,7 @@ from contextlib import ExitStack, suppress
 
 from discoagent.errors import DiscoError
 from discoagent.model.cluster_key import ClusterKey
-from tests.agent.harness import NO_DOORS, Cluster, own_loopback
+from tests.agent.harness import DAEMON, NO_DOORS, Cluster, own_loopback
 from tests.waiting import wait_until
 
 
@@ -93,10 +93,18 @@ class Sites:
     """Datacenters by name; each is a `Cluster`. `relays` lead to the gateways, by (name, node)."""
 
     def __init__(
-        self, *names, gateways=1, agents=("a",), export=("*",), topics=("*",), remote=None
+        self,
+        *names,
+        gateways=1,
+        agents=("a",),
+        export=("*",),
+        topics=("*",),
+        remote=None,
+        program=DAEMON,
     ):
         """`remote` is the table `[remote]` of all agents."""
         self.names = names
+        self._program = program
         self.gateways = [f"g{number + 1}" for number in range(gateways)]
         self.relays, self.settings, self._clusters = {}, {}, {}
         self._agents, self._remote = agents, remote or {}
@@ -157,7 +165,9 @@ class Sites:
         self._write(name, node)
         arguments = ["--config", str(self.config_file(name, node)), *arguments]
         doors = {} if {"--http", "--dns", "--xds"} & {*arguments} else NO_DOORS
-        return self[name].start(node, arguments=arguments, **{"settings": doors, **options})
+        return self[name].start(
+            node, arguments=arguments, **{"settings": doors, "program": self._program, **options}
+        )
 
     def configure(self, name, node, table, **keys):
         """Change keys in a table of a running agent's file, and reload it."""

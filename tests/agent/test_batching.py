@@ -37,7 +37,7 @@ from tests.waiting import DEADLINE, until, wait_until
 OWNER = """
 import signal, sys
 from discoagent import Disco
-disco = Disco(sys.argv[1])
+disco = Disco(sys.argv[1], timeout=30)
 meta = disco.track("owned", "bob")
 print("ready", flush=True)
 signal.pause()

@@ -12,7 +12,7 @@ import pytest
 from discoagent.errors import Conflict
 from discoagent.model.check import Check
 from discoagent.model.instance import Body
-from tests.agent.harness import Cluster, scratch_directory, start_agent
+from tests.agent.harness import STEADY, Cluster, scratch_directory, start_agent
 from tests.agent.local_world import a_process
 from tests.waiting import DEADLINE, wait_until
 
@@ -20,7 +20,7 @@ from tests.waiting import DEADLINE, wait_until
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Three agents that no test ends."""
-    with Cluster("a", "b", "c") as running:
+    with Cluster("a", "b", "c", settings=STEADY) as running:
         yield running
 
 

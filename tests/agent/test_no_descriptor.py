@@ -10,13 +10,22 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 from typing import Any
 
+import pytest
+
 from discoagent.model.check import Check
-from tests.agent.harness import AgentProcess, Raw
+from tests.agent.harness import PATIENT, AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.local_world import a_process
 from tests.waiting import wait_until
 
 ROUND_MS = 1_100  # in which the agent does all that it does again and again
 SOON: dict[str, Any] = {"interval": 0.1, "timeout": 5, "fall": 1}
+
+
+@pytest.fixture(scope="module")
+def agent() -> Iterator[AgentProcess]:
+    """An agent whose findings do not depend on the load of the machine."""
+    with scratch_directory() as directory, start_agent(directory, program=PATIENT) as running:
+        yield running
 
 
 class Answer(BaseHTTPRequestHandler):

@@ -8,6 +8,7 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.test_command import ran
 from tests.config.loading import written
 from tests.processes import CHECK_CONFIG
+from tests.waiting import DEADLINE
 
 WEB = '[[service]]\nname = "web"\n'
 
@@ -24,7 +25,7 @@ def test_warnings_reach_the_log_the_reload_and_the_doctor():
 
             assert "join has no effect below [http]" in agent.logged(misplaced)
             assert "web.yaml: skipped" in skipped
-            with Disco(agent.socket) as disco:
+            with Disco(agent.socket, timeout=DEADLINE) as disco:
                 found = [it.text for it in disco.examine() if it.subject == "files"]
             assert found == [misplaced, skipped]
 

@@ -92,7 +92,7 @@ class Host:
         except BaseException:
             self.agent.kill()
             raise
-        self.disco = Disco(self.agent.socket)
+        self.disco = Disco(self.agent.socket, timeout=DEADLINE)
 
     def stop_agent(self) -> None:
         """Stop the agent."""

@@ -19,7 +19,7 @@ from tests.cli.ctl import ctl
 from tests.doors.door import HttpDoor, ask
 from tests.doors.unprivileged import DOOR
 from tests.processes import CHECK_CONFIG, Running, clean_environment
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 SAMPLES = Path(__file__).with_name("consul.d")
 
@@ -89,7 +89,7 @@ def configured(directory, more):
 
 
 def test_the_samples_mean_what_they_mean_in_consul():
-    with host() as (agent, door), Disco(agent.socket) as disco:
+    with host() as (agent, door), Disco(agent.socket, timeout=DEADLINE) as disco:
         assert services_at(door.port) == SERVICES
         assert checks_at(door.port) == CHECKS
 
@@ -104,7 +104,7 @@ def test_a_command_runs_as_the_agent_and_a_stray_file_stops_nothing():
         "stray.json": "no JSON",
         "own.toml": "[[service]]\nname = 'own'",
     }
-    with host(more) as (agent, _), Disco(agent.socket) as disco:
+    with host(more) as (agent, _), Disco(agent.socket, timeout=DEADLINE) as disco:
         wait_until(lambda: disco.list("job"))
 
         assert int(disco.get("job").checks[0]["output"]) == os.geteuid()
@@ -149,7 +149,7 @@ SOUND = {
 
 def test_files_that_are_probably_misread_give_warnings():
     more = {name: text for name, (text, _) in MISREAD.items()} | SOUND
-    with host(more) as (agent, door), Disco(agent.socket) as disco:
+    with host(more) as (agent, door), Disco(agent.socket, timeout=DEADLINE) as disco:
         reloaded = disco.reload()
         findings = [it.text for it in disco.examine() if it.state == "warning"]
         of_node = {key for key, it in checks_at(door.port).items() if not it[0]}
@@ -182,7 +182,7 @@ def test_a_door_with_a_user_of_its_own_reports_for_the_owner_only():
         assert [report(it, "backup") for it in (STRANGER, 0)] == [403, 200]
         assert [report(it, "own") for it in (STRANGER, OWNER)] == [403, 200]
 
-        with Disco(agent.socket) as disco:
+        with Disco(agent.socket, timeout=DEADLINE) as disco:
             disco.register("other", static=True, check=Check.ttl("1h"))
         of_db, of_other = (("ttl", {"id": it, "word": "pass"}) for it in ("db", "other"))
         assert codes(agent, DOOR, of_db, of_other, ("deregister", {"id": "db"})) == [0, 4, 4]

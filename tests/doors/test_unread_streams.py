@@ -32,7 +32,7 @@ def agent():
 
 @pytest.fixture
 def disco(agent):
-    with Disco(agent.socket) as disco:
+    with Disco(agent.socket, timeout=DEADLINE) as disco:
         yield disco
 
 
@@ -57,7 +57,7 @@ def flood(disco, topic, payload):
 @asynccontextmanager
 async def door_of(agent):
     """Yield the port of a door."""
-    async with AsyncDisco(agent.socket) as disco:
+    async with AsyncDisco(agent.socket, timeout=DEADLINE) as disco:
         follower = Follower(disco, max_stale=DEADLINE, socket=agent.socket)
         following = asyncio.create_task(follower.run())
         async with server.serve(follower, HttpSettings(listen="127.0.0.1:0")) as address:
@@ -137,7 +137,7 @@ async def test_a_watch_of_large_instances(agent, disco):
     meta = {str(key): "x" * 1_000 for key in range(15)}
     for number in range(400):
         disco.register("large", id=str(number), meta=meta)
-    async with AsyncDisco(agent.socket) as reader:
+    async with AsyncDisco(agent.socket, timeout=DEADLINE) as reader:
         with traced() as peak:
             async with reader.watch("large") as watch:
                 await anext(watch)
@@ -152,7 +152,10 @@ async def test_a_watch_of_presence(agent, disco):
     meta = filled(NESTED_LISTS, 4_096)
     for key in range(50):
         disco.track("room", str(key), meta)
-    async with AsyncDisco(agent.socket) as reader, reader.watch_presence("room") as watch:
+    async with (
+        AsyncDisco(agent.socket, timeout=DEADLINE) as reader,
+        reader.watch_presence("room") as watch,
+    ):
         with traced() as peak:
             await anext(watch)
             most = peak()

@@ -85,7 +85,7 @@ class Site(ExitStack):
             assert self.send(OWNER, ("PUT", f"{SERVICE}/register", body))() == [200]
 
     def states(self):
-        with Disco(self.agent.socket) as disco:
+        with Disco(self.agent.socket, timeout=DEADLINE) as disco:
             return {it.service: it.state for it in disco.list(all=True)}
 
 
@@ -123,7 +123,7 @@ def test_changes_of_the_node_wait():
         site.start_agent(program="tests.doors.agent_of_the_door")
 
         assert statuses() == [200] * 5
-        with Disco(site.agent.socket) as disco:
+        with Disco(site.agent.socket, timeout=DEADLINE) as disco:
             [node] = disco.members()
         assert node.maint is not None
         assert {it["id"] for it in node.checks} == {"disk", "new"}

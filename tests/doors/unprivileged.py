@@ -1,10 +1,12 @@
 """The HTTP door as a user of its own, as its unit runs it: for tests that run as root."""
 
 import os
+from functools import partial
 
-from discoagent.doors import follower
+from discoagent.doors import follower, program
 from discoagent.doors.http.__main__ import main
 from tests.agent.users import load_all_modules
+from tests.waiting import DEADLINE
 
 DOOR = 4_100
 
@@ -19,5 +21,7 @@ def become_the_door():
 if __name__ == "__main__":
     if seconds := os.environ.get("RESTART_SECONDS"):
         follower.RESTART_SECONDS_MAX = float(seconds)
+        # An agent that has just started may be slow to answer.
+        program.AsyncDisco = partial(program.AsyncDisco, timeout=DEADLINE)
     become_the_door()
     main()

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from discoagent.model.cluster_key import ClusterKey
-from tests.agent.harness import NO_DOORS, Raw, scratch_directory
+from tests.agent.harness import DAEMON, NO_DOORS, PATIENT, Raw, scratch_directory
 from tests.ports import free_port
 from tests.processes import Running, agent, clean_environment
 from tests.waiting import DEADLINE
@@ -73,7 +73,8 @@ def test_modes_and_owners_cause_no_refusal_and_no_warning(files):
 
     with Running(checked, TRUST) as check:
         assert (check.code(), check.lines) == (0, ["the configuration is valid"])
-    with Running([*user(), *command(files)], TRUST) as running:
+    patient = [PATIENT if it == DAEMON else it for it in command(files)]
+    with Running([*user(), *patient], TRUST) as running:
         running.line("^ready ")
         with Raw(f"{files}/run/socket") as asker:
             assert [(it.node, it.service) for it in asker.list()] == [("mounted", "db")]

@@ -17,7 +17,7 @@ from discoagent.store.rows import Identity
 from discoagent.store.store import Store
 from discoagent.system import accounts, safe_paths
 from discoagent.system.safe_paths import ExposedError
-from tests.agent.harness import scratch_directory, start_agent
+from tests.agent.harness import PATIENT, scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.machines.probes import own_group
 
@@ -203,7 +203,7 @@ def test_the_agent_ends_with_4(ours: Path, of: str) -> None:
     os.chown(planted, STRANGER, -1)
     where = {"socket": f"{planted}/a.sock", "state_dir": str(planted)}
     flags = {"socket": "--socket", "state_dir": "--state-dir"}
-    with start_agent(ours, arguments=(flags[of], where[of]), ready=False) as agent:
+    with start_agent(ours, arguments=(flags[of], where[of]), ready=False, program=PATIENT) as agent:
         assert agent.wait() == Refused.code
         (line,) = filter(None, agent.lines)
     assert f"{of}: {planted} belongs to uid {STRANGER}" in line

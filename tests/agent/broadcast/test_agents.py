@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from discoagent import Disco, Refused
-from tests.agent.harness import Cluster, scratch_directory, start_agent
+from tests.agent.harness import STEADY, Cluster, scratch_directory, start_agent
 from tests.agent.keyed import KeyedCluster
 from tests.agent.programs import tells_objects
 from tests.agent.users import OWNER, STRANGER, as_user, codes
@@ -23,8 +23,8 @@ def test_a_message_right_after_listen_is_never_lost(rounds):
     """Each topic is new, and a message of an older one answers the Fetch that is under way."""
     with (
         KeyedCluster("a", "b", "c") as cluster,
-        Disco(cluster["a"].socket) as a,
-        Disco(cluster["b"].socket) as b,
+        Disco(cluster["a"].socket, timeout=DEADLINE) as a,
+        Disco(cluster["b"].socket, timeout=DEADLINE) as b,
         b.listen("old") as old,
     ):
         for number in range(rounds):
@@ -40,9 +40,9 @@ def test_a_message_right_after_listen_is_never_lost(rounds):
 
 def test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is():
     with (
-        Cluster("b", "a") as cluster,
-        Disco(cluster["a"].socket) as a,
-        Disco(cluster["b"].socket) as b,
+        Cluster("b", "a", settings=STEADY) as cluster,
+        Disco(cluster["a"].socket, timeout=DEADLINE) as a,
+        Disco(cluster["b"].socket, timeout=DEADLINE) as b,
         b.listen("t") as messages,
     ):
         a.broadcast("t", "first")
@@ -60,7 +60,7 @@ def test_a_stop_a_reload_and_a_leave_are_not_missed_but_a_crash_is():
         assert told(messages, 1) == [("back", "a")]
 
         a.reload()
-        with Disco(cluster.start("c").socket) as c, c.listen("t") as newcomer:
+        with Disco(cluster.start("c").socket, timeout=DEADLINE) as c, c.listen("t") as newcomer:
             a.broadcast("t", "reloaded")
             assert told(newcomer, 1) == told(messages, 1) == [("reloaded", "a")]
         a.leave()
@@ -85,7 +85,7 @@ def test_nothing_of_a_message_reaches_the_disk_or_the_log():
 
 
 def test_an_agent_on_which_nobody_sends_or_listens_builds_none_of_it():
-    with Cluster("a") as cluster, Disco(cluster["a"].socket) as a:
+    with Cluster("a") as cluster, Disco(cluster["a"].socket, timeout=DEADLINE) as a:
         idle = cluster.start("idle", program=tells_objects.__name__)
         a.broadcast("t", "e")
         a.wait_seen(timeout=DEADLINE)
@@ -135,14 +135,14 @@ def test_the_policy():
 
         def listens(*topics):
             try:
-                with Disco(agent.socket) as disco, disco.listen(*topics):
+                with Disco(agent.socket, timeout=DEADLINE) as disco, disco.listen(*topics):
                     return "in place"
             except Refused as error:
                 return error.field, error.message
 
         with (
             start_agent(directory, arguments=["--config", str(config)]) as agent,
-            Disco(agent.socket) as root,
+            Disco(agent.socket, timeout=DEADLINE) as root,
             root.listen(*topics) as messages,
         ):
             assert codes(agent, STRANGER, *sends) == [0, 4, 0, 0, 4]

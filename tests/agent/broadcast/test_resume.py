@@ -18,7 +18,7 @@ from discoagent.adapters.phoenix import PresenceApp
 from discoagent.agent.local_api import connections
 from discoagent.aio import AsyncDisco
 from discoagent.client._sync.connection import Connection
-from tests.agent.harness import Cluster, Raw, scratch_directory
+from tests.agent.harness import STEADY, Cluster, Raw, scratch_directory
 from tests.agent.keyed import KeyedCluster
 from tests.agent.users import STRANGER, as_user
 from tests.cli.ctl import remark, started
@@ -35,7 +35,7 @@ def counting(agent, rate=100):
     sent, stop = [], threading.Event()
 
     def send():
-        with Disco(agent.socket) as disco:
+        with Disco(agent.socket, timeout=DEADLINE) as disco:
             while not stop.wait(1 / rate):
                 disco.broadcast("t", str(len(sent)))
                 sent.append(str(len(sent)))
@@ -79,7 +79,7 @@ def names(messages):
 
 
 def by_threads(agent, begun):
-    with Disco(agent.socket) as disco, disco.listen("t") as messages:
+    with Disco(agent.socket, timeout=DEADLINE) as disco, disco.listen("t") as messages:
         begun()
         return until_end(names(messages))
 
@@ -87,7 +87,10 @@ def by_threads(agent, begun):
 def by_tasks(agent, begun):
     async def listen():
         found = []
-        async with AsyncDisco(agent.socket) as disco, disco.listen("t") as messages:
+        async with (
+            AsyncDisco(agent.socket, timeout=DEADLINE) as disco,
+            disco.listen("t") as messages,
+        ):
             begun()
             while (message := await messages.poll(DEADLINE)).event != "end":
                 found.append(message.event or message.cause)
@@ -115,7 +118,7 @@ def by_browser(agent, begun):
 
     async def listen():
         async with (
-            AsyncDisco(agent.socket) as disco,
+            AsyncDisco(agent.socket, timeout=DEADLINE) as disco,
             connected(PresenceApp(admit, broadcasts=True, disco=disco)) as client,
         ):
             await client.join("t")
@@ -129,7 +132,7 @@ def by_browser(agent, begun):
 
 def heard_over_restarts(ways, endings):
     """Return what a has sent while b restarted, and what each way to listen at b has heard."""
-    with KeyedCluster("a", "b") as cluster, ThreadPoolExecutor(len(ways)) as pool:
+    with KeyedCluster("a", "b", settings=STEADY) as cluster, ThreadPoolExecutor(len(ways)) as pool:
         begun = threading.Barrier(len(ways) + 1, timeout=DEADLINE)
         listening = {it.__name__: pool.submit(it, cluster["b"], begun.wait) for it in ways}
         begun.wait()
@@ -163,14 +166,14 @@ def test_every_way_to_listen_misses_a_crash():
 def listening(*nodes):
     with (
         Cluster(*nodes) as cluster,
-        Disco(cluster["b"].socket) as disco,
+        Disco(cluster["b"].socket, timeout=DEADLINE) as disco,
         disco.listen("t") as messages,
     ):
         yield cluster, messages
 
 
 def send(agent, *events, topic="t", payload=None):
-    with Disco(agent.socket) as disco:
+    with Disco(agent.socket, timeout=DEADLINE) as disco:
         for event in events:
             disco.broadcast(topic, event, payload)
 
@@ -179,7 +182,7 @@ def test_rows_beyond_the_credit_a_second_restart_and_a_node_that_has_left():
     with listening("b", "a") as (cluster, messages):
         send(cluster["a"], "first")
         assert next(names(messages)) == "first"
-        with Disco(cluster["a"].socket) as a:
+        with Disco(cluster["a"].socket, timeout=DEADLINE) as a:
             a.leave()
         cluster["a"].wait()
         events = [str(it) for it in range(100)]  # each would be a batch of its own
@@ -230,7 +233,10 @@ async def test_many_listeners_of_one_process_miss_nothing(count):
         return message.event or f"missed: {message.cause}"
 
     with Cluster("b") as cluster:
-        async with AsyncDisco(cluster["b"].socket) as disco, AsyncExitStack() as stack:
+        async with (
+            AsyncDisco(cluster["b"].socket, timeout=DEADLINE) as disco,
+            AsyncExitStack() as stack,
+        ):
             topics = [f"t{it}" for it in range(count)]
             listeners = [await stack.enter_async_context(disco.listen(it)) for it in topics]
             heard = asyncio.gather(*map(first_of, listeners))
@@ -287,7 +293,7 @@ def test_another_user_does_not_resume():
 
 def test_an_agent_without_listeners_writes_nothing():
     with Cluster("b") as cluster:
-        with Disco(cluster["b"].socket) as disco:
+        with Disco(cluster["b"].socket, timeout=DEADLINE) as disco:
             disco.listen("t").close()
             disco.broadcast("t", "e")
         cluster["b"].stop()

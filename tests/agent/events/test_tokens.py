@@ -18,7 +18,7 @@ from tests.agent.events.changing import (
     change_of,
     check_told,
 )
-from tests.agent.harness import AgentProcess, Cluster
+from tests.agent.harness import STEADY, AgentProcess, Cluster
 from tests.agent.restarting import NO_CLIENT_AWAITED
 from tests.waiting import DEADLINE, wait_until
 
@@ -28,7 +28,7 @@ NODES = ("a", "b", "c")
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     """Three agents."""
-    with Cluster(*NODES) as running:
+    with Cluster(*NODES, settings=STEADY) as running:
         yield running
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from discoagent.client import Disco
 from discoagent.model.check import Check
-from tests.agent.harness import AgentProcess, Cluster, Raw, scratch_directory, start_agent
+from tests.agent.harness import STEADY, AgentProcess, Cluster, Raw, scratch_directory, start_agent
 from tests.agent.health.test_exec_check import processes_with
 from tests.agent.restarting import Witness, mark, restarted, told
 from tests.agent.users import OWNER, STRANGER, as_user, asked, codes
@@ -22,7 +22,7 @@ OPERATOR = 4_003
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     """Two agents."""
-    with Cluster("a", "b") as running:
+    with Cluster("a", "b", settings=STEADY) as running:
         yield running
 
 

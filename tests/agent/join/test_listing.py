@@ -21,6 +21,7 @@ from tests.waiting import wait_until
 
 HASTY = "tests.agent.programs.hasty_join"
 IMPATIENT = "tests.agent.programs.impatient_join"
+NEVER_ALONE = "tests.agent.programs.never_alone"
 
 
 @pytest.fixture
@@ -59,7 +60,7 @@ def warnings(agent):
 def test_it_joins_the_printed_host_and_says_so(directory):
     with start_agent(directory, "a") as a:
         entry = script(directory, f'echo "{a.bind}"; echo "$1" > {directory}/argument')
-        with start_agent(directory, "b", join=[entry]) as b:
+        with start_agent(directory, "b", join=[entry], program=NEVER_ALONE) as b:
             status = b.status()
             assert members(b) == {"a", "b"}
             shown = ctl("--socket", b.socket, "status").out

@@ -17,7 +17,7 @@ from discoagent.core.messages import DeltaMessage, KeyRing
 from discoagent.errors import Refused
 from discoagent.mesh.sockets import routing_id
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, scratch_directory, start_agent
+from tests.agent.harness import PATIENT, AgentProcess, Raw, scratch_directory, start_agent
 from tests.agent.insider import Insider
 from tests.waiting import wait_until
 
@@ -38,7 +38,9 @@ def fingerprint(file: Path) -> str:
 def keyed(directory: Path, node: str, key: str, *seeds: AgentProcess) -> AgentProcess:
     """Start an agent with a key of the directory."""
     flags = ["--key-file", str(directory / key)]
-    return start_agent(directory, node, join=[it.bind for it in seeds], arguments=flags)
+    return start_agent(
+        directory, node, join=[it.bind for it in seeds], arguments=flags, program=PATIENT
+    )
 
 
 def lists(asker: Raw, *ids: str) -> bool:

@@ -20,10 +20,10 @@ from discoagent.aio import AsyncDisco
 from discoagent.config.config import Config
 from discoagent.core.messages import AHEAD_MS_MAX, KeyRing
 from discoagent.model.cluster_key import ClusterKey, write_new
-from tests.agent.harness import AgentProcess, Raw, start_agent
+from tests.agent.harness import PATIENT, AgentProcess, Raw, start_agent
 from tests.agent.insider import Insider
 from tests.agent.keyed import KEY, KeyedCluster
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 OLD, NEW = KEY, ClusterKey(b"n" * 32)
 
@@ -31,7 +31,7 @@ OLD, NEW = KEY, ClusterKey(b"n" * 32)
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest) -> Iterator[KeyedCluster]:
     """Return agents with these names."""
-    with KeyedCluster(*request.param) as running:
+    with KeyedCluster(*request.param, program=PATIENT) as running:
         yield running
 
 
@@ -51,7 +51,8 @@ class Load:
         """Register and watch while `meanwhile` runs, and until all watchers have all instances."""
         async with AsyncExitStack() as stack:
             clients = [
-                await stack.enter_async_context(AsyncDisco(agent.socket)) for agent in agents
+                await stack.enter_async_context(AsyncDisco(agent.socket, timeout=DEADLINE))
+                for agent in agents
             ]
             ready = [asyncio.Event() for _ in agents]
             watchers = [
@@ -262,7 +263,7 @@ def test_a_node_that_has_only_the_old_key(cluster: KeyedCluster) -> None:
 
 def test_changes_survive_a_restart() -> None:
     """The agent uses the installed key, although its key file has the removed one."""
-    with KeyedCluster("a") as cluster:
+    with KeyedCluster("a", program=PATIENT) as cluster:
         with cluster["a"].raw() as asker:
             replace_key(asker)
         cluster["a"].stop()

@@ -79,13 +79,17 @@ def test_only_a_large_topic_in_use_keeps_its_index(small_topics, monkeypatch):
 
 
 async def test_the_first_request_of_a_client_gets_only_its_key(monkeypatch):
-    with Cluster("a") as cluster, cluster["a"].raw() as raw, Disco(cluster["a"].socket) as disco:
+    with (
+        Cluster("a") as cluster,
+        cluster["a"].raw() as raw,
+        Disco(cluster["a"].socket, timeout=DEADLINE) as disco,
+    ):
         alice, _ = track_many(raw, "room", ["alice", "bob"])
         rows, from_row = [], Tracked.from_row
         monkeypatch.setattr(Tracked, "from_row", lambda row: rows.append(row) or from_row(row))
 
         assert disco.presence("room", key="alice") == {"alice": [alice.shown]}
-        async with AsyncDisco(cluster["a"].socket) as other:
+        async with AsyncDisco(cluster["a"].socket, timeout=DEADLINE) as other:
             assert await other.tracked("room", key="alice") == [alice]
         assert len(rows) == 2
         with pytest.raises(InvalidRequest, match="key: needs a topic"):

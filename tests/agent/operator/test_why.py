@@ -4,7 +4,7 @@ import signal
 from typing import Any
 
 from discoagent.model.instance import Instance
-from tests.agent.harness import Cluster, Raw
+from tests.agent.harness import STEADY, STEADY_GRACE, Cluster, Raw
 from tests.waiting import wait_until
 
 
@@ -21,7 +21,7 @@ def last(asker: Raw, node: str, state: str) -> Any:
 
 def test_each_end_has_its_evidence() -> None:
     """Killed: its port refuses. Stopped: a farewell. Left: for good. Forgotten: the operator."""
-    with Cluster("a", "b", "c", "d") as cluster, cluster["a"].raw() as a:
+    with Cluster("a", "b", "c", "d", settings=STEADY) as cluster, cluster["a"].raw() as a:
         alive = a.ask("why", node="b")
         assert (alive["state"], alive["clears"], alive["due_ms"]) == ("alive", None, None)
         assert alive["evidence"]["spoke_ms"] is not None
@@ -39,7 +39,7 @@ def test_each_end_has_its_evidence() -> None:
         assert Instance.from_row(a.ask("get", id="web")["row"]).reason is not None
         assert killed["reason"] == "its port refuses connections"
         assert killed["evidence"]["port"] == "refused"
-        assert 10_000 < killed["due_ms"] <= 15_000
+        assert 0 <= 1000 * STEADY_GRACE - killed["due_ms"] < 5_000
         assert killed["changes"][-1]["evidence"]["refused_ms"] is not None
 
         cluster["c"].stop(signal.SIGTERM)

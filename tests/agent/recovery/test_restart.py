@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 import pytest
 
@@ -50,13 +50,13 @@ def others(node: str) -> list[str]:
 
 
 def restarts_are_no_event(
-    cluster: Cluster, rounds: int, signals: Mapping[str, Sequence[int]], *, each: int, run: int
+    cluster: Cluster, rounds: int, signals: Mapping[str, Sequence[int]], **sizes: Any
 ) -> None:
     """Restart all agents in turn, repeatedly, and assert that no watcher gets an event.
 
-    `signals`: those with which each node's agent is ended in a round.
+    `signals`: those with which each node's agent is ended in a round. `sizes` go to `services`.
     """
-    with services(cluster, each=each, run=run) as total, witnesses(cluster) as seen:
+    with services(cluster, **sizes) as total, witnesses(cluster) as seen:
         for round_ in range(rounds):
             for node in NODES:
                 for number in signals[node]:
@@ -73,7 +73,8 @@ def restarts_are_no_event(
 def test_restarts_are_no_event(cluster: Cluster) -> None:
     """Services of every kind, and watchers at every agent."""
     stop, kill = SIGNALS
-    restarts_are_no_event(cluster, 1, {"a": [stop, kill], "b": [stop], "c": [kill]}, each=3, run=1)
+    signals = {"a": [stop, kill], "b": [stop], "c": [kill]}
+    restarts_are_no_event(cluster, 1, signals, each=3, run=1, ttl=DEADLINE)
 
 
 @pytest.mark.soak

@@ -17,12 +17,12 @@ from discoagent.core.entry import Kind
 from discoagent.core.limits import BODY_BYTES_MAX, NODE_CHECKS_MAX
 from discoagent.errors import InvalidRequest
 from discoagent.model.check import Check
-from tests.agent.harness import Cluster, Raw, scratch_directory, start_agent
+from tests.agent.harness import STEADY, Cluster, Raw, scratch_directory, start_agent
 from tests.agent.local_world import ME, in_world
 from tests.agent.registry.test_maintenance import STATIC, drain, maint, of
 from tests.agent.users import OWNER, STRANGER, as_user, codes
 from tests.house.project import ROOT
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 DISK = Check.ttl("1h", id="disk", name="Disk", notes="of /var", initial="passing").packed()
 
@@ -215,7 +215,7 @@ def test_a_restart_causes_no_event(end):
     def health(raw):
         return [(it["maint"], it["checks"]) for it in raw.ask("members")["members"]]
 
-    with Cluster("a", "b") as cluster, cluster["b"].raw() as peer:
+    with Cluster("a", "b", settings=STEADY) as cluster, cluster["b"].raw() as peer:
         with cluster["a"].raw() as raw:
             raw.register("web", **STATIC)
             raw.ask("add-node-check", check=DISK)
@@ -261,7 +261,10 @@ def test_service_files():
         file.write_text('[[service]]\nname = "web"\n' + text.format("true"))
         (directory / "agent.toml").touch()
         flags = ["--config", str(directory / "agent.toml")]
-        with start_agent(directory, arguments=flags) as agent, Disco(agent.socket) as disco:
+        with (
+            start_agent(directory, arguments=flags) as agent,
+            Disco(agent.socket, timeout=DEADLINE) as disco,
+        ):
             wait_until(lambda: disco.list("web"))
             assert disco.reload()["checks"] == []
 
@@ -279,7 +282,10 @@ def test_service_files():
             file.write_text(text.format("true") * 2)
             assert "is already in" in disco.reload()["problems"][0]["message"]
         file.write_text('[[service]]\nname = "web"\n')
-        with start_agent(directory, arguments=flags) as agent, Disco(agent.socket) as disco:
+        with (
+            start_agent(directory, arguments=flags) as agent,
+            Disco(agent.socket, timeout=DEADLINE) as disco,
+        ):
             assert (disco.node_checks(), disco.get("web").state) == ([], "passing")
 
 
@@ -301,7 +307,7 @@ def test_permissions():
 
         who = Check.exec(["id", "-u"], id="who").packed()
         assert codes(agent, OWNER, ("add-node-check", {"check": who})) == [0]
-        with Disco(agent.socket) as disco:
+        with Disco(agent.socket, timeout=DEADLINE) as disco:
             assert int(wait_until(lambda: disco.node_checks()[0]["output"])) == OWNER
 
         def output():

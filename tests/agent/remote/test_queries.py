@@ -4,6 +4,7 @@ import msgpack
 import pytest
 
 from discoagent.errors import InvalidRequest, NoInstance
+from tests.agent.harness import PATIENT
 from tests.agent.sites import Sites
 from tests.waiting import wait_until
 
@@ -12,7 +13,9 @@ STATIC = {"lifetime": ["static"]}
 
 @pytest.fixture(scope="module")
 def sites():
-    with Sites("east", "west", gateways=2, export=["web", "api-*"], topics=["room:*"]) as sites:
+    with Sites(
+        "east", "west", gateways=2, export=["web", "api-*"], topics=["room:*"], program=PATIENT
+    ) as sites:
         yield sites
 
 

@@ -4,17 +4,20 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from discoagent import Disco
 from tests.waiting import DEADLINE
 
 
 def test_it_may_take_longer_than_other_requests(host):
+    with Disco(host.agent.socket) as like_the_door:
+        usual_timeout = like_the_door.timeout
     host.disco.register("web", static=True)
     assert host.door.ask("/v1/agent/maintenance?enable=false", "PUT").status == 200  # it connects
     with ThreadPoolExecutor(1) as client:
         host.agent.process.send_signal(signal.SIGSTOP)
         try:
             answer = client.submit(host.door.ask, "/v1/agent/maintenance?enable=true", "PUT")
-            time.sleep(host.disco.timeout + 0.5)
+            time.sleep(usual_timeout + 0.5)
         finally:
             host.agent.process.send_signal(signal.SIGCONT)
 

@@ -138,7 +138,7 @@ def shared():
         scratch_directory() as directory,
         start_agent(directory, settings=settings) as agent,
         HttpDoor(agent.socket, module="tests.doors.unprivileged") as door,
-        Disco(agent.socket) as disco,
+        Disco(agent.socket, timeout=DEADLINE) as disco,
     ):
         yield door.port, disco
 

@@ -5,7 +5,7 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 
 from discoagent.client import Disco
-from tests.agent.harness import own_loopback
+from tests.agent.harness import DAEMON, own_loopback
 from tests.agent.sites import Sites
 from tests.doors.dns_door import DnsDoor
 from tests.doors.door import HttpDoor
@@ -33,9 +33,9 @@ class East(NamedTuple):
 
 
 @contextmanager
-def east_and_west(**remote):
+def east_and_west(program=DAEMON, **remote):
     """`remote` has the keys of that table. The doors must end well."""
-    with Sites(*HOSTS, agents=(), remote=remote) as sites, ExitStack() as stack:
+    with Sites(*HOSTS, agents=(), remote=remote, program=program) as sites, ExitStack() as stack:
         for name, host in HOSTS.items():
             sites.settings[name, "a"] = {"datacenter": name, "remote": remote}
             sites.settings[name, "a"]["labels"] = {"site": name}
