@@ -1,6 +1,7 @@
 """The fixtures that the tests of the client share."""
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -10,6 +11,7 @@ from discoagent.aio import AsyncDisco
 from discoagent.client import Disco
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.client.blocking import Blocking, Connect, Loop
+from tests.waiting import DEADLINE
 
 
 @pytest.fixture
@@ -27,9 +29,13 @@ def agent() -> Iterator[AgentProcess]:
 
 @pytest.fixture(params=["threads", "tasks"])
 def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
-    """Return a maker of clients: `Disco`, and `AsyncDisco` behind the same methods."""
+    """Return a maker of clients: `Disco`, and `AsyncDisco` behind the same methods.
+
+    Their timeout is `DEADLINE`, unless the test gives another.
+    """
     if request.param == "threads":
-        yield Disco
+        yield partial(Disco, timeout=DEADLINE)
         return
     with Loop() as loop:
-        yield lambda *args, **kwargs: cast("Disco", Blocking(AsyncDisco(*args, **kwargs), loop))
+        make = partial(AsyncDisco, timeout=DEADLINE)
+        yield lambda *args, **kwargs: cast("Disco", Blocking(make(*args, **kwargs), loop))

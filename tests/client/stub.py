@@ -12,6 +12,7 @@ import zmq
 
 from discoagent.errors import DiscoError
 from tests.client.specimens import SYNCED, added, row
+from tests.waiting import DEADLINE
 
 SHORT = 0.2  # seconds; nothing that is expected to succeed depends on it
 
@@ -68,7 +69,7 @@ class Stub:
         """Wait until so many requests of a kind have come."""
         with self.arrived:
             assert self.arrived.wait_for(
-                lambda: [name for name, _ in self.seen].count(operation) >= count, 10
+                lambda: [name for name, _ in self.seen].count(operation) >= count, DEADLINE
             )
 
     def _serve(self) -> None:

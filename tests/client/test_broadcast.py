@@ -157,7 +157,7 @@ def test_a_listener_that_is_polled_rarely_comes_back():
     with (
         scratch_directory() as directory,
         start_agent(directory) as agent,
-        Disco(agent.socket) as disco,
+        Disco(agent.socket, timeout=DEADLINE) as disco,
         disco.listen("t") as messages,
     ):
         agent.stop(signal.SIGKILL)

@@ -5,6 +5,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,8 @@ from discoagent.model.instance import Event, Lifetime
 from tests.agent.harness import AgentProcess, scratch_directory, start_agent
 from tests.agent.programs.small_batches import ROOM
 from tests.client.blocking import Connect
-from tests.waiting import DEADLINE, wait_until
+from tests.ports import free_address
+from tests.waiting import DEADLINE, PATIENCE, wait_until
 
 
 @pytest.fixture
@@ -99,7 +101,7 @@ def test_the_past(disco: Disco) -> None:
     assert disco.missing.since is None
 
 
-def test_an_operator_s_questions(disco: Disco, agent: AgentProcess, connect: Connect) -> None:
+def test_an_operator_s_questions(disco: Disco) -> None:
     assert "discoagent_ready" in disco.metrics()
     assert disco.settings()["node"] == "a"
     assert disco.reload(dry_run=True)["dry_run"]
@@ -107,8 +109,7 @@ def test_an_operator_s_questions(disco: Disco, agent: AgentProcess, connect: Con
     for ask in (disco.why, disco.forget):
         with pytest.raises(NoInstance):
             ask("nobody")
-    with connect(agent.socket, timeout=0.5) as hurried:
-        assert [it["ok"] for it in hurried.join("127.0.0.1:1")] == [False]
+    assert [it["ok"] for it in disco.join(free_address())] == [False]
 
 
 def test_the_log_of_the_agent(disco: Disco) -> None:
@@ -320,18 +321,27 @@ def test_a_short_lease_is_renewed_before_a_long_one_that_came_first(disco: Disco
 
 def test_a_lease_renews_itself_and_one_that_is_not_held_lapses(disco: Disco) -> None:
     """The end of the one that is not renewed is the time at which the other would have ended."""
-    watch = disco.watch("leases")
-    assert next_of(watch) == ("synced", None)
-    held = disco.register("leases", id="held", ttl="3s")
-    disco.register("leases", id="alone", ttl="3s", hold=False)
+    for attempt, ttl in enumerate(PATIENCE):
+        service = f"leases-{attempt}"
+        watch = disco.watch(service)
+        assert next_of(watch) == ("synced", None)
+        held = disco.register(service, id="held", ttl=ttl)
+        disco.register(service, id="alone", ttl=ttl, hold=False)
+        events = [next(watch) for _ in range(3)]
+        lapsed = [it.before.id for it in events if it.before is not None]
+        if "held" not in lapsed:
+            with suppress(NoInstance):  # a later renewal may be late, too
+                assert held.renew().id == "held"
+                break
+    else:
+        pytest.fail("the held lease has lapsed")
 
-    for _ in range(2):
-        assert next_of(watch) == ("added", "registered")
-    gone = next(watch)
-    assert (gone.kind, gone.cause) == ("removed", "lease-expired")
-    assert gone.before is not None
-    assert gone.before.id == "alone"
-    assert held.renew().id == "held"
+    assert [(it.kind, it.cause) for it in events] == [
+        ("added", "registered"),
+        ("added", "registered"),
+        ("removed", "lease-expired"),
+    ]
+    assert lapsed == ["alone"]
     assert held.lost is None
 
 

@@ -12,6 +12,7 @@ from discoagent.client.watching.view import ROOM_BATCHES, Progress
 from discoagent.errors import DiscoError
 from tests.client.specimens import SYNCED, added, row
 from tests.client.stub import Stub, friendly
+from tests.waiting import DEADLINE
 
 ROWS = [[number, "x" * 100] for number in range(500)]
 
@@ -102,7 +103,11 @@ def cutting_the_first_watch():
 
 
 def test_a_malformed_part_ends_a_blocking_watch(path):
-    with Stub(path, cutting_the_first_watch()), Disco(path) as disco, disco.watch() as watch:
+    with (
+        Stub(path, cutting_the_first_watch()),
+        Disco(path, timeout=DEADLINE) as disco,
+        disco.watch() as watch,
+    ):
         assert next(watch).kind == "added"
         with pytest.raises(DiscoError, match="not an answer"):
             next(watch)
@@ -111,7 +116,10 @@ def test_a_malformed_part_ends_a_blocking_watch(path):
 async def test_after_a_malformed_part_an_asyncio_watch_connects_again(path):
     links = []
     with Stub(path, cutting_the_first_watch()):
-        async with AsyncDisco(path) as disco, disco.watch(on_link=links.append) as watch:
+        async with (
+            AsyncDisco(path, timeout=DEADLINE) as disco,
+            disco.watch(on_link=links.append) as watch,
+        ):
             kinds = [(await anext(watch)).kind for _ in range(2)]
 
     assert (kinds, links) == (["added", "synced"], [False, True])

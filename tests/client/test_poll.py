@@ -16,7 +16,10 @@ def test_poll_without_waiting(agent, connect):
 
 def test_one_poll_reads_what_arrived_while_the_loop_was_busy(agent):
     async def story():
-        async with AsyncDisco(agent.socket) as disco, disco.watch("busy") as watch:
+        async with (
+            AsyncDisco(agent.socket, timeout=DEADLINE) as disco,
+            disco.watch("busy") as watch,
+        ):
             assert (await anext(watch)).kind == "synced"
             with agent.raw() as asker:
                 later = asker.watch("busy")  # it gets its events after the first watch

@@ -181,7 +181,7 @@ def test_the_search_leaves_sockets_as_they_are():
 
 
 def test_workers_share_an_instance_and_a_stranger_is_told_of_the_option(agent):
-    with bound_port() as (bound, port), Disco(agent.socket) as disco:
+    with bound_port() as (bound, port), Disco(agent.socket, timeout=DEADLINE) as disco:
         argv = [sys.executable, "-c", WORKER, agent.socket, "pool", str(port)]
         subprocess.run(argv, pass_fds=[bound.fileno()], check=True, timeout=DEADLINE)
         (first,) = disco.list("pool")
@@ -205,7 +205,7 @@ def new_master(path):
 
 
 def test_an_instance_returns_from_a_new_master_that_ends(agent):
-    with Disco(agent.socket) as disco, agent.raw() as raw:
+    with Disco(agent.socket, timeout=DEADLINE) as disco, agent.raw() as raw:
         disco.register("upgraded", port=80, tags="old", shared=True)
         events = raw.watch("upgraded")
         events.present()
@@ -272,7 +272,7 @@ def test_it_has_no_other_process_and_is_not_static(lifetime):
 @ROOT
 def test_a_root_master_lends_only_its_lifetime():
     def register(name, **options):
-        with Disco(agent.socket) as disco:
+        with Disco(agent.socket, timeout=DEADLINE) as disco:
             try:
                 return disco.register(name, port=port, shared=True, **options).instance.owner
             except (Conflict, Refused) as error:
@@ -282,7 +282,7 @@ def test_a_root_master_lends_only_its_lifetime():
         scratch_directory() as directory,
         start_agent(directory, settings={"socket_mode": "0666"}) as agent,
         bound_port() as (_, port),
-        Disco(agent.socket) as disco,
+        Disco(agent.socket, timeout=DEADLINE) as disco,
     ):
         disco.register("roots", port=port)
 

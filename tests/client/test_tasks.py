@@ -5,6 +5,7 @@ not known. All other tests of the client are for both, with `tests/client/blocki
 """
 
 import asyncio
+import select
 import socket
 import threading
 import time
@@ -14,9 +15,11 @@ from typing import Any, TypeVar
 import pytest
 
 from discoagent.aio import AsyncDisco
+from discoagent.client._async import connection
 from discoagent.errors import DiscoError, TimeoutExpired
 from discoagent.model.instance import Event
 from tests.agent.harness import AgentProcess
+from tests.client.clock import Clock
 from tests.client.specimens import row
 from tests.client.stub import SHORT, Reply, Stub, friendly
 from tests.waiting import DEADLINE, until, wait_until
@@ -223,7 +226,7 @@ def test_thousands_at_a_time_are_answered(agent: AgentProcess) -> None:
 
 
 def test_a_second_open_loop_is_refused(agent: AgentProcess) -> None:
-    disco = AsyncDisco(agent.socket)
+    disco = AsyncDisco(agent.socket, timeout=DEADLINE)
     with asyncio.Runner() as first:
         first.run(disco.ping())
 
@@ -233,7 +236,11 @@ def test_a_second_open_loop_is_refused(agent: AgentProcess) -> None:
     assert error.kind == "loop"
 
 
-def test_a_listener_that_accepts_nothing_is_a_timeout_and_blocks_no_task(path: str) -> None:
+def test_a_listener_that_accepts_nothing_is_a_timeout_and_blocks_no_task(
+    path: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Clock()
+    monkeypatch.setattr(connection, "time", clock)
     with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as full:
         listener.bind(path)
         listener.listen(0)
@@ -244,27 +251,34 @@ def test_a_listener_that_accepts_nothing_is_a_timeout_and_blocks_no_task(path: s
             for _ in range(5):
                 await asyncio.sleep(0)
             assert not asking.done()
+            clock.offset = DEADLINE
             assert isinstance(await asking, TimeoutExpired)
 
-        with_client(path, story, timeout=SHORT)
+        with_client(path, story)
 
 
 @pytest.mark.parametrize(
-    "ask",
+    ("prepare", "ask"),
     [
-        lambda disco: disco.ping(),
-        lambda disco: anext(disco.watch("none")),
-        lambda disco: disco.register("late", port=80),
+        (AsyncDisco.ping, lambda disco: disco.ping()),
+        (AsyncDisco.ping, lambda disco: anext(disco.watch("none"))),
+        (lambda disco: disco.register("early"), lambda disco: disco.register("late", port=80)),
     ],
     ids=["query", "watch", "change"],
 )
-def test_an_answer_counts_that_came_while_the_loop_was_busy(agent, ask):
+def test_an_answer_counts_that_came_while_the_loop_was_busy(agent, prepare, ask):
+    """A change has its greeting beforehand, as both would share one timeout."""
+
     async def story(disco):
-        await disco.ping()
+        await prepare(disco)
+        pool = disco._pool
+        pool.timeout = SHORT
         asking = asyncio.ensure_future(ask(disco))
-        while not disco._pool._connection._waiting and not asking.done():
+        while not pool._connection._waiting and not asking.done():
             await asyncio.sleep(0)
-        time.sleep(2.1)
+        assert select.select([pool._connection._connection.descriptor], [], [], DEADLINE)[0]
+        time.sleep(SHORT)
+        pool.timeout = DEADLINE  # for the requests that follow
         return await asking
 
-    assert with_client(agent.socket, story, timeout=2)
+    assert with_client(agent.socket, story)

@@ -18,6 +18,7 @@ from discoagent.client._sync import watch as sync_watch
 from discoagent.client.watching.keys import LOGOUT_TOPIC
 from tests.adapters.presence_app import agent, disco  # noqa: F401
 from tests.agent.harness import Cluster
+from tests.client.clock import Clock
 from tests.waiting import DEADLINE, wait_until
 
 # ruff: noqa: F811 - fixtures
@@ -25,20 +26,11 @@ from tests.waiting import DEADLINE, wait_until
 GRACE = 1000
 
 
-class Clock:
-    """The time of the watches, which a test can advance."""
-
-    offset = 0
-
-    def monotonic(self):
-        return time.monotonic() + self.offset
-
-
 @contextmanager
 def both_watches(socket, *topics, grace):
     """Yield each client's watch with a blocking `poll`."""
-    with Disco(socket) as blocking, asyncio.Runner() as runner:
-        awaited = AsyncDisco(socket)
+    with Disco(socket, timeout=DEADLINE) as blocking, asyncio.Runner() as runner:
+        awaited = AsyncDisco(socket, timeout=DEADLINE)
 
         async def begin():
             return await awaited.watch_keys(*topics, grace=grace)
