@@ -12,13 +12,17 @@ import sys
 import pytest
 from hypothesis import HealthCheck, settings
 
+from discoagent.aio import AsyncDisco
+from discoagent.client import Disco
+from discoagent.client._async import resolver as async_resolver
+from discoagent.client._sync import resolver as sync_resolver
 from tests import environment
 from tests.agent import preloaded
 from tests.agent.users import load_all_modules
 from tests.house.project import ROOT, module_name
 from tests.machines.probes import require_root, usable_cores
 from tests.ports import free_port
-from tests.waiting import run_bounded
+from tests.waiting import DEADLINE, run_bounded
 
 pytest_plugins = [
     "tests.collection",
@@ -135,6 +139,15 @@ def _measures(config: pytest.Config) -> bool:
 
 def _selects(config: pytest.Config, mark: str) -> bool:
     return mark in str(config.option.markexpr).replace(f"not {mark}", "")
+
+
+@pytest.fixture
+def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give `DEADLINE` to the clients whose timeout the test cannot set, as within an adapter."""
+    for client in (Disco, AsyncDisco):
+        monkeypatch.setitem(client.__init__.__kwdefaults__, "timeout", DEADLINE)
+    for module in (sync_resolver, async_resolver):  # or a late answer yields to the previous one
+        monkeypatch.setattr(module, "PATIENCE_SECONDS", DEADLINE)
 
 
 @pytest.fixture

@@ -87,6 +87,7 @@ def choices(disco):
 
 
 @pytest.mark.parametrize("node", ["a", "b"])
+@pytest.mark.usefixtures("patient_clients")
 def test_every_way_gives_the_same_instance(cluster, node):
     socket = cluster[node].socket
     with ExitStack() as stack:

@@ -8,6 +8,7 @@ from discoagent.adapters.phoenix import PresenceApp
 from discoagent.client import Disco
 from discoagent.errors import NoInstance
 from tests.agent.harness import scratch_directory, start_agent
+from tests.waiting import DEADLINE
 
 SECRET = "the password of the database"
 FAILURES = {"plain": ValueError, "ours": NoInstance, "cancelled": asyncio.CancelledError}
@@ -36,7 +37,7 @@ def agent():
 
 @pytest.fixture
 def disco(agent):
-    with Disco(agent.socket) as disco:
+    with Disco(agent.socket, timeout=DEADLINE) as disco:
         yield disco
 
 

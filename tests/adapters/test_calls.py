@@ -223,6 +223,7 @@ def test_tags_dots_and_case_are_as_in_dns(call, serve):
         assert call("GET", f"http://{host}.service.disco.internal./").status_code == status
 
 
+@pytest.mark.usefixtures("patient_clients")
 def test_each_request_chooses_and_sees_own_changes(call, serve, disco, monkeypatch):
     reuse_for(3600, monkeypatch)
     serve(201), serve(202)
@@ -233,6 +234,7 @@ def test_each_request_chooses_and_sees_own_changes(call, serve, disco, monkeypat
 
 
 @pytest.mark.parametrize("name", ["none", "v9.api", "a..b", "x" * 60 + ".y" * 60])
+@pytest.mark.usefixtures("patient_clients")
 def test_without_an_instance_the_error_names_the_service(call, serve, name):
     serve()
     with pytest.raises(NO_CONNECTION, match=f"{name}.service"):

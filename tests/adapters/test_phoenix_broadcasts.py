@@ -22,7 +22,7 @@ from tests.agent.harness import scratch_directory, start_agent
 from tests.agent.users import STRANGER, as_user
 from tests.house.project import ROOT
 from tests.phoenix.sockets import OK, connected, error
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 # ruff: noqa: F811 - fixtures
 
@@ -187,9 +187,10 @@ async def test_unsent_replies_still_end_a_socket_with_messages(app, disco, monke
 
 
 @pytest.mark.parametrize("require", [True, False])
-async def test_a_crash_of_the_agent_is_missed_and_requests_wait(require):
+async def test_a_crash_of_the_agent_is_missed_and_requests_wait(require, monkeypatch):
+    monkeypatch.setattr(hub, "AGENT_WAIT_SECONDS", DEADLINE)
     with scratch_directory() as directory, start_agent(directory) as agent, ExitStack() as later:
-        async with AsyncDisco(agent.socket, require=require) as disco:
+        async with AsyncDisco(agent.socket, require=require, timeout=DEADLINE) as disco:
             app = chat(disco=disco)
             async with connected(app) as early, connected(app) as late:
                 await early.join("room", key="early")
@@ -243,7 +244,10 @@ async def test_a_refused_listener_refuses_the_join(app, disco, monkeypatch, capl
 @pytest.mark.root
 def test_the_policy_applies_to_the_user_of_the_server():
     async def replies(socket):
-        async with AsyncDisco(socket) as disco, connected(chat(disco=disco)) as client:
+        async with (
+            AsyncDisco(socket, timeout=DEADLINE) as disco,
+            connected(chat(disco=disco)) as client,
+        ):
             asked = [("secret", "phx_join"), ("news", "phx_join"), ("news", "say")]
             return [await client.ask(*it) for it in asked]
 

@@ -16,7 +16,7 @@ from discoagent.phoenix import hub, outbox, session, topics
 from discoagent.system.troubles import LINES_AT_ONCE
 from tests.adapters.presence_app import agent, app, authorize, disco  # noqa: F401
 from tests.phoenix.sockets import OK, ClosedError, connected, error
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 # ruff: noqa: F811 - fixtures
 
@@ -184,7 +184,7 @@ async def test_a_meta_that_cannot_be_removed(app, lines, monkeypatch):
 
 
 async def test_ordinary_events_are_quiet(agent, lines):
-    async with AsyncDisco(agent.socket) as own:
+    async with AsyncDisco(agent.socket, timeout=DEADLINE) as own:
         app = PresenceApp(authorize, disco=own)
         async with connected(app, host="own.example", origin="https://own.example") as client:
             assert await client.ask("quiet", "phx_join", {"verdict": None}) == error("unauthorized")

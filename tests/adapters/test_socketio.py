@@ -60,6 +60,12 @@ def new_site(agent, kind, channel):
         yield make
 
 
+@pytest.fixture(autouse=True)
+def late_answers_count(monkeypatch):
+    """A late answer of the agent would be an outage, with a warning."""
+    monkeypatch.setattr(sending, "ANSWER_SECONDS", DEADLINE)
+
+
 @pytest.fixture
 def impatient(monkeypatch):
     monkeypatch.setattr(sending, "PATIENCE", 0.1)
@@ -202,7 +208,7 @@ def test_a_policy_that_refuses_until_a_reload(kind, caplog, monkeypatch):
             events = [client.event()]
             threading.Event().wait(0.3)  # the attempts in this time are counted
             refusals = caplog.text.count("cannot listen")
-            with Disco(agent.socket) as disco:
+            with Disco(agent.socket, timeout=DEADLINE) as disco:
                 disco.broadcast("served", "e")
             wait_until(lambda: "listening on socketio:shop now" in caplog.text)
             with closing(kind(agent.socket, "shop")) as other:
@@ -222,7 +228,7 @@ def test_a_policy_that_refuses_until_a_reload(kind, caplog, monkeypatch):
         with (
             start_agent(directory, arguments=["--config", str(config)]) as agent,
             closing(kind(agent.socket, "warm")) as warm,
-            Disco(agent.socket) as root,
+            Disco(agent.socket, timeout=DEADLINE) as root,
             root.listen("served") as served,
             ThreadPoolExecutor(1) as threads,
         ):

@@ -15,6 +15,7 @@ import pytest
 from discoagent import Disco, Event
 from discoagent.cli.app import COMMANDS
 from discoagent.model.cluster_key import ClusterKey, write_new
+from tests.agent.harness import AgentProcess
 from tests.house.project import ROOT
 from tests.manual.documents import DOCUMENTS, MANUAL
 from tests.npm import environment_with
@@ -33,13 +34,12 @@ from tests.waiting import DEADLINE, wait_until
 def environ(tmp_path: Path) -> Iterator[dict[str, str]]:
     """Run an agent; return the environment in which `discoctl` is found, and finds the agent."""
     write_discoctl(tmp_path / "bin")
-    path = f"{tmp_path}/agent.sock"
-    where = ["--socket", path, "--state-dir", f"{tmp_path}/state"]
-    with Running(agent("--node", "n", "--bind", "127.0.0.1:0", *where)) as running:
+    with AgentProcess(tmp_path, "n", ["--bind", "127.0.0.1:0"], "tests.cli.patient") as running:
         bind = running.line("^ready .* bind=(.*)$")[1]
         yield {
             "BIND": bind,
-            "DISCO_SOCKET": path,
+            "DISCO_SOCKET": running.socket,
+            "DISCO_TIMEOUT": f"{DEADLINE:g}s",
             "PATH": f"{tmp_path}/bin:{os.environ['PATH']}",
             "PYTHONPATH": str(ROOT),
         }
@@ -49,7 +49,7 @@ def test_a_shell_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) -
     """Added once its server runs; stopped, it is removed with the true cause."""
     port = free_port()
     script = [str(ROOT / "examples" / "shell-service.sh"), "hello", str(port)]
-    with Disco(environ["DISCO_SOCKET"]) as disco:
+    with Disco(environ["DISCO_SOCKET"], timeout=DEADLINE) as disco:
         events: Iterator[Event] = iter(disco.watch("hello", timeout=DEADLINE))
         assert next(events).kind == "synced"
         with Running(script, environ) as running:
@@ -70,7 +70,7 @@ def test_a_container_ends_with_the_code_of_its_command(environ: dict[str, str], 
     """The exit code is the command's, whether the shell or the command ends first."""
     script = str(ROOT / "examples" / "container" / "entrypoint.sh")
     command = ["sh", "-c", "trap 'exit 7' TERM; echo trapped; while :; do sleep 0.1 & wait; done"]
-    with Disco(environ["DISCO_SOCKET"]) as disco, contextlib.ExitStack() as stack:
+    with Disco(environ["DISCO_SOCKET"], timeout=DEADLINE) as disco, contextlib.ExitStack() as stack:
         boxes = [
             stack.enter_context(
                 Running([shell, script, *command], {**environ, "SERVICE": "web", "ID": f"box-{n}"})
@@ -109,7 +109,7 @@ def test_a_container_whose_processes_all_get_the_signal(environ: dict[str, str])
     command = ["sh", "-c", "trap 'exit 7' TERM; echo trapped; while :; do sleep 0.1 & wait; done"]
     box = {**environ, "SERVICE": "web", "ID": "box", "LEASE": "600"}
     with (
-        Disco(environ["DISCO_SOCKET"]) as disco,
+        Disco(environ["DISCO_SOCKET"], timeout=DEADLINE) as disco,
         Running(["setsid", "sh", script, *command], box) as running,
     ):
         running.line("^trapped$")
@@ -123,7 +123,10 @@ def test_a_container_whose_processes_all_get_the_signal(environ: dict[str, str])
 def test_an_application_registers_and_follows(environ: dict[str, str]) -> None:
     """It sees the service that it needs come and go; killed, it is gone itself."""
     argv = [sys.executable, str(ROOT / "examples" / "app.py"), "--port", "9000", "--needs", "db"]
-    with Disco(environ["DISCO_SOCKET"]) as disco, Running(argv, environ) as running:
+    with (
+        Disco(environ["DISCO_SOCKET"], timeout=DEADLINE) as disco,
+        Running(argv, environ) as running,
+    ):
         running.line("^registered shop/shop-9000@n$")
         running.line("^db is at no address$")
 
@@ -149,7 +152,10 @@ def test_a_node_service_is_listed_as_long_as_it_runs(environ: dict[str, str]) ->
     """It registers over the local socket, is found and answers; killed, it is gone."""
     environ |= environment_with("zeromq", "@msgpack/msgpack")
     argv = ["node", str(ROOT / "examples" / "node" / "service.js")]
-    with Disco(environ["DISCO_SOCKET"]) as disco, Running(argv, environ) as running:
+    with (
+        Disco(environ["DISCO_SOCKET"], timeout=DEADLINE) as disco,
+        Running(argv, environ) as running,
+    ):
         running.line("^registered hello ")
         found = disco.resolve("hello")
         client = http.client.HTTPConnection(found.address, found.port, timeout=DEADLINE)

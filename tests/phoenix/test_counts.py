@@ -12,6 +12,7 @@ from discoagent.phoenix.topics import Topic
 from tests.adapters.presence_app import agent, authorize  # noqa: F401
 from tests.phoenix.rooms import TOGGLE, UPDATE, Room
 from tests.phoenix.sockets import OK, connected
+from tests.waiting import DEADLINE
 
 # ruff: noqa: F811 - fixtures
 
@@ -26,7 +27,7 @@ class Recorder:
     "payload", [{}, {"count_only": False}, {"config": {"presence": {"enabled": True}}}]
 )
 async def test_a_channel_gets_no_key_and_no_meta(agent, payload):
-    async with AsyncDisco(agent.socket) as own:
+    async with AsyncDisco(agent.socket, timeout=DEADLINE) as own:
         app = PresenceApp(authorize, disco=own, count_only=lambda _: True)
         await own.track("hall", "secret", meta={"secret": 1})
         async with connected(app) as watcher:

@@ -25,7 +25,7 @@ OTHER_TAB = ("a2", "toggle")
 OWNER = """
 import sys
 from discoagent import Disco
-with Disco(sys.argv[1]) as disco, disco.track("moves", "a", meta={"tab": 0}):
+with Disco(sys.argv[1], timeout=30) as disco, disco.track("moves", "a", meta={"tab": 0}):
     sys.stdin.read()
 """
 
@@ -80,7 +80,10 @@ async def test_a_period_restarts_when_the_agent_is_back():
 
 
 async def test_a_killed_owner_a_reload_and_a_move_never_remove_the_key(agent, disco):
-    async with AsyncDisco(agent.socket) as one, AsyncDisco(agent.socket) as two:
+    async with (
+        AsyncDisco(agent.socket, timeout=DEADLINE) as one,
+        AsyncDisco(agent.socket, timeout=DEADLINE) as two,
+    ):
         here, there = (PresenceApp(authorize, disco=it, grace=10 * DEADLINE) for it in (one, two))
         async with connected(here) as watcher:
             await watcher.join("moves")
@@ -105,7 +108,7 @@ async def test_a_killed_owner_a_reload_and_a_move_never_remove_the_key(agent, di
 
 async def test_a_return_that_arrives_while_the_loop_is_blocked_is_no_leave(agent, disco):
     async with (
-        AsyncDisco(agent.socket) as own,
+        AsyncDisco(agent.socket, timeout=DEADLINE) as own,
         connected(PresenceApp(authorize, disco=own, grace=1)) as watcher,
     ):
         await watcher.join("blocked")

@@ -16,7 +16,7 @@ from tests.agent.harness import NO_DOORS, scratch_directory, start_agent
 from tests.doors import presence_socket
 from tests.doors.door import HttpDoor
 from tests.phoenix.sockets import OK, connected, error
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 
 REFUSED = Refused("uid 33 may not listen", kind="policy", field="topics")
 
@@ -30,6 +30,7 @@ def agent():
 @asynccontextmanager
 async def joined(agent, **options):
     """Yield an application, its client of the agent, and a socket that has joined `room`."""
+    options.setdefault("timeout", DEADLINE)
     async with AsyncDisco(agent.socket, **options) as disco:
         app = PresenceApp(authorize, disco=disco, broadcasts=True)
         async with connected(app) as first:
@@ -99,6 +100,7 @@ async def test_after_a_reload_the_door_refuses_new_joins_and_keeps_its_channels(
     ids=["policy", "limit of listeners"],
 )
 async def test_only_the_policy_refuses_a_further_join(agent, monkeypatch, refusal, reply):
+    monkeypatch.setattr(relays, "PERMISSION_SECONDS", DEADLINE)
     async with joined(agent) as (app, disco, first), connected(app) as new:
         answering(monkeypatch, refusal)
 

@@ -16,6 +16,7 @@ from discoagent.syscalls import pidfd_open
 from discoagent.testing import Agent
 
 
+@pytest.mark.usefixtures("patient_clients")
 def test_it_is_ready_empty_and_ignores_the_settings_of_the_host(monkeypatch):
     monkeypatch.setenv("DISCOAGENT_LABELS", "zone=a")
     monkeypatch.delenv("DISCO_SOCKET", raising=False)
