@@ -1,6 +1,7 @@
 """An agent that can be stopped and started again, for the tests of `discoctl`."""
 
 import signal
+from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -8,6 +9,13 @@ from typing import Self
 from discoagent.client import Disco
 from tests.agent.harness import DAEMON, AgentProcess, start_agent
 from tests.ports import free_address
+
+# A late heartbeat must not change the states that the commands show.
+NEVER_SUSPECT = {
+    "timing.suspect_after": "30s",
+    "timing.down_after": "40s",
+    "timing.restart_grace": "50s",
+}
 
 
 class Agent:
@@ -17,12 +25,18 @@ class Agent:
     """
 
     def __init__(
-        self, node: str, directory: Path, cluster: str = "cli", program: str = DAEMON
+        self,
+        node: str,
+        directory: Path,
+        cluster: str = "cli",
+        program: str = DAEMON,
+        settings: Mapping[str, str] | None = None,
     ) -> None:
         self.node = node
         self.directory = directory
         self.cluster = cluster
         self.program = program
+        self.settings = {"labels.rack": f"rack-{node}", **(settings or {})}
         self.endpoint = free_address()
         self.process: AgentProcess | None = None
 
@@ -51,7 +65,7 @@ class Agent:
             bind=self.endpoint,
             join=join,
             cluster=self.cluster,
-            settings={"labels.rack": f"rack-{self.node}"},
+            settings=self.settings,
             program=self.program,
         )
         self.endpoint = self.process.bind

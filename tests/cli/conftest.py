@@ -13,7 +13,7 @@ from discoagent.cli import main
 from discoagent.cli.command import GlobalOptions
 from discoagent.client import Disco
 from tests.agent.harness import scratch_directory
-from tests.cli.agents import Agent, Pair, clear
+from tests.cli.agents import NEVER_SUSPECT, Agent, Pair, clear
 from tests.cli.ctl import ANSWER_SECONDS, Answer, Ask
 from tests.waiting import wait_until
 
@@ -84,7 +84,11 @@ def no_agent(tmp_path: Path) -> str:
 @pytest.fixture(scope="session")
 def pair() -> Iterator[Pair]:
     """Run two agents, `a` and `b`, for all tests of this process."""
-    with scratch_directory() as directory, Agent("a", directory) as a, Agent("b", directory) as b:
+    with (
+        scratch_directory() as directory,
+        Agent("a", directory, settings=NEVER_SUSPECT) as a,
+        Agent("b", directory, settings=NEVER_SUSPECT) as b,
+    ):
         a.start()
         b.start(a.endpoint)
         yield a, b

@@ -5,7 +5,7 @@ import os
 import select
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -13,7 +13,9 @@ import click
 
 from discoagent.cli import main
 from discoagent.cli.command import Subcommand
+from discoagent.errors import TimeoutExpired
 from discoagent.syscalls import pidfd_open
+from tests.waiting import PATIENCE
 
 ANSWER_SECONDS = 30  # only a command that hangs takes this long
 
@@ -54,6 +56,20 @@ Ask = Callable[..., Answer]
 """Runs one command in the test's own process; the fixture `ask`."""
 
 
+def with_enough_time(
+    ask: Ask, *args: str, is_late: Callable[[Answer], bool] = lambda _: False
+) -> Answer:
+    """Run a command whose last option takes a time that must expire, and suffice for other steps.
+
+    It gets the next value of `PATIENCE` if the agent's answer, or by `is_late` another, was late.
+    """
+    for seconds in PATIENCE:
+        answer = ask(*args, f"{seconds:g}s")
+        if answer.code != TimeoutExpired.code and not is_late(answer):
+            break
+    return answer
+
+
 def environment(**variables: str) -> dict[str, str]:
     """Return the environment of the test without settings for an agent."""
     own = {k: v for k, v in os.environ.items() if not k.startswith("DISCOAGENT_")}
@@ -75,10 +91,12 @@ def ctl(*args: str, env: Mapping[str, str] | None = None, stdin: str | None = No
 
 
 @contextmanager
-def started(*args: str, stdin: bool = False) -> Iterator["subprocess.Popen[str]"]:
+def started(
+    *args: str, stdin: bool = False, argv: Sequence[str] = ARGV
+) -> Iterator["subprocess.Popen[str]"]:
     """Start one command; kill it at the end of the block if it still runs."""
     with subprocess.Popen(
-        [*ARGV, *args],
+        [*argv, *args],
         env=environment(),
         stdin=subprocess.PIPE if stdin else subprocess.DEVNULL,
         stdout=subprocess.PIPE,

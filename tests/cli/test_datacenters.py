@@ -2,7 +2,7 @@
 
 import json
 import shlex
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,7 @@ from discoagent import DatacenterUnreachable, Disco, InvalidRequest, NoInstance,
 from discoagent.cli import completion, main
 from discoagent.cli.command import COMPLETE_VARIABLE, GlobalOptions
 from discoagent.cli.commands.schema import schema_of
-from discoagent.client import Spec
+from discoagent.client import Spec, calls
 from tests.agent.sites import Sites
 from tests.cli.ctl import ANSWER_SECONDS, line, remark, started
 from tests.client.conftest import connect  # noqa: F401 - a fixture
@@ -26,6 +26,14 @@ def client(sites, name):
     return Disco(sites[name]["a"].socket, timeout=ANSWER_SECONDS)
 
 
+def until_answered(holds):
+    def answer():
+        with suppress(DatacenterUnreachable):
+            return holds()
+
+    wait_until(answer)
+
+
 def fill(sites):
     """East has web, and db without a port; west has db, web, and the unexported hidden."""
     with client(sites, "east") as east, client(sites, "west") as west:
@@ -35,7 +43,16 @@ def fill(sites):
         west.register("web", port=81, address="10.1.0.1", static=True)
         west.register("hidden", port=1, static=True)
         west.track("room", "alice", static=True)
-        wait_until(lambda: east.list("db", dc="west") and east.presence("room", dc="west"))
+        until_answered(lambda: east.list("db", dc="west") and east.presence("room", dc="west"))
+
+
+def open_views(sites):
+    """Make the first queries, for whose answers the agent waits only briefly."""
+    with client(sites, "east") as east:
+        until_answered(lambda: len(east.list(dc="west")) == len(east.services(dc="west")) == 2)
+        until_answered(lambda: east.presence(dc="west"))
+        until_answered(lambda: east.list("db", filter=calls.WITH_PORT, failover=True))
+        until_answered(lambda: not east.list("hidden", dc="west"))
 
 
 def template(directory, service):
@@ -46,8 +63,10 @@ def template(directory, service):
 
 @pytest.fixture(scope="module")
 def shared():
-    with Sites("east", "west", export=("db", "web", "new-*")) as sites:
+    remote = {"stale_after": f"{ANSWER_SECONDS}s"}
+    with Sites("east", "west", export=("db", "web", "new-*"), remote=remote) as sites:
         fill(sites)
+        open_views(sites)
         yield sites
 
 

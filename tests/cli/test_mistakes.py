@@ -22,7 +22,7 @@ from discoagent.client import Disco
 from tests.agent.users import as_user
 from tests.cli.agents import Pair, clear
 from tests.processes import isolated
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 FILE = Path(__file__).with_name("mistakes.txt")
 NOBODY = 65_534
@@ -90,7 +90,7 @@ def registered(pair: Pair, disco: Disco) -> Iterator[None]:
     socket.chmod(0o666)  # for the other user
     yield
     socket.chmod(mode)
-    with Disco(pair[1].socket) as there:
+    with Disco(pair[1].socket, timeout=DEADLINE) as there:
         clear(there)
 
 

@@ -49,7 +49,7 @@ def test_status(disco: Disco, ask: Ask) -> None:
     assert (found["node"], found["cluster"], found["ready"]) == ("a", "cli", True)
     assert (found["members"], found["instances"]) == ({"alive": 2}, {"local": 0, "total": 0})
     assert ask("status").out.startswith(f"● a - discoagent {found['version']}, cluster cli\n")
-    assert " Timing: heartbeat_interval 1s, suspect_after 2s, " in ask("status").out
+    assert " Timing: heartbeat_interval 1s, suspect_after 30s, " in ask("status").out
     assert ask("status", "--wait-ready").code == 0
     assert ask("status", "--wait-ready", "1s", "-o", "json").json["ready"] is True
 
@@ -68,7 +68,7 @@ def test_join(pair: Pair, disco: Disco, ask: Ask, unused_port: int) -> None:
     """The exit code is 0 if all addresses were reached, 5 for some, 1 for none."""
     _, b = pair
     unused = f"127.0.0.1:{unused_port}"
-    some = ask("join", b.endpoint, unused, "-o", "json", "--timeout", "1s")
+    some = ask("join", b.endpoint, unused, "-o", "json")
 
     assert ask("join", b.endpoint).code == 0
     assert some.code == 5
@@ -76,7 +76,7 @@ def test_join(pair: Pair, disco: Disco, ask: Ask, unused_port: int) -> None:
     assert some.json[0]["error"] is None
     assert unused in some.json[1]["error"]
     assert set(some.json[0]) == {"address", "ok", "error"}
-    assert ask("join", unused, "--timeout", "500ms").code == 1
+    assert ask("join", unused).code == 1
     assert ask("join", "nonsense").code == 2
 
 

@@ -11,11 +11,12 @@ import pytest
 
 from tests.agent.harness import Cluster, scratch_directory, start_agent
 from tests.agent.users import as_user
-from tests.cli.agents import Agent
+from tests.cli.agents import NEVER_SUSPECT, Agent
 from tests.cli.ctl import Ask
 from tests.waiting import wait_until
 
 NOBODY = 65_534
+UNHURRIED = "tests.cli.unhurried"
 
 
 Found = dict[str, tuple[str, str]]  # subject -> text, advice
@@ -45,7 +46,7 @@ def problems(ask: Ask, socket: str) -> Found:
 
 def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
     """The exit code is 0, and each subject has one line."""
-    with start_agent(directory) as agent:
+    with start_agent(directory, program=UNHURRIED) as agent:
         ran = ask("doctor", "--socket", agent.socket)
         subjects = ask("doctor", "-o", "name", "--socket", agent.socket).out.split()
     assert ran.code == 0
@@ -59,7 +60,10 @@ def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
 
 def test_a_healthy_pair(ask: Ask) -> None:
     """Both reach each other, and their clocks agree. Shared agents have refused other tests."""
-    with Cluster("a", "b") as pair:
+    with Cluster(settings=NEVER_SUSPECT) as pair:
+        for node in "ab":
+            pair.start(node, program=UNHURRIED)
+        pair.wait_acquainted()
         for here, there in ("ab", "ba"):
             ran = ask("doctor", "-o", "json", "--socket", pair[here].socket)
             rows = json.loads(ran.out)

@@ -17,7 +17,7 @@ from tests.cli.agents import Agent, Pair
 from tests.cli.contract import faults
 from tests.cli.ctl import Ask
 from tests.client.stub import GREETING, Reply, Stub
-from tests.waiting import wait_until
+from tests.waiting import DEADLINE, wait_until
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def there(agent: Agent, ask: Ask, monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.setenv("DISCO_SOCKET", agent.socket)
     ask("register", "web", "--id", "1", "--port", "80", "--static")
     ask("update", "web/1", "--port", "81")
-    with Disco(agent.socket) as disco:
+    with Disco(agent.socket, timeout=DEADLINE) as disco:
         seen = disco.history("web/1")[-1].seen_at
     assert seen is not None
     wait_until(lambda: rfc3339(time.time_ns() // 1_000_000) > seen)  # a moment has but one name
@@ -169,7 +169,11 @@ def test_an_unknown_name_may_be_older_than_the_log(agent, ask):
 
 def test_why_does_not_date_a_state_by_its_first_sight(agent, own_disco, ask):
     registered = own_disco.register("db", port=1, static=True).instance.registered_at
-    with Agent("b", agent.directory) as late, Disco(late.socket) as disco:
+    program = "tests.agent.programs.never_alone"  # or the instance may arrive after it is ready
+    with (
+        Agent("b", agent.directory, program=program) as late,
+        Disco(late.socket, timeout=DEADLINE) as disco,
+    ):
         late.start(agent.endpoint)
 
         def why(condition):
@@ -429,7 +433,7 @@ def test_why_with_a_second_check_that_fails(ask: Ask) -> None:
 def test_why_names_who_gave_the_reason(disco: Disco, ask: Ask) -> None:
     disco.register("held", static=True)
     disco.drain("held")
-    other = "import discoagent; discoagent.Disco().update('held', weight=2)"
+    other = "import discoagent; discoagent.Disco(timeout=30).update('held', weight=2)"
     subprocess.run([sys.executable, "-c", other], check=True)
 
     assert re.search(rf"By: .*\b{os.getpid()}\b", ask("why", "held").out)

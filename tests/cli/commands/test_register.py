@@ -241,7 +241,7 @@ def test_why_it_is_pending(disco: Disco, ask: Ask) -> None:
         "--id",
         "w",
         "--check",
-        "exec:sh -c 'echo no; exit 2',interval=100ms,fall=1",
+        "exec:sh -c 'echo no; exit 2',interval=100ms,timeout=30s,fall=1",
     )
     wait_until(lambda: disco.get("w").checks[0]["failures"] > 1)
     found = disco.get("w")

@@ -10,19 +10,22 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from discoagent.client import Disco, Spec
+from discoagent.client import Disco, Spec, calls
 from tests.agent.harness import AgentProcess, Cluster, scratch_directory, start_agent
 from tests.agent.restarting import NO_CLIENT_AWAITED
-from tests.cli.ctl import ANSWER_SECONDS, Ask, line, started
+from tests.cli.ctl import ANSWER_SECONDS, Answer, Ask, line, started, with_enough_time
 from tests.waiting import DEADLINE, wait_until
+
+# A node that is down is not asked, so a suspended one must not get there.
+NEVER_DOWN = {"timing.down_after": "10m", "timing.restart_grace": "20m"}
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     """Run three agents; `a` can be made to lose the messages that it sends."""
     # Otherwise each settles 3 s after its start, which is a change that a test may count.
-    with Cluster("b", "c", settings=NO_CLIENT_AWAITED) as running:
-        running.start("a", program="tests.agent.programs.lossy")
+    with Cluster("b", "c", settings=NO_CLIENT_AWAITED | NEVER_DOWN) as running:
+        running.start("a", program="tests.cli.withholding")
         running.wait_acquainted()
         yield running
 
@@ -56,6 +59,20 @@ def losing(agent: AgentProcess) -> Iterator[None]:
         agent.process.send_signal(signal.SIGUSR2)
 
 
+@pytest.fixture
+def converged_waits_long(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `converged` give the nodes half of `--timeout`, however long that is."""
+    monkeypatch.setattr(calls, "CONVERGE_SECONDS", DEADLINE)
+
+
+def one_is_silent(converged: Answer) -> bool:
+    return "silent" in converged.out
+
+
+def all_are_silent(converged: Answer) -> bool:
+    return converged.out.count("silent") == 2
+
+
 def test_all_nodes_confirm(ask: Ask) -> None:
     """The output has the time of each node, and the slowest."""
     answer = ask("register", "web", "--static", "--wait-seen", "all", "-o", "json")
@@ -81,13 +98,17 @@ def test_more_than_there_are_is_5_at_once(ask: Ask) -> None:
     assert ask("get", "many").code == 0
 
 
+@pytest.mark.usefixtures("converged_waits_long")
 def test_a_stopped_node_is_missing(cluster: Cluster, at_a: Disco, ask: Ask) -> None:
     """The exit code is 5 after --timeout, and the suspended node is missing; N may leave it out."""
     with stopped(cluster["c"]):
-        answer = ask("register", "s", "--static", "--wait-seen", "all", "--timeout", "1s", "-ojson")
-        one = ask("register", "s", "--static", "--wait-seen", "1", "-o", "json")
-        table = ask("converged", "--timeout", "600ms")
-        silent = ask("converged", "-o", "json", "--timeout", "600ms")
+        register = ("register", "s", "--static", "-o", "json", "--wait-seen")
+        answer = with_enough_time(
+            ask, *register, "all", "--timeout", is_late=lambda it: "b" in it.json["missing"]
+        )
+        one = ask(*register, "1")
+        table = with_enough_time(ask, "converged", "--timeout", is_late=all_are_silent)
+        silent = with_enough_time(ask, "converged", "-ojson", "--timeout", is_late=all_are_silent)
         waited = ask("converged", "--wait", "100ms", "-o", "json")
         late = ask("converged", "--wait", "1h", "--timeout", "100ms")
 
@@ -141,15 +162,16 @@ def test_a_suspended_node_is_waited_for(cluster: Cluster) -> None:
         assert process.wait(ANSWER_SECONDS) == 0
 
 
+@pytest.mark.usefixtures("converged_waits_long")
 def test_nodes_that_are_behind(cluster: Cluster, at_a: Disco, ask: Ask) -> None:
     """The exit code is 1, with the number of missing changes by node."""
     assert at_a.converged(wait=ANSWER_SECONDS)["converged"]
     with losing(cluster["a"]):
         at_a.register("lost", id="1", static=True)
         at_a.register("lost", id="2", static=True)
-        behind = ask("converged", "-o", "json", "--timeout", "600ms")
-        table = ask("converged", "--wait", "100ms")
-        nobody = ask("register", "lost", "--static", "--wait-seen", "1", "--timeout", "600ms")
+        behind = with_enough_time(ask, "converged", "-ojson", "--timeout", is_late=one_is_silent)
+        table = with_enough_time(ask, "converged", "--wait", is_late=one_is_silent)
+        nobody = with_enough_time(ask, "register", "lost", "--static", "--wait-seen=1", "--timeout")
 
     assert (behind.code, behind.json["converged"]) == (1, False)
     assert behind.json["nodes"] == [

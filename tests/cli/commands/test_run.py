@@ -6,8 +6,9 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -17,10 +18,11 @@ from discoagent.client import Disco, Watch
 from discoagent.errors import AgentUnavailable, Conflict, NoInstance, Refused
 from discoagent.model.instance import Event
 from tests.agent.harness import Cluster, Raw, scratch_directory
+from tests.cli import patient_wrapper
 from tests.cli.agents import Agent, clear
 from tests.cli.ctl import ANSWER_SECONDS, Ask, ctl, ended, line, remark, started
 from tests.client.stub import GREETING, Reply, Stub, friendly, silent
-from tests.waiting import wait_until
+from tests.waiting import PATIENCE, wait_until
 
 SLEEPER = (sys.executable, "-c", "import signal\nwhile True: signal.pause()")
 REFUSES = r"""
@@ -75,6 +77,11 @@ def pid_of(event: Event) -> int:
     assert event.instance is not None
     assert event.instance.lifetime.pid is not None
     return event.instance.lifetime.pid
+
+
+def started_patiently(*args: str) -> AbstractContextManager["subprocess.Popen[str]"]:
+    """Start `run` for a test that needs its drain."""
+    return started("run", *args, argv=patient_wrapper.ARGV)
 
 
 def test_the_instance_exists_as_long_as_the_command_runs(events: Watch) -> None:
@@ -140,7 +147,7 @@ def test_sigterm_is_passed_on(events: Watch) -> None:
 
 def test_drain_until_a_second_sigterm(events: Watch) -> None:
     """The first SIGTERM drains the instance, a second one is passed on immediately."""
-    with started("run", "web", "--drain", "10m", "--", *SLEEPER) as wrapper:
+    with started_patiently("web", "--drain", "10m", "--", *SLEEPER) as wrapper:
         added(events)
         wrapper.send_signal(signal.SIGTERM)
         draining = next(events)
@@ -155,16 +162,26 @@ def test_drain_until_a_second_sigterm(events: Watch) -> None:
 def test_drain_for_its_time(events: Watch) -> None:
     """After the time of --drain CMD gets the SIGTERM; other signals are passed on meanwhile."""
     script = "trap 'echo usr1' USR1; trap 'exit 7' TERM; echo up; while :; do sleep 0.05; done"
-    with started("run", "web", "--drain", "300ms", "--", "sh", "-c", script) as wrapper:
-        added(events)
-        assert line(wrapper) == "up"
-        wrapper.send_signal(signal.SIGTERM)
-        assert next(events).cause == "drained"
-        wrapper.send_signal(signal.SIGUSR1)
-        assert line(wrapper) == "usr1"
+    for seconds in PATIENCE:
+        with started_patiently(
+            "web", "--drain", f"{seconds:g}s", "--", "sh", "-c", script
+        ) as wrapper:
+            added(events)
+            assert line(wrapper) == "up"
+            stopped_at = time.monotonic()
+            wrapper.send_signal(signal.SIGTERM)
+            if (cause := next(events).cause) == "exit:7":  # the drain came too late
+                continue
+            assert cause == "drained"
+            wrapper.send_signal(signal.SIGUSR1)
+            is_passed_on = line(wrapper) == "usr1"
 
-        assert next(events).cause == "exit:7"
-        assert wrapper.wait(ANSWER_SECONDS) == 7
+            assert next(events).cause == "exit:7"
+            assert time.monotonic() - stopped_at >= seconds
+            if is_passed_on:
+                assert wrapper.wait(ANSWER_SECONDS) == 7
+                return
+    pytest.fail("CMD ended before the drain, or before it got the other signal")
 
 
 @pytest.mark.parametrize("drain", [(), ("--drain", "200ms")], ids=["at once", "drained"])
@@ -172,10 +189,11 @@ def test_a_replaced_command_leaves_its_successor_alone(
     patient: Agent, disco: Disco, events: Watch, drain: tuple[str, ...]
 ) -> None:
     """Neither its drain nor the report of its end reaches the successor, or causes a finding."""
-    run = ("run", "rolled", "--port", "80", "--replace", *drain, "--", *SLEEPER)
-    with started(*run) as old:
+    run = ("rolled", "--port", "80", "--replace")
+    long_drain = ("--drain", "10m") if drain else ()
+    with started_patiently(*run, *drain, "--", *SLEEPER) as old:
         added(events)
-        with started(*run) as new:
+        with started_patiently(*run, *long_drain, "--", *SLEEPER) as new:
             replaced = next(events)
             assert replaced.cause == "replaced"
             old.send_signal(signal.SIGTERM)
@@ -185,9 +203,9 @@ def test_a_replaced_command_leaves_its_successor_alone(
             assert disco.list("rolled", all=True) == [replaced.instance]
             with Raw(patient.socket) as raw:
                 assert "rolled" not in str(raw.ask("examine"))
-            new.send_signal(signal.SIGTERM)
-            causes = ["drained"] * bool(drain) + ["exit:SIGTERM"]
-            assert [next(events).cause for _ in causes] == causes
+            for cause in ["drained"] * bool(drain) + ["exit:SIGTERM"]:
+                new.send_signal(signal.SIGTERM)
+                assert next(events).cause == cause
 
 
 def test_an_attempt_without_an_answer_is_repeated_as_a_retry(stub_socket: str) -> None:
@@ -298,7 +316,7 @@ def test_a_drain_that_is_refused(stub_socket: str, outages: int) -> None:
 
     with (
         Stub(stub_socket, refusing) as stub,
-        started("run", "web", "--drain", "10m", "--", *SLEEPER) as wrapper,
+        started_patiently("web", "--drain", "10m", "--", *SLEEPER) as wrapper,
     ):
         stub.wait_for("hello", 2)  # the second is of the keeper, which follows the registration
         wrapper.send_signal(signal.SIGTERM)
@@ -311,7 +329,7 @@ def test_a_drain_that_is_refused(stub_socket: str, outages: int) -> None:
 def test_a_drain_while_the_agent_is_away(returns: str) -> None:
     with Cluster("a") as cluster, Disco(cluster["a"].socket, timeout=ANSWER_SECONDS) as disco:
         flags = "--socket", cluster["a"].socket, "--drain", "1s" if returns == "never" else "10m"
-        with started("run", "web", *flags, "--", *SLEEPER) as wrapper:
+        with started_patiently("web", *flags, "--", *SLEEPER) as wrapper:
             wait_until(lambda: disco.list("web"))
             cluster["a"].stop()
             wrapper.send_signal(signal.SIGTERM)
