@@ -10,13 +10,6 @@ from discoagent.client import Disco
 from tests.agent.harness import DAEMON, AgentProcess, start_agent
 from tests.ports import free_address
 
-# A late heartbeat must not change the states that the commands show.
-NEVER_SUSPECT = {
-    "timing.suspect_after": "30s",
-    "timing.down_after": "40s",
-    "timing.restart_grace": "50s",
-}
-
 
 class Agent:
     """One agent on loopback. After a restart it has the same node name and address.

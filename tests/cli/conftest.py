@@ -12,8 +12,8 @@ import pytest
 from discoagent.cli import main
 from discoagent.cli.command import GlobalOptions
 from discoagent.client import Disco
-from tests.agent.harness import scratch_directory
-from tests.cli.agents import NEVER_SUSPECT, Agent, Pair, clear
+from tests.agent.harness import STEADY, scratch_directory
+from tests.cli.agents import Agent, Pair, clear
 from tests.cli.ctl import ANSWER_SECONDS, Answer, Ask
 from tests.waiting import wait_until
 
@@ -86,8 +86,8 @@ def pair() -> Iterator[Pair]:
     """Run two agents, `a` and `b`, for all tests of this process."""
     with (
         scratch_directory() as directory,
-        Agent("a", directory, settings=NEVER_SUSPECT) as a,
-        Agent("b", directory, settings=NEVER_SUSPECT) as b,
+        Agent("a", directory, settings=STEADY) as a,
+        Agent("b", directory, settings=STEADY) as b,
     ):
         a.start()
         b.start(a.endpoint)

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.harness import Cluster, scratch_directory, start_agent
+from tests.agent.harness import STEADY, Cluster, scratch_directory, start_agent
 from tests.agent.users import as_user
-from tests.cli.agents import NEVER_SUSPECT, Agent
+from tests.cli.agents import Agent
 from tests.cli.ctl import Ask
 from tests.waiting import wait_until
 
@@ -60,10 +60,7 @@ def test_a_healthy_agent(ask: Ask, directory: Path) -> None:
 
 def test_a_healthy_pair(ask: Ask) -> None:
     """Both reach each other, and their clocks agree. Shared agents have refused other tests."""
-    with Cluster(settings=NEVER_SUSPECT) as pair:
-        for node in "ab":
-            pair.start(node, program=UNHURRIED)
-        pair.wait_acquainted()
+    with Cluster("a", "b", settings=STEADY, program=UNHURRIED) as pair:
         for here, there in ("ab", "ba"):
             ran = ask("doctor", "-o", "json", "--socket", pair[here].socket)
             rows = json.loads(ran.out)
