@@ -3,7 +3,9 @@
 import os
 from functools import partial
 
+from discoagent.aio import AsyncDisco
 from discoagent.doors import follower, program
+from discoagent.doors.http import broadcasts
 from discoagent.doors.http.__main__ import main
 from tests.agent.users import load_all_modules
 from tests.waiting import DEADLINE
@@ -22,6 +24,6 @@ if __name__ == "__main__":
     if seconds := os.environ.get("RESTART_SECONDS"):
         follower.RESTART_SECONDS_MAX = float(seconds)
         # An agent that has just started may be slow to answer.
-        program.AsyncDisco = partial(program.AsyncDisco, timeout=DEADLINE)
+        program.AsyncDisco = broadcasts.AsyncDisco = partial(AsyncDisco, timeout=DEADLINE)
     become_the_door()
     main()

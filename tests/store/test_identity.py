@@ -183,10 +183,12 @@ def test_a_directory_that_is_removed_in_use_is_made_again(
     returned = threading.Event()
     directory = tmp_path / "state"
     store = Store(directory, US, wall_ms=lambda: 0, on_returned=returned.set)
-    store.begin(module.StoredIncarnation(1, 0), [row("old")], PATIENCE)
-    shutil.rmtree(directory)
-    if replaced:
-        begun(directory, row("of another"), whose=RENAMED).close()
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "_look", lambda _: None)  # or it may find the change half done
+        store.begin(module.StoredIncarnation(1, 0), [row("old")], PATIENCE)
+        shutil.rmtree(directory)
+        if replaced:
+            begun(directory, row("of another"), whose=RENAMED).close()
 
     assert returned.wait(PATIENCE)
     store.replace_entries([row("old")])
