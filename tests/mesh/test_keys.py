@@ -27,7 +27,7 @@ async def converse(a: Peer, b: Peer, number: int) -> None:
     async with asyncio.timeout(DEADLINE):
         while hello(number) not in b.messages:
             a.transport.send([b.endpoint], hello(number))
-            await b.heartbeat_waits(0.02)
+            await asyncio.sleep(0.02)
     b.transport.connect(a.endpoint)
     await b.subscribed_to(a, beat=number)
 
