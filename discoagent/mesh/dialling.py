@@ -98,9 +98,9 @@ async def _dial_address(
         began = loop.time()
         with await connect_plain(address, until) as end:
             took = loop.time() - began
-            if connected is not None and (peer := peer_of(end.fileno())):
+            if connected is not None:
                 # Not `took`, which includes the delay of a busy event loop.
-                connected(round_trip(end.fileno(), peer, shortest=True) or 0.0)
+                connected(measured_round_trip(end))
             return await _greeting(end, min(seconds, GREETING_TIMEOUT + 2 * took))
     except ConnectionError:  # refused, or reset because the process is ending
         return DialOutcome.REFUSED
@@ -126,6 +126,14 @@ async def connect_plain(address: Endpoint, until: float) -> socket.socket:
         raise
     _rejections.end(address)
     return end
+
+
+def measured_round_trip(end: socket.socket) -> float:
+    """Return the seconds that a connect took, as the kernel has measured them; 0 if unknown."""
+    peer = peer_of(end.fileno())
+    if peer is None:  # the connection has ended
+        return 0.0
+    return round_trip(end.fileno(), peer, shortest=True) or 0.0
 
 
 async def _greeting(end: socket.socket, seconds: float) -> DialOutcome:

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -22,6 +23,7 @@ pytestmark = pytest.mark.lab
 KEY, KEY_FILE = ClusterKey.new(), "/run/cluster.key"
 FAR = 2  # the host behind the link; host 1 is the seed
 QUIET_SECONDS = Timing().down_after + 1
+RESTART_SECONDS = 0.5  # after a crash
 LARGE = [f"{number:02}" + "x" * 50 for number in range(40)]  # 2 KB of tags
 
 
@@ -69,10 +71,22 @@ def assert_single_return(cluster):
     }
 
 
+def assert_first_answer_is_complete(cluster, host):
+    host.agent.line("^ready ")
+    nodes = {it.node for it in host.disco.list("web")}
+    assert nodes >= {it.node for it in cluster.others(host.number)}
+
+
 def assert_quiet_restart(cluster, host, code=None, *, killed=False):
     since = now()
-    (host.kill_agent if killed else host.stop_agent)()
+    if killed:
+        host.kill_agent()
+        time.sleep(RESTART_SECONDS)
+    else:
+        host.stop_agent()
     start(cluster, host, code)
+    if killed:
+        assert_first_answer_is_complete(cluster, host)
     cluster.wait_until_known()
     host.disco.register("marker", id="last", static=True)  # follows all restored instances
     marker = f"marker/last@{host.node}"
@@ -126,11 +140,12 @@ def test_a_restart_across_a_far_link_causes_no_event(restarted):
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("crashed", [1, FAR])
 @pytest.mark.parametrize("rtt_ms", [800, 1200, 1400])
-def test_a_crash_across_a_far_link_causes_no_event(rtt_ms):
+def test_a_crash_across_a_far_link_causes_no_event(rtt_ms, crashed):
     with joined(2, Link(rtt_ms)) as (cluster, _):
         assert_no_events(cluster, now())  # until the handshakes are over, and heartbeats arrive
-        assert_quiet_restart(cluster, cluster[FAR], killed=True)
+        assert_quiet_restart(cluster, cluster[crashed], killed=True)
 
 
 @pytest.mark.parametrize(
