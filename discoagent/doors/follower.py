@@ -75,6 +75,8 @@ class Follower:
         """The own datacenter, as of the status."""
         self.on_location: list[Callable[[Location], None]] = []
         """Called when that has changed."""
+        self.on_first_outcome: list[Callable[[], None]] = []
+        """Called once, when the follower is `synced` or has found the agent away."""
         self._configured = datacenter
         self._held = Instances()
         self._synced = False
@@ -251,7 +253,7 @@ class Follower:
                 async for event in keeping(watch, self._held.rows):
                     self._take(event)
             except (AgentUnavailable, TimeoutExpired) as error:  # it has not started, or is full
-                self.hindrance = error.message
+                self._take_hindrance(error)
                 self._take_link(up=False)
                 if error.kind == "limit":
                     text = f"the door gets no changes, because the agent refuses its watch: {error}"
@@ -259,6 +261,14 @@ class Follower:
             except InvalidRequest as error:  # too many watches
                 raise DiscoError(error.message) from error
             await asyncio.sleep(RETRY_SECONDS)
+
+    def _take_hindrance(self, error: DiscoError) -> None:
+        self.hindrance = error.message
+        self._report_first_outcome()
+
+    def _report_first_outcome(self) -> None:
+        while self.on_first_outcome and (self.synced or self.hindrance):
+            self.on_first_outcome.pop()()
 
     def _take_link(self, up: bool) -> None:  # noqa: FBT001 - as the client calls it
         self._linked = up
@@ -270,6 +280,7 @@ class Follower:
         if event.kind == "synced":
             self._synced, self._linked, self._away = True, True, False
             self._refused.end(None)
+            self._report_first_outcome()
         elif about is not None:
             self._held.changed(about)
             self._advance(about.service)
@@ -320,8 +331,9 @@ class Follower:
                     self.hindrance = ""
                 if not (self.disco.partial and self.members):
                     self._take_members(members)
+                self._report_first_outcome()
             except (AgentUnavailable, TimeoutExpired) as error:
-                self.hindrance = error.message
+                self._take_hindrance(error)
             if time.monotonic() - self._answered > MEMBERS_SECONDS + self.disco.timeout:
                 self._away = True
             if self._held.trim():
