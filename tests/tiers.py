@@ -58,6 +58,9 @@ DEAR = {
     "agent/health/test_https.py": ("test_an_agent_that_starts_as_on_a_host",),
     "agent/health/test_methods.py": (),
     "agent/health/test_reboot.py": ("test_a_watch_that_resumes_on_the_rebooted_host_is_told",),
+    "agent/health/test_url_without_host.py": (
+        "test_the_request_names_localhost_and_has_the_password",
+    ),
     "agent/host/test_relatives.py": ("test_a_pid_that_is_reused_while_its_connection_is_open",),
     "agent/join/test_listing.py": ("test_it_joins_the_printed_host_and_says_so",),
     "agent/keys/test_keys.py": ("test_agents_with_and_without_the_key",),

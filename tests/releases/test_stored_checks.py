@@ -55,6 +55,18 @@ def test_node_checks_headers_and_grpc(code_of, release, end):
         assert first_request(grpc).startswith(b"PRI * HTTP/2.0")
 
 
+def test_a_stored_url_without_a_host_recovers(code_of):
+    with Site() as site, socket.create_server(("127.0.0.1", 0)) as web:
+        web.settimeout(DEADLINE)
+        check = Check.http(f"http://:{web.getsockname()[1]}/health", "100ms")
+        host = site.host("a").start(code_of(next(it for it in RELEASES if it.version == "0.16.0")))
+        host.ask("register", service="shop", lifetime=["static"], checks=[check.packed()])
+        host.stop()
+        host.start(TODAY)
+
+        assert first_request(web).startswith(b"GET /health HTTP/1.1\r\nHost: localhost:")
+
+
 def first_request(server):
     server.listen()
     with server.accept()[0] as connection:
