@@ -99,6 +99,7 @@ GROUPS: dict[str, dict[str, str]] = {
     },
 }
 COMMANDS = {name: home for commands in GROUPS.values() for name, home in commands.items()}
+HIDDEN = {"drain-unit": "drain_unit:drain_unit"}  # for our own units; not public
 MEANT = {
     "list": "instances instance ls ps all",
     "list --all": "checks health",
@@ -150,9 +151,10 @@ class Discoctl(BaseCommand, click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Load a sub-command, or return None if the name is unknown."""
-        if cmd_name not in COMMANDS:
+        home = COMMANDS.get(cmd_name) or HIDDEN.get(cmd_name)
+        if home is None:
             return None
-        module, _, attribute = COMMANDS[cmd_name].partition(":")
+        module, _, attribute = home.partition(":")
         command: click.Command = getattr(
             import_module(f"discoagent.cli.commands.{module}"), attribute
         )
@@ -162,7 +164,7 @@ class Discoctl(BaseCommand, click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the sub-command named by the first argument; if there is none, name the nearest."""
-        known = args[0] in COMMANDS or args[0].startswith("-")
+        known = args[0] in COMMANDS or args[0] in HIDDEN or args[0].startswith("-")
         if not known and not ctx.resilient_parsing:
             raise InvalidRequest(
                 f"no such command: {args[0]}{nearest(args[0], COMMANDS, ALIASES)}",

@@ -24,5 +24,6 @@ toml_files   the TOML files of a directory, parsed within limits
 troubles     bounded warnings about what is refused, dropped or stuck, which `doctor` also shows
 unit_checks  `--check-config` with the rights of the unit that will start the program
 unit_files   the settings of our installed units, with their drop-ins
+unit_jobs    the main process and the pending job of another unit
 verdicts     the errors and warnings of `--check-config`
 """

@@ -44,6 +44,40 @@ def test_systemd_accepts_the_unit(tmp_path: Path, path: Path) -> None:
     assert (ran.returncode, ran.stdout, ran.stderr) == (0, "", "")
 
 
+def shell_of_the_registering_unit(key: str) -> str:
+    """Return a script as the shell gets it from systemd."""
+    text = UNIT.with_name("discoagent-register@.service").read_text(encoding="utf-8")
+    (script,) = re.findall(rf"(?m)^{key}=-?/bin/sh -c '(.*)'$", text.replace("\\\n", " "))
+    escapes = {"$$": "$", "%%": "%", "%i": "web", "\\\\": "\\"}
+    return re.sub("|".join(map(re.escape, escapes)), lambda it: escapes[it[0]], script)
+
+
+@pytest.mark.skipif(not shutil.which("shellcheck"), reason="missing: shellcheck")
+@pytest.mark.parametrize("key", ["ExecStart", "ExecStop"])
+def test_shellcheck_accepts_the_registering_unit(key):
+    script = shell_of_the_registering_unit(key)
+    checker = ["shellcheck", "--norc", "--shell=sh", "-"]
+    ran = subprocess.run(checker, input=script, capture_output=True, text=True, check=False)
+
+    assert (ran.returncode, ran.stdout) == (0, "")
+
+
+@pytest.mark.parametrize("drain", [None, "", "0", "0s", "0ms", "0.5s", "2s", "soon"])
+def test_only_a_drain_starts_python_at_a_stop(drain):
+    script = EXECUTABLE.sub("echo", shell_of_the_registering_unit("ExecStop"))
+    variables = {"PATH": os.environ["PATH"]} | ({} if drain is None else {"DRAIN": drain})
+    printed = subprocess.check_output(["sh", "-c", script], env=variables, text=True)
+
+    assert printed == ("drain-unit -- web\n" if drain in ("0.5s", "2s", "soon") else "")
+
+
+def test_the_loop_of_the_registering_unit_needs_no_later_command():
+    """It keeps running after a rollback."""
+    script = shell_of_the_registering_unit("ExecStart")
+
+    assert re.findall(r"[$]discoctl\S* (\S+)", script) == ["register"]
+
+
 def test_the_needs_of_libzmq() -> None:
     """It aborts the process without these."""
     assert "AF_NETLINK" in option("RestrictAddressFamilies")[0].split()

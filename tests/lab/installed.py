@@ -23,6 +23,7 @@ from tests.house.project import ROOT
 from tests.lab.booted import Booted
 
 UNITS = ROOT / "systemd"
+DROP_IN = Path(__file__).with_name("registered.conf").read_text(encoding="utf-8")
 BIN = "/opt/discoagent/bin"
 PROGRAMS = {
     "discoagent": "from discoagent.agent.command import main\nmain()",
@@ -58,6 +59,18 @@ class Installed(Booted):
     def write(self, path: str, text: str) -> None:
         """Write a file, in place of what is there."""
         self.path(path).write_text(text, encoding="utf-8")
+
+    @contextlib.contextmanager
+    def without_agent(self) -> Iterator[None]:
+        """Let each start of the agent fail. A runtime mask would not hide a unit in /etc."""
+        config = self.path("/etc/discoagent/agent.toml")
+        valid = config.read_bytes()
+        self.check("systemctl", "stop", "discoagent")
+        config.write_bytes(b"invalid")
+        yield
+        assert self.property("ActiveState") != "active"
+        config.write_bytes(valid)
+        self.check("systemctl", "start", "discoagent")
 
 
 @contextlib.contextmanager

@@ -4,8 +4,7 @@ import time
 
 import pytest
 
-from tests.house.project import ROOT
-from tests.lab.installed import BIN, PROGRAMS, installed, program
+from tests.lab.installed import BIN, DROP_IN, PROGRAMS, installed, program
 from tests.lab.waiting import until
 
 pytestmark = pytest.mark.lab
@@ -16,9 +15,7 @@ TREE = {
     f"{UNITS}/web.service": SLEEPER,
     f"{UNITS}/gone.service": SLEEPER,
     f"{UNITS}/db.service": SLEEPER,
-    f"{UNITS}/db.service.d/registered.conf": (
-        ROOT / "examples/systemd/registered.conf"
-    ).read_text(),
+    f"{UNITS}/db.service.d/registered.conf": DROP_IN,
     "/etc/discoagent/units/web.env": "REGISTER=web --port 8080\n",
     "/etc/discoagent/render/web.j2": "{% for it in service('web') %}{{ it.id }}{% endfor %}",
     "/etc/discoagent/render/web.env": "OUT=/run/web\n",

@@ -20,7 +20,7 @@ from tests.house.project import ROOT
 from tests.lab import netlab
 from tests.lab.documented import CLONES, bare_host, block, blocks
 from tests.lab.fleet import SOCKET
-from tests.lab.installed import installed
+from tests.lab.installed import DROP_IN, installed
 from tests.lab.packages import (
     AS_A_SERVER,
     INSTALL,
@@ -49,7 +49,6 @@ REGISTERING = "discoagent-register@db"
 BOTH = ("discoagent", "discoagent-http")
 # The examples of both kinds. `db` has the port of the DNS door, which this host does not use.
 DB = "[Service]\nExecStart=python3 -m http.server --bind 127.0.0.1 8600\n"
-DROP_IN = (ROOT / "examples/systemd/registered.conf").read_text(encoding="utf-8")
 SERVICES = {
     "web.service": (ROOT / "examples/systemd/web.service").read_text(encoding="utf-8"),
     "db.service": DB + DROP_IN.replace("--check tcp ", ""),  # nothing listens on its port

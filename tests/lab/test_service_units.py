@@ -67,11 +67,8 @@ def test_a_template_binds_an_entry_to_a_unit() -> None:
         host.check("systemctl", "restart", "web")
         ends_and_comes_with(host, "web", "web")
 
-        host.check("systemctl", "mask", "--runtime", "discoagent")
-        host.check("systemctl", "stop", "discoagent")
-        host.check("systemctl", "start", "web")
-        host.check("systemctl", "unmask", "--runtime", "discoagent")
-        host.check("systemctl", "start", "discoagent")
+        with host.without_agent():
+            host.check("systemctl", "start", "web", "discoagent-register@web")
         until(lambda: listed(host, "web") == [main_pid(host, "web")], "web, late")
 
         host.check("systemctl", "start", "worker@1", "discoagent-register@worker@1")
@@ -157,7 +154,7 @@ while True:
 """
 
 
-@pytest.mark.parametrize("way", ["run", "drop-in"])
+@pytest.mark.parametrize("way", ["run", "registering unit"])
 def test_a_service_with_a_socket_unit_that_notifies(way: str) -> None:
     """With the settings of the manual it is started by a connection, registered, and stopped."""
     unit = "[Unit]\nWants=discoagent.service\nAfter=discoagent.service\n[Service]\n"
@@ -172,10 +169,14 @@ def test_a_service_with_a_socket_unit_that_notifies(way: str) -> None:
         unit += "\n".join([*advised, f"ExecStart={BIN}/discoctl run db --port 5432 -- /opt/db\n"])
     else:
         unit += "ExecStart=/opt/db\n"
-        tree[f"{UNITS}/db.service.d/registered.conf"] = (
-            EXAMPLES / "systemd" / "registered.conf"
-        ).read_text()
+        # It stops accepting first. A check meanwhile would leave a connection that starts it again.
+        unit += "ExecStop=sh -c 'kill -STOP $MAINPID; sleep 0.5; kill -KILL $MAINPID'\n"
+        unit += "SuccessExitStatus=SIGKILL\n"
+        settings = "REGISTER=db --port 5432 --check tcp,interval=100ms\nDRAIN=100ms\n"
+        tree["/etc/discoagent/units/db.env"] = settings
     with installed(tree={**tree, f"{UNITS}/db.service": unit}) as host:
+        if way != "run":
+            host.check("systemctl", "enable", "discoagent-register@db")
         host.check("systemctl", "start", "db.socket")
         pid = int(host.check("bash", "-c", "cat </dev/tcp/127.0.0.1/5432"))
         until(lambda: host.property("ActiveState", "db") == "active", "db to be ready")

@@ -66,10 +66,9 @@ def test_a_false_page_fails(reader, page):
         reader.follow(page)
 
 
-@pytest.mark.parametrize("unit", ["web.service", "registered.conf"])
-def test_the_manual_has_the_units_of_a_service(unit):
+def test_the_manual_has_the_unit_of_a_service():
     """The lab runs the examples, which an installed package lacks."""
-    tested = (ROOT / "examples" / "systemd" / unit).read_text(encoding="utf-8")
+    tested = (ROOT / "examples" / "systemd" / "web.service").read_text(encoding="utf-8")
 
     assert tested in (MANUAL / "services.md").read_text(encoding="utf-8")
 

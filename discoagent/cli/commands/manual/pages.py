@@ -57,6 +57,7 @@ _RENAMED = {
     "consul#the-way-back-with-nginx": "consul#roll-back-with-nginx",
     "containers#what-was-not-run": "containers-reference#test-coverage",
     "datacenters#ask-another-datacenter": "datacenters#query-another-datacenter",
+    "services#without-a-change-to-the-unit": "services#the-unit-of-a-package",
     "kubernetes#what-was-not-run": "kubernetes#test-coverage",
     "http#requests": "presence-reference#requests",
     "http#what-the-server-sends": "presence-reference#what-the-server-sends",

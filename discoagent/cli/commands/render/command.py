@@ -38,7 +38,7 @@ def _octal(_ctx: click.Context, _param: click.Parameter, value: str | None) -> i
     example="discoctl render upstream.j2 /etc/nginx/conf.d/web.conf --keep-lost "
     "--exec 'nginx -t && nginx -s reload'\n"
     "discoctl render haproxy.j2 /etc/haproxy/haproxy.cfg --keep-lost "
-    "--check 'haproxy -c -f {}' --exec 'systemctl reload haproxy'\n"
+    "--check 'haproxy -c -f {}' --exec 'systemctl reload --job-mode=fail haproxy'\n"
     "discoctl render hosts.j2 - --once",
     exits={
         0: "--once: OUT is up to date",

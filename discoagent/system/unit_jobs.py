@@ -1,0 +1,52 @@
+"""Asks systemd about another unit's main process and pending job, by `systemctl`."""
+
+import subprocess
+
+SYSTEMCTL_SECONDS = 3.0
+STOPPING_JOBS = ("stop", "restart")
+
+
+class SystemctlError(Exception):
+    """`systemctl` has failed, or has not answered in time."""
+
+
+def main_pid(unit: str) -> int:
+    """Return the pid of a unit's main process; 0 if it has none."""
+    return int(_property(unit, "MainPID") or 0)
+
+
+def will_stop(unit: str) -> bool:
+    """Return whether the unit has a job that stops or restarts it."""
+    job = _property(unit, "Job")  # found by its number, because `unit` may be an alias
+    if not job:
+        return False
+    for line in _systemctl("list-jobs", "--no-legend", "--full").splitlines():
+        match line.split():
+            case [number, _, job_type, *_] if number == job:
+                return job_type in STOPPING_JOBS
+    return False
+
+
+def start_soon(unit: str) -> None:
+    """Queue the start of a unit, in place of a stop that is under way."""
+    _systemctl("start", "--no-block", "--", unit)
+
+
+def _property(unit: str, name: str) -> str:
+    return _systemctl("show", "--value", f"--property={name}", "--", unit).strip()
+
+
+def _systemctl(*words: str) -> str:
+    try:
+        done = subprocess.run(
+            ["systemctl", *words],
+            capture_output=True,
+            text=True,
+            timeout=SYSTEMCTL_SECONDS,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise SystemctlError(f"systemctl {words[0]} has failed: {error}") from error
+    if done.returncode:
+        raise SystemctlError(f"systemctl {words[0]} has failed: {done.stderr.strip()}")
+    return done.stdout
